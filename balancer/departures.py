@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from balancer.core_state import CoreState
 from balancer.events import AskLease, Command, LeaseAnswered, MoveEnded, ReleaseLease, StartMove
-from balancer.facts import Move, ProcessFacts
+from balancer.facts import MoveTo, ProcessFacts
 from balancer.leases import LEASE_S, LeaseAsk
 from balancer.outgoing import Outgoing
-from balancer.processes import Tracked
-from balancer.ring import Outcome
+from balancer.processes import TrackedProcess
+from balancer.ring import MoveOutcome
 
 LANDED_S = 3.0
 """Seconds after a successful move until its lease is released.
@@ -28,7 +28,9 @@ class Departures:
         self._core = core
         self._asking: Outgoing | None = None
         self._moving: dict[int, Outgoing] = {}
-        self._tracked: dict[int, Tracked] = {}  # of the moving processes, which drop out of the samples while frozen
+        self._tracked: dict[
+            int, TrackedProcess
+        ] = {}  # of the moving processes, which drop out of the samples while frozen
         self._backoff_until = 0.0
         self._due_releases: list[tuple[float, ReleaseLease]] = []
 
@@ -53,7 +55,7 @@ class Departures:
         """The processes that are being moved."""
         return list(self._moving)
 
-    def process_of(self, pid: int) -> Tracked | None:
+    def process_of(self, pid: int) -> TrackedProcess | None:
         """The last known state of a process that is being moved."""
         return self._tracked.get(pid)
 
@@ -74,7 +76,7 @@ class Departures:
         tracked = self._core.processes.tracked
         return sum(out.process.rss_bytes for pid, out in self._moving.items() if pid in tracked)
 
-    def begin(self, move: Move, process: ProcessFacts, now: float) -> list[Command]:
+    def begin(self, move: MoveTo, process: ProcessFacts, now: float) -> list[Command]:
         """Carry out a decision: request a lease, or start the move at once if the policy uses no leases."""
         core = self._core
         out = Outgoing(move, process, now)
@@ -96,7 +98,7 @@ class Departures:
         self._asking = None
         core.peers.tell(event.node, event.load + out.process.demand, now)
         if out.process.pid not in core.processes.tracked:
-            core.ring.note(out.move, Outcome("dropped", "not moved: it ended or became idle meanwhile"))
+            core.ring.note(out.move, MoveOutcome("dropped", "not moved: it ended or became idle meanwhile"))
             return [ReleaseLease(event.node, event.ask_id)]
         return [self._start(out, event.node)]
 
@@ -131,11 +133,13 @@ class Departures:
         """Forget lease requests and moves that have timed out."""
         settings = self._core.settings
         if self._asking is not None and now - self._asking.asked_at > 3 * settings.ask_timeout_s:
-            silent = Outcome("dropped", f"not moved: node {self._asking.asked} did not answer")
+            silent = MoveOutcome("dropped", f"not moved: node {self._asking.asked} did not answer")
             self._core.ring.note(self._asking.move, silent)
             self._asking = None
         for pid in [pid for pid, out in self._moving.items() if now - out.started_at > settings.move_timeout_s]:
-            overdue = Outcome("dropped", f"the move had not ended after {settings.move_timeout_s:.0f} s; see the log")
+            overdue = MoveOutcome(
+                "dropped", f"the move had not ended after {settings.move_timeout_s:.0f} s; see the log"
+            )
             self._core.ring.note(self._moving.pop(pid).move, overdue)
             del self._tracked[pid]
 
@@ -143,12 +147,14 @@ class Departures:
         core = self._core
         node = out.next_target(core.next_ask_id(), now)
         if not node:
-            core.ring.note(out.move, Outcome("refused", f"not moved: no node accepted it ({'; '.join(out.refusals)})"))
+            core.ring.note(
+                out.move, MoveOutcome("refused", f"not moved: no node accepted it ({'; '.join(out.refusals)})")
+            )
             self._asking = None
             self._backoff_until = now + core.settings.rest_after_refusal_s
             return []
         self._asking = out
-        core.ring.note(out.move, Outcome("asking", f"asking node {node} for room"))
+        core.ring.note(out.move, MoveOutcome("asking", f"asking node {node} for room"))
         process = out.process
         ask = LeaseAsk(
             core.node,
@@ -167,15 +173,15 @@ class Departures:
         process = out.process
         self._moving[process.pid] = out
         self._tracked[process.pid] = self._core.processes.tracked[process.pid]
-        self._core.ring.note(out.move, Outcome("moving", f"moving to node {node}"))
+        self._core.ring.note(out.move, MoveOutcome("moving", f"moving to node {node}"))
         floors = self._core.peers.floors
         floors[node] = floors.get(node, 0.0) + process.demand
         return StartMove(process.pid, node, out.ask_id, out.move.why, out.move.step, process.left)
 
 
-def _outcome(event: MoveEnded) -> Outcome:
+def _outcome(event: MoveEnded) -> MoveOutcome:
     if not event.ok:
-        return Outcome("failed", f"the move to node {event.node} failed: {event.reason}")
+        return MoveOutcome("failed", f"the move to node {event.node} failed: {event.reason}")
     frozen = f", frozen for {event.frozen_s * 1e3:.0f} ms" if event.frozen_s > 0 else ""
     copied = f" after {event.transfer_s:.1f} s of copying" if frozen and event.transfer_s > 0 else ""
-    return Outcome("moved", f"moved to node {event.node}{frozen}{copied}")
+    return MoveOutcome("moved", f"moved to node {event.node}{frozen}{copied}")

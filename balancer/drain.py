@@ -8,11 +8,11 @@ from __future__ import annotations
 from balancer.candidates import pair_reason, peer_reason
 from balancer.cost import share
 from balancer.draw import Draw
-from balancer.facts import Move, Stay, View
+from balancer.facts import MoveTo, Stay, View
 from balancer.trace import Trace
 
 
-def drain(view: View, draw: Draw, trace: Trace | None = None) -> Move | Stay:
+def drain(view: View, draw: Draw, trace: Trace | None = None) -> MoveTo | Stay:
     """Choose the next process to leave, and the least loaded targets for it. Guests leave before local processes."""
     limits = view.limits
     own = view.own
@@ -34,7 +34,7 @@ def drain(view: View, draw: Draw, trace: Trace | None = None) -> Move | Stay:
         if rated:
             rated.sort()
             targets = tuple(node for _, _, node in rated[: limits.tries])
-            return Move(process.pid, targets, "this node is being emptied", "drain")
+            return MoveTo(process.pid, targets, "this node is being emptied", "drain")
         if trace is not None:
             trace.note("drain", "no node can take it", pid=process.pid)
     return Stay("this node is being drained, and no process that is left can go")

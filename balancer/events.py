@@ -160,7 +160,7 @@ class SettingsChanged(msgspec.Struct, frozen=True):
     settings: Settings
 
 
-Event = (
+BalancerEvent = (
     Tick
     | VectorReceived
     | MembersChanged
@@ -266,3 +266,7 @@ Command = (
     | BringHome
     | TickSoon
 )
+
+
+# Released names.
+Event = BalancerEvent

@@ -10,8 +10,8 @@ import msgspec
 
 from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.decide import Decision, choose
-from balancer.facts import Choice, Hold, Move, PeerFacts, ProcessFacts, Stay, View
-from balancer.ring import Outcome
+from balancer.facts import Choice, Hold, MoveTo, PeerFacts, ProcessFacts, Stay, View
+from balancer.ring import MoveOutcome
 from balancer.trace import Term, Trace
 
 _NODES_NAMED = 3
@@ -29,7 +29,7 @@ class Explanation(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-def explain(decision: Decision, pid: int, node: int | None = None, outcome: Outcome | None = None) -> Explanation:
+def explain(decision: Decision, pid: int, node: int | None = None, outcome: MoveOutcome | None = None) -> Explanation:
     """Replay a recorded decision and explain it for one process and, if given, one node.
 
     `outcome` is the result of the last decision to move the process.
@@ -55,7 +55,7 @@ def explain(decision: Decision, pid: int, node: int | None = None, outcome: Outc
     reason = _why_it_stays(process, view, choice, node, outcome)
     if not reason and isinstance(choice, Hold):
         summary = f"Process {pid} was suspended for at most {choice.seconds:.0f} s: {choice.why}."
-    elif not reason and isinstance(choice, Move):
+    elif not reason and isinstance(choice, MoveTo):
         targets = ", ".join(str(target) for target in choice.targets)
         summary = f"Process {pid} is to move to the first of {targets} with room: {choice.why}."
     else:
@@ -64,7 +64,7 @@ def explain(decision: Decision, pid: int, node: int | None = None, outcome: Outc
 
 
 def _why_it_stays(
-    process: ProcessFacts | None, view: View, choice: Choice, node: int | None, outcome: Outcome | None
+    process: ProcessFacts | None, view: View, choice: Choice, node: int | None, outcome: MoveOutcome | None
 ) -> str:
     """The most specific reason: the process's own, then the node's, then the other nodes', then the policy's."""
     if process is None:
@@ -80,7 +80,7 @@ def _why_it_stays(
     if reason := _why_no_node(process, view, node):
         return reason
     if not isinstance(choice, Stay):
-        action = "is to move first" if isinstance(choice, Move) else "was suspended"
+        action = "is to move first" if isinstance(choice, MoveTo) else "was suspended"
         return f"process {choice.pid} {action} ({choice.why})"
     if view.policy == "ours" and round(own.load) <= own.cpus and not own.draining and not own.moving_out:
         return "it has a processor to itself here, and a move would not speed it up enough"

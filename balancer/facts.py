@@ -122,7 +122,7 @@ class View(msgspec.Struct, frozen=True, gc=False):
     peak_load: float = 1.0  # largest load seen so far anywhere
 
 
-class Move(msgspec.Struct, frozen=True):
+class MoveTo(msgspec.Struct, frozen=True):
     """Send `pid` to the first of `targets` that has room."""
 
     pid: int
@@ -147,4 +147,8 @@ class Stay(msgspec.Struct, frozen=True):
     considered: int = 0
 
 
-Choice = Move | Hold | Stay
+Choice = MoveTo | Hold | Stay
+
+
+# Released names.
+Move = MoveTo

@@ -22,7 +22,7 @@ LOSS_KEEP = 0.75  # weight of the old estimate after each run
 MEASURED_LOSS_S = 600.0  # for how long a loss measured away counts
 
 
-class Run(NamedTuple):
+class PastRun(NamedTuple):
     """The CPU time of one process until it ended or, if not `has_ended`, until it left. `group`: its process group."""
 
     cpu_s: float
@@ -46,13 +46,13 @@ class _Program:
     __slots__ = ("estimated_loss", "measured_loss", "measured_until", "runs")
 
     def __init__(self) -> None:
-        self.runs: deque[Run] = deque(maxlen=RUNS_KEPT)
+        self.runs: deque[PastRun] = deque(maxlen=RUNS_KEPT)
         self.estimated_loss = 0.0
         self.measured_loss = 0.0
         self.measured_until = 0.0
 
 
-def median_remaining_s(runs: Iterable[Run], cpu_s: float) -> float:
+def median_remaining_s(runs: Iterable[PastRun], cpu_s: float) -> float:
     """The median CPU time that is left to a process that has used `cpu_s`."""
     longer = sorted(run for run in runs if run.cpu_s > cpu_s)
     surviving, last_end_s = 1.0, cpu_s
@@ -70,9 +70,9 @@ class History:
 
     def __init__(self) -> None:
         self._programs: dict[str, _Program] = {}
-        self._commands: dict[tuple[str, int], Run] = {}  # the last run, by `ProcessSample.arguments`
+        self._commands: dict[tuple[str, int], PastRun] = {}  # the last run, by `ProcessSample.arguments`
 
-    def add(self, program: str, run: Run, estimated_loss: float, arguments: int = 0) -> None:
+    def add(self, program: str, run: PastRun, estimated_loss: float, arguments: int = 0) -> None:
         """Record a run, with the loss away that its system calls suggest. That counts only for a whole run."""
         known = self._entry(program)
         if run.has_ended:
@@ -107,7 +107,7 @@ class History:
             return None
         return Forecast(median_remaining_s(known.runs, cpu_s), min(ended_s, default=0.0) >= LONG_S, loss)
 
-    def _add_command(self, command: tuple[str, int], run: Run) -> None:
+    def _add_command(self, command: tuple[str, int], run: PastRun) -> None:
         if not run.has_ended:
             if command in self._commands or run.cpu_s < LEFT_LATE_S:
                 return
@@ -123,3 +123,7 @@ class History:
         if len(self._programs) > MAX_PROGRAMS:
             del self._programs[next(iter(self._programs))]
         return known
+
+
+# Released names.
+Run = PastRun

@@ -18,9 +18,9 @@ from balancer.departures import Departures
 from balancer.draw import Draw
 from balancer.events import (
     AnswerLease,
+    BalancerEvent,
     ClearStatistics,
     Command,
-    Event,
     GuestArrived,
     HoldProcess,
     LeaseAnswered,
@@ -116,7 +116,7 @@ class BalancerCore:
             SettingsChanged: self._settings_changed,
         }
 
-    def handle(self, event: Event, now: float) -> list[Command]:
+    def handle(self, event: BalancerEvent, now: float) -> list[Command]:
         """Handle one event and return the commands to carry out."""
         return self._handlers[type(event)](event, now)
 

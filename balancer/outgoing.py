@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from balancer.facts import Move, ProcessFacts
+from balancer.facts import MoveTo, ProcessFacts
 
 
 class Outgoing:
@@ -19,7 +19,7 @@ class Outgoing:
         "waiting",
     )
 
-    def __init__(self, move: Move, process: ProcessFacts, now: float) -> None:
+    def __init__(self, move: MoveTo, process: ProcessFacts, now: float) -> None:
         self.move = move
         self.process = process
         self.waiting = list(move.targets)

@@ -18,7 +18,7 @@ LEFT_KEPT = 7
 LEFT_KEPT_S = 60.0
 
 
-class Tracked:
+class TrackedProcess:
     """The tracked state of one process. Mutable; owned by `ProcessTable`."""
 
     __slots__ = (
@@ -137,7 +137,7 @@ class ProcessTable:
     """All processes that run here, by PID."""
 
     def __init__(self) -> None:
-        self.tracked: dict[int, Tracked] = {}
+        self.tracked: dict[int, TrackedProcess] = {}
         self._awaited: set[int] = set()  # have arrived and are not in the samples yet
 
     def load(self) -> float:
@@ -155,7 +155,7 @@ class ProcessTable:
     def arrive(self, guest: GuestArrived, demand: float, now: float) -> None:
         """Add a process that migrated here; it counts as load at once."""
         pid, cpu_s = guest.pid, guest.cpu_s
-        tracked = Tracked(pid, guest.home, now)
+        tracked = TrackedProcess(pid, guest.home, now)
         tracked.came_from = guest.came_from
         before = [(node, now - ago_s) for node, ago_s in guest.left if ago_s < LEFT_KEPT_S and node != guest.came_from]
         tracked.left = (*before[-LEFT_KEPT:], (guest.came_from, now))
@@ -165,20 +165,20 @@ class ProcessTable:
         self.tracked[pid] = tracked
         self._awaited.add(pid)
 
-    def leave(self, pid: int) -> Tracked | None:
+    def leave(self, pid: int) -> TrackedProcess | None:
         """Remove and return a process that migrated away or exited."""
         return self.tracked.pop(pid, None)
 
     def update(self, samples: Iterable[ProcessSample], now: float, speed: float, rates: DecayRates) -> None:
         """Apply one round of samples. A process without a sample has exited, unless it has only just arrived."""
         before = self.tracked
-        after: dict[int, Tracked] = {}
+        after: dict[int, TrackedProcess] = {}
         for sample in samples:
             tracked = before.get(sample.pid)
             if tracked is None:
                 if len(after) >= MAX_TRACKED:
                     continue
-                tracked = Tracked(sample.pid, sample.home, now)
+                tracked = TrackedProcess(sample.pid, sample.home, now)
             tracked.update(sample, now, speed, rates)
             after[sample.pid] = tracked
         if self._awaited:
@@ -191,3 +191,7 @@ class ProcessTable:
     def facts(self, now: float) -> tuple[ProcessFacts, ...]:
         """Every process that has been sampled, as a decision sees it."""
         return tuple([f for t in self.tracked.values() if (f := t.facts(now)) is not None])
+
+
+# Released names.
+Tracked = TrackedProcess

@@ -10,7 +10,7 @@ from __future__ import annotations
 from balancer.core_state import CoreState
 from balancer.events import AwaySample, BringHome, Command
 from balancer.memory import fits
-from balancer.processes import Tracked
+from balancer.processes import TrackedProcess
 
 REPORT_S = 2.0  # a host's report of a process's CPU time may be this old
 LEAST_WINDOW_S = 3.0
@@ -26,7 +26,7 @@ class _Sent:
 
     __slots__ = ("demand", "first", "last", "node", "program", "read_at", "rss_bytes", "since")
 
-    def __init__(self, tracked: Tracked, node: int, serving_s: float | None, now: float) -> None:
+    def __init__(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
         self.node = node
         self.demand = min(1.0, tracked.demand)  # a host reports the run delay of one thread
         self.program = tracked.sample.program if tracked.sample is not None else ""
@@ -57,7 +57,7 @@ class Returns:
         self._sent: dict[int, _Sent] = {}
         self._trials: dict[int, _Trial] = {}
 
-    def sent(self, tracked: Tracked, node: int, serving_s: float | None, now: float) -> None:
+    def sent(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
         """Follow a process that has left for `node`. `serving_s`: the CPU time of its home shim so far, if known."""
         self._sent[tracked.pid] = _Sent(tracked, node, serving_s, now)
 

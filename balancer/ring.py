@@ -8,46 +8,46 @@ from typing import Literal
 import msgspec
 
 from balancer.decide import Decision
-from balancer.facts import Hold, Move, Stay, View
+from balancer.facts import Hold, MoveTo, Stay, View
 
 KEPT = 64
 
 
-class Outcome(msgspec.Struct, frozen=True):
+class MoveOutcome(msgspec.Struct, frozen=True):
     """The result of a decision to move. "asking" and "moving" are not final."""
 
     state: Literal["asking", "refused", "moving", "moved", "failed", "dropped"]
     text: str
 
 
-class Entry(msgspec.Struct):
+class RingEntry(msgspec.Struct):
     """A decision; `outcome` is None unless it is a move that was begun."""
 
     decision: Decision
-    outcome: Outcome | None = None
+    outcome: MoveOutcome | None = None
 
 
 class DecisionRing:
     """Keeps the recent decisions to move or suspend a process, and the latest decision of any kind."""
 
     def __init__(self, kept: int = KEPT) -> None:
-        self._moves: deque[Entry] = deque(maxlen=kept)
+        self._moves: deque[RingEntry] = deque(maxlen=kept)
         self.last: Decision | None = None
 
     def add(self, decision: Decision) -> None:
         """Remember a decision."""
         self.last = decision
         if not isinstance(decision.choice, Stay):
-            self._moves.append(Entry(decision))
+            self._moves.append(RingEntry(decision))
 
-    def note(self, move: Move, outcome: Outcome) -> None:
+    def note(self, move: MoveTo, outcome: MoveOutcome) -> None:
         """Record the outcome of the decision that chose `move`, if it is still in the ring."""
         for entry in reversed(self._moves):
             if entry.decision.choice is move:
                 entry.outcome = outcome
                 return
 
-    def last_about(self, pid: int) -> Entry | None:
+    def last_about(self, pid: int) -> RingEntry | None:
         """The last decision to move or suspend this process."""
         for entry in reversed(self._moves):
             choice = entry.decision.choice
@@ -63,15 +63,15 @@ class DecisionRing:
         """The ring as JSON-compatible values, which `load_dump` reads back."""
         return [_plain(one.decision) | {"outcome": msgspec.to_builtins(one.outcome)} for one in self._entries()]
 
-    def _entries(self) -> list[Entry]:
+    def _entries(self) -> list[RingEntry]:
         kept = list(self._moves)
         if self.last is not None and (not kept or kept[-1].decision is not self.last):
-            kept.append(Entry(self.last))
+            kept.append(RingEntry(self.last))
         return kept
 
 
 def _plain(decision: Decision) -> dict[str, object]:
-    kind = {Move: "move", Hold: "hold", Stay: "stay"}[type(decision.choice)]
+    kind = {MoveTo: "move", Hold: "hold", Stay: "stay"}[type(decision.choice)]
     return {
         "at": decision.at,
         "seed": decision.seed,
@@ -89,7 +89,7 @@ class _Answer(msgspec.Struct):
     data: _Dump
 
 
-_KINDS: dict[str, type[Move] | type[Hold] | type[Stay]] = {"move": Move, "hold": Hold, "stay": Stay}
+_KINDS: dict[str, type[MoveTo] | type[Hold] | type[Stay]] = {"move": MoveTo, "hold": Hold, "stay": Stay}
 
 
 def load_dump(data: bytes) -> list[Decision]:
@@ -104,3 +104,8 @@ def load_dump(data: bytes) -> list[Decision]:
         at = msgspec.convert(item.get("at"), float, strict=False)
         decisions.append(Decision(view, msgspec.convert(item.get("seed"), int), at, choice))
     return decisions
+
+
+# Released names.
+Entry = RingEntry
+Outcome = MoveOutcome

@@ -9,8 +9,8 @@ from balancer.decay import CPUJOB
 from balancer.events import ProcessSample
 from balancer.facts import ProcessFacts
 from balancer.gain import io_loss_s
-from balancer.history import Forecast, Run
-from balancer.processes import Tracked
+from balancer.history import Forecast, PastRun
+from balancer.processes import TrackedProcess
 from balancer.speed import relative_speed
 
 TOO_SHORT = "it has run too briefly for a move to pay"
@@ -40,7 +40,7 @@ class Runs:
     def __init__(self, core: CoreState) -> None:
         self._core = core
 
-    def record(self, tracked: Tracked, now: float, *, has_ended: bool) -> None:
+    def record(self, tracked: TrackedProcess, now: float, *, has_ended: bool) -> None:
         """Add the run of a process that has ended or left."""
         sample = tracked.sample
         if sample is None or not sample.program or tracked.came_from:
@@ -50,7 +50,7 @@ class Runs:
         if sample.cpu_s >= LEAST_MEASURED_S:
             loss = io_loss_s(sample.io_calls, sample.io_bytes, self._core.settings.limits) / sample.cpu_s
             loss = max(loss, _uncounted_loss(sample))
-        self._core.history.add(sample.program, Run(cpu_s, has_ended, sample.group), loss, sample.arguments)
+        self._core.history.add(sample.program, PastRun(cpu_s, has_ended, sample.group), loss, sample.arguments)
 
     def with_forecast(self, process: ProcessFacts, now: float) -> ProcessFacts:
         """The facts of a process, with what the history of its program says."""
@@ -73,7 +73,7 @@ class Runs:
             return sample.cpu_s < self._core.move_cost.fixed_s
         return self._is_brief(sample, now)
 
-    def was_brief(self, tracked: Tracked, now: float) -> bool:
+    def was_brief(self, tracked: TrackedProcess, now: float) -> bool:
         """Whether a process that has just exited ran too briefly for any move to have paid."""
         speed = relative_speed(self._core.settings.speed)
         return not tracked.came_from and self._cpu_s(tracked, now) / speed < self._brief_s()
@@ -102,7 +102,7 @@ class Runs:
         """A run that takes less CPU time than this is never worth a move."""
         return self._core.settings.limits.known_kappa * self._core.move_cost.fixed_s
 
-    def _cpu_s(self, tracked: Tracked, now: float) -> float:
+    def _cpu_s(self, tracked: TrackedProcess, now: float) -> float:
         """The CPU time of a process now, extrapolated from its last sample."""
         core, sample = self._core, tracked.sample
         share = core.share

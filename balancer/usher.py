@@ -8,7 +8,7 @@ process with the largest product of CPU time and memory is suspended for a while
 from __future__ import annotations
 
 from balancer.candidates import pair_reason, peer_reason, process_reason
-from balancer.facts import Choice, Hold, Move, ProcessFacts, View
+from balancer.facts import Choice, Hold, MoveTo, ProcessFacts, View
 from balancer.memory import shortage_bytes
 from balancer.trace import Trace
 
@@ -43,7 +43,7 @@ def usher(view: View, trace: Trace | None = None) -> Choice | None:
         if fitting:
             size = f"{process.rss_bytes / 1e6:.0f} MB"
             why = f"memory is short by {short / 1e6:.0f} MB and this process of {size} fits elsewhere"
-            return Move(process.pid, tuple(fitting[: limits.tries]), why, "memory")
+            return MoveTo(process.pid, tuple(fitting[: limits.tries]), why, "memory")
         if trace is not None:
             trace.note("memory", "no node has room for it", pid=process.pid, value=process.rss_bytes)
     return _move_held(view) or (_hold(view, short_now) if short_now else None)
@@ -58,7 +58,7 @@ def _order(process: ProcessFacts, short: float) -> tuple[bool, float, int]:
     return size < short, size if size >= short else -size, process.pid
 
 
-def _move_held(view: View) -> Move | None:
+def _move_held(view: View) -> MoveTo | None:
     """Move a suspended process to a node with enough memory; it is not running anyway."""
     limits = view.limits
     for process in view.processes:
@@ -71,7 +71,7 @@ def _move_held(view: View) -> Move | None:
         ]
         if fitting:
             targets = tuple(node for _, node in sorted(fitting)[: limits.tries])
-            return Move(process.pid, targets, "it waits here for memory and fits elsewhere", "memory")
+            return MoveTo(process.pid, targets, "it waits here for memory and fits elsewhere", "memory")
     return None
 
 

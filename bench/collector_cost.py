@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from bench.daemon_overhead import CABLE, SETTLE_S, process_tree, wait_for_map
 from omlab.cluster import Cluster
 from omlab.node import Node
-from openmosixview.collector.sampler import Sampler
+from openmosixview.collector.sampler import HistorySampler
 from openmosixview.collector.schema import open_history
 from openmosixview.collector.writing import STEPS_S
 from openmosixview.control_client import ControlClient
@@ -96,7 +96,7 @@ async def one_sample_of_many() -> float:
         control.answers["node.table"] = lambda _args: {"node": 1, "yardstick": 15000, "nodes": rows}
         server = await asyncio.start_unix_server(control.serve, f"{base}/control")
         with closing(open_history(Path(base) / "history.db", create=True)) as history:
-            sampler = Sampler(ControlClient(Path(base) / "control"), history, lambda: now)
+            sampler = HistorySampler(ControlClient(Path(base) / "control"), history, lambda: now)
             await sampler.sample()
             began = time.process_time()
             for _ in range(SAMPLES):

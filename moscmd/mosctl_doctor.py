@@ -25,7 +25,7 @@ NOBODY = 65534
 _LABELS = {"ok": "ok", "failed": "FAILED", "skipped": "skipped"}
 _DELIBERATE_REFUSALS = ("blocked", "stopped")
 """Error codes of a move that was refused because of an administrator's setting, not a fault."""
-Finding = dict[str, str]
+PlainFinding = dict[str, str]
 
 
 def doctor(node: int, as_json: bool) -> int:
@@ -36,7 +36,7 @@ def doctor(node: int, as_json: bool) -> int:
         if error.exit_status != EXIT_NO_DAEMON and error.code not in ("unknown-verb", "timeout"):
             raise
         answer = {"findings": [*_check_machine(), _daemon_finding(error)], "movable": []}
-    findings: list[Finding] = answer["findings"]
+    findings: list[PlainFinding] = answer["findings"]
     for other in answer["movable"]:
         state, text = _test_move(other["node"])
         findings.append({"check": "move", "state": state, "text": text, "subject": other["subject"]})
@@ -48,17 +48,17 @@ def doctor(node: int, as_json: bool) -> int:
     return EXIT_FAILED if failed else EXIT_OK
 
 
-def _check_machine() -> list[Finding]:
+def _check_machine() -> list[PlainFinding]:
     command = [sys.executable, "-I", "-m", "omdiscd.doctor.machine"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=ANSWER_S, check=False)
     if done.returncode:
         last_line = done.stderr.strip().rpartition("\n")[2]
         raise MosixError("failed", f"The checks of this machine could not be run: {last_line}")
-    findings: list[Finding] = json.loads(done.stdout)
+    findings: list[PlainFinding] = json.loads(done.stdout)
     return findings
 
 
-def _daemon_finding(error: MosixError) -> Finding:
+def _daemon_finding(error: MosixError) -> PlainFinding:
     why = {
         "unknown-verb": "the running omdiscd is of an older release; restart it",
         "timeout": "omdiscd does not answer; see its log, and restart it",
@@ -102,8 +102,8 @@ def _echo(process: subprocess.Popen[bytes]) -> None:
         raise MosixError("failed", "It did not echo its input.")
 
 
-def _print(findings: list[Finding], failed: int) -> None:
-    by_subject: dict[str, list[Finding]] = {}
+def _print(findings: list[PlainFinding], failed: int) -> None:
+    by_subject: dict[str, list[PlainFinding]] = {}
     for finding in findings:
         by_subject.setdefault(finding["subject"], []).append(finding)
     for subject, own in by_subject.items():

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from moscmd.command import CommandParser, print_json, run
-from moscmd.mosmon_chart import View, chart, per_screen, scrolled
+from moscmd.mosmon_chart import ChartOptions, chart, per_screen, scrolled
 from moscmd.node_argument import node_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, EXIT_USAGE, MosixError
@@ -89,7 +89,7 @@ def parser() -> CommandParser:
 def _mosmon(arguments: Sequence[str]) -> int:
     words = [f"--first={word[1:]}" if word[:1] == "+" else word for word in arguments]
     options = parser().parse_args(words)
-    view = View(options.quantity or "load", options.dead, options.total, numbering=options.numbering or "a")
+    view = ChartOptions(options.quantity or "load", options.dead, options.total, numbering=options.numbering or "a")
     table = request("node.table", timeout_s=ANSWER_S)
     if options.first != "0":
         first = node_number(options.first)
@@ -125,7 +125,7 @@ def _size() -> tuple[int, int]:
 class _Screen:
     """The interactive curses screen."""
 
-    def __init__(self, screen: curses.window, view: View, table: dict[str, Any]) -> None:
+    def __init__(self, screen: curses.window, view: ChartOptions, table: dict[str, Any]) -> None:
         import curses
 
         self._curses = curses

@@ -35,7 +35,7 @@ Line = list[Piece]
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ChartOptions:
     """Display options. `numbering` of nodes: a (automatic), w (wide), v (vertical), V (tight vertical)."""
 
     quantity: str = "load"
@@ -56,7 +56,7 @@ class Bar:
     cpus: int = 1
 
 
-def bars(rows: Sequence[dict[str, Any]], view: View) -> list[Bar]:
+def bars(rows: Sequence[dict[str, Any]], view: ChartOptions) -> list[Bar]:
     """Return the bars of the nodes to show, sorted by node number."""
     shown = sorted((row for row in rows if row["up"] or view.with_dead), key=lambda row: row["node"])
     return [_bar(row, view.quantity) for row in shown]
@@ -82,7 +82,7 @@ def _bar(row: dict[str, Any], quantity: str) -> Bar:
             return Bar(node, row["load"] / 100.0, cpus=cpus)
 
 
-def column_width(count: int, numbers: Sequence[int], view: View, width: int) -> tuple[int, bool]:
+def column_width(count: int, numbers: Sequence[int], view: ChartOptions, width: int) -> tuple[int, bool]:
     """Return the columns per node, and whether the node numbers are written vertically."""
     digits = max((len(str(number)) for number in numbers), default=1)
     room = max(1, width - LEFT - 1)
@@ -98,20 +98,22 @@ def column_width(count: int, numbers: Sequence[int], view: View, width: int) -> 
     return (3, True) if count * 3 <= room else (2, True)
 
 
-def per_screen(rows: Sequence[dict[str, Any]], view: View, width: int) -> int:
+def per_screen(rows: Sequence[dict[str, Any]], view: ChartOptions, width: int) -> int:
     """How many nodes fit on a screen of this width, at least 1."""
     shown = bars(rows, view)
     each, _ = column_width(len(shown), [bar.node for bar in shown], view, width)
     return max(1, (width - LEFT - 1) // each)
 
 
-def scrolled(view: View, rows: Sequence[dict[str, Any]], width: int, by: int) -> View:
+def scrolled(view: ChartOptions, rows: Sequence[dict[str, Any]], width: int, by: int) -> ChartOptions:
     """Return the view scrolled by `by` nodes, clamped to the list of nodes."""
     count = len(bars(rows, view))
     return replace(view, first=max(0, min(view.first + by, count - per_screen(rows, view, width))))
 
 
-def chart(rows: Sequence[dict[str, Any]], view: View, width: int, height: int, yardstick: int = 0) -> list[Line]:
+def chart(
+    rows: Sequence[dict[str, Any]], view: ChartOptions, width: int, height: int, yardstick: int = 0
+) -> list[Line]:
     """Render the whole screen: exactly `height` lines of at most `width` columns."""
     if width < MIN_WIDTH or height < MIN_HEIGHT:
         return ([[Piece("screen too small"[:width])]] + [[]] * height)[:height]
@@ -140,7 +142,7 @@ def _top(all_bars: Sequence[Bar]) -> float:
     return highest if highest > 0 else 1.0
 
 
-def _bar_line(shown: Sequence[Bar], view: View, each: int, rows_high: int, top: float, level: int) -> Line:
+def _bar_line(shown: Sequence[Bar], view: ChartOptions, each: int, rows_high: int, top: float, level: int) -> Line:
     marked = level in {round(rows_high * step / SCALE_STEPS) for step in range(1, SCALE_STEPS + 1)}
     scale = f"{top * level / rows_high:5.{2 if top < 100 else 1 if top < 1000 else 0}f}"
     line: Line = [Piece(f"  {scale if marked else '':>{LEFT - 4}} "), Piece("|", "dim")]
@@ -151,7 +153,7 @@ def _bar_line(shown: Sequence[Bar], view: View, each: int, rows_high: int, top: 
     return line
 
 
-def _cell(bar: Bar, view: View, thick: int, rows_high: int, top: float, level: int) -> Piece:
+def _cell(bar: Bar, view: ChartOptions, thick: int, rows_high: int, top: float, level: int) -> Piece:
     if bar.value is None:
         word = "DEAD"
         position = len(word) - level
@@ -179,7 +181,7 @@ def _numbers(shown: Sequence[Bar], each: int, is_upright: bool, digits: int) -> 
 
 
 def _footer(
-    rows: Sequence[dict[str, Any]], view: View, yardstick: int, first: int, count: int, of: int, width: int
+    rows: Sequence[dict[str, Any]], view: ChartOptions, yardstick: int, first: int, count: int, of: int, width: int
 ) -> Line:
     up = [row for row in rows if row["up"]]
     parts = [f"[Total {len(up)}] [CPUs {sum(row['cpus'] for row in up)}]"]

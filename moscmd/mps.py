@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from moscmd.command import VERSION, print_json, run
-from moscmd.process_places import Place, Places, ask_places
+from moscmd.process_places import Places, ProcessPlace, ask_places
 from moscmd.process_use import use_of, with_true_use
 from omprotocol.at_home import require_home
 from omprotocol.errors import EXIT_USAGE, MosixError
@@ -166,7 +166,7 @@ def _own_sort(arguments: list[str]) -> tuple[str, list[str]]:
 
 def _place_value(places: Places, fields: list[str], pid_field: int, key: str) -> Any:
     pid = fields[pid_field] if len(fields) > pid_field else ""
-    place = places.of(int(pid)) if pid.isdecimal() else Place()
+    place = places.of(int(pid)) if pid.isdecimal() else ProcessPlace()
     values = {"nmigs": place.nmigs, "lock": place.lock, "cantmove": place.movability, "cant": place.movability}
     return values.get(key, place.where)
 
@@ -184,7 +184,7 @@ def _row(line: str, names: tuple[str, ...], places: Places) -> dict[str, Any]:
         end = line.find(" ", position)
         end = len(line) if end < 0 else end
         row[name], position = line[position:end], end + 1
-    place: Place = places.of(int(row["pid"])) if row["pid"].isdecimal() else Place()
+    place: ProcessPlace = places.of(int(row["pid"])) if row["pid"].isdecimal() else ProcessPlace()
     node = places.node(int(row["pid"])) if row["pid"].isdecimal() else 0
     if place.cpu_s is not None or place.rss_bytes is not None:
         use = use_of(place, int(row["pid"]))

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 
 from moscmd.command import CommandParser, print_json, run
 from moscmd.mtop_settings import load, save
-from moscmd.mtop_text import HEADER, Choice, chosen, row_text, summary
+from moscmd.mtop_text import HEADER, TableOptions, chosen, row_text, summary
 from moscmd.node_argument import node_number
 from moscmd.process_places import Places, ask_places
-from moscmd.process_table import SORTS, Process, ProcessTable
+from moscmd.process_table import SORTS, Process, ProcessReader
 from moscmd.processor_use import ProcessorUse
 from omprotocol.at_home import require_home
 from omprotocol.control import request
@@ -91,8 +91,8 @@ def _mtop(arguments: Sequence[str]) -> int:
     require_home()
     if not 0.1 <= options.delay <= 3600 or options.iterations < 0:
         raise MosixError("usage", "-d takes 0.1 to 3600 seconds, -n a number from 0", EXIT_USAGE)
-    choice = Choice(*_order(options.sort), options.user, not options.idle, pids=_pids(options.pid))
-    table = ProcessTable()
+    choice = TableOptions(*_order(options.sort), options.user, not options.idle, pids=_pids(options.pid))
+    table = ProcessReader()
     if options.json:
         rows = chosen(table.look(ask_places(), options.command_line), choice)
         print_json("processes", [{name: getattr(row, name) for name in Process.__slots__} for row in rows])
@@ -140,7 +140,7 @@ def _pids(lists: list[str]) -> frozenset[int]:
     return frozenset(map(int, words))
 
 
-def _batch(table: ProcessTable, choice: Choice, with_arguments: bool, rounds: int, delay_s: float) -> int:
+def _batch(table: ProcessReader, choice: TableOptions, with_arguments: bool, rounds: int, delay_s: float) -> int:
     done = 0
     processors = ProcessorUse()
     while True:
@@ -161,7 +161,7 @@ class _Screen:
     """The interactive curses screen."""
 
     def __init__(
-        self, screen: curses.window, table: ProcessTable, choice: Choice, delay_s: float, with_arguments: bool
+        self, screen: curses.window, table: ProcessReader, choice: TableOptions, delay_s: float, with_arguments: bool
     ) -> None:
         import curses
 

@@ -21,7 +21,7 @@ MB = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
+class TableOptions:
     """The filters and the sort order of the process table."""
 
     sort: str = "cpu"
@@ -33,7 +33,7 @@ class Choice:
     """Show only these PIDs; empty means all."""
 
 
-def chosen(rows: Sequence[Process], choice: Choice) -> list[Process]:
+def chosen(rows: Sequence[Process], choice: TableOptions) -> list[Process]:
     """Filter and sort the processes according to `choice`."""
     kept = [
         row

@@ -18,7 +18,7 @@ NOT_CONFIGURED = -1
 
 
 @dataclass(frozen=True)
-class Place:
+class ProcessPlace:
     """The migration state of one process: its node (0: here), move count, lock, and the reasons it cannot move.
 
     For a migrated process, `cpu_s` and `rss_bytes` are its usage on the host, if known. `is_waiting` means that its
@@ -50,13 +50,13 @@ class Places:
     `guests` are the local PIDs of processes whose home is another node.
     """
 
-    by_pid: dict[int, Place] = field(default_factory=dict)
+    by_pid: dict[int, ProcessPlace] = field(default_factory=dict)
     failure: str = ""
     guests: frozenset[int] = frozenset()
 
-    def of(self, pid: int) -> Place:
+    def of(self, pid: int) -> ProcessPlace:
         """Return the state of a process. One that the daemon did not list counts as local."""
-        return self.by_pid.get(pid, Place())
+        return self.by_pid.get(pid, ProcessPlace())
 
     def node(self, pid: int) -> int:
         """Return the node of a process: 0 for this node, NOT_CONFIGURED without a daemon."""
@@ -72,7 +72,7 @@ def ask_places(with_cantmove: bool = False) -> Places:
     rows, local = answer["processes"], (None, answer.get("node"))
     return Places(
         {
-            row["pid"]: Place(
+            row["pid"]: ProcessPlace(
                 row["where"],
                 row["nmigs"],
                 row["lock"],

@@ -50,7 +50,7 @@ SORTS: dict[str, Callable[[Process], object]] = {
 }
 
 
-class ProcessTable:
+class ProcessReader:
     """Reads the process list, and keeps the CPU times of the previous sample to compute percentages."""
 
     def __init__(self) -> None:

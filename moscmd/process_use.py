@@ -9,12 +9,12 @@ import os
 import re
 import time
 
-from moscmd.process_places import Place
+from moscmd.process_places import ProcessPlace
 
 _FIELD = re.compile(r"\S+")
 
 
-def use_of(place: Place, pid: int) -> dict[str, str]:
+def use_of(place: ProcessPlace, pid: int) -> dict[str, str]:
     """Return the values for the TIME, %CPU, RSS and %MEM columns, leaving out unknown ones."""
     texts: dict[str, str] = {}
     if place.cpu_s is not None:

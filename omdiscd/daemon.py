@@ -22,11 +22,11 @@ from omdiscd import __version__
 from omdiscd.accounting.service import Accounting
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.cluster.membership import Membership
-from omdiscd.cluster.node import Node, view_of
+from omdiscd.cluster.node import ThisNode, view_of
 from omdiscd.cluster.service import Service
 from omdiscd.configuration.config import Config, section
 from omdiscd.configuration.sections import BalancingForm, FilesForm
-from omdiscd.configuration.settings import Settings
+from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.credentials import admin_group_id
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.control.server import ControlServer
@@ -76,7 +76,7 @@ class Daemon:
     `reread` returns the settings on disk, or raises MosixError.
     """
 
-    def __init__(self, settings: Settings, paths: Paths, reread: Callable[[], Settings]) -> None:
+    def __init__(self, settings: DaemonSettings, paths: Paths, reread: Callable[[], DaemonSettings]) -> None:
         """Put the parts together. Raises MosixError when the network of the settings cannot be used."""
         config, key, network = settings.config, settings.key, settings.config.network
         found = present_interfaces(settings.interfaces, network.address)
@@ -100,7 +100,7 @@ class Daemon:
             uses_multicast=network.multicast,
         )
         address = str(IPv4Address(found[0].address))
-        self.node = Node(self.discovery, Identity.create(key, number), address, config, paths)
+        self.node = ThisNode(self.discovery, Identity.create(key, number), address, config, paths)
         self.membership = Membership(
             self.discovery,
             Sealer(key, network.label, number, boot_id),

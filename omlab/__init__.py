@@ -1,1 +1,6 @@
 """A cluster of virtual nodes on one machine, for experiments and tests."""
+
+from omlab import aliases
+from omprotocol.alias_finder import AliasFinder
+
+AliasFinder("omlab", aliases).install()

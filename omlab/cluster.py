@@ -182,16 +182,16 @@ def take_down(name: str, timeout_s: float = 60.0) -> list[str]:
     return left
 
 
-def _keeper_of(name: str) -> state.Process | None:
+def _keeper_of(name: str) -> state.LabProcess | None:
     try:
         record = json.loads((state.lab_directory(name) / "maker").read_text())
-        keeper = state.Process(**record)
+        keeper = state.LabProcess(**record)
     except (OSError, ValueError, TypeError):
         return None
     return keeper if keeper.runs() else None
 
 
-def _stop(keeper: state.Process, timeout_s: float) -> None:
+def _stop(keeper: state.LabProcess, timeout_s: float) -> None:
     try:
         os.kill(keeper.pid, 15)
         end = time.monotonic() + timeout_s

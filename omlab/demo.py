@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from omlab.cluster import Cluster
-from omlab.demo_view import Job, View
+from omlab.demo_view import DemoJob, DemoView
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 from omlab.process import PIPE, NodeProcess
@@ -55,11 +55,11 @@ class DemoFailed(Exception):
 class Demo:
     """One run of the demonstration. `run` raises DemoFailed, or passes on errors from the cluster."""
 
-    def __init__(self, cluster: Cluster, view: View) -> None:
+    def __init__(self, cluster: Cluster, view: DemoView) -> None:
         self._cluster = cluster
         self._view = view
         self._home = cluster.nodes[1]
-        self._jobs: list[Job] = []
+        self._jobs: list[DemoJob] = []
         self._processes: list[NodeProcess] = []
         self._paths = Paths(run_dir=self._home.path_of("/run/openmosix"))
         self._moves: dict[int, int] = {}
@@ -119,7 +119,7 @@ class Demo:
         # All at once, like a shell loop. Otherwise each start would queue behind the running jobs.
         with ThreadPoolExecutor(JOBS) as starting:
             self._processes = list(starting.map(start, range(1, JOBS + 1)))
-        self._jobs = [Job(f"job{number}", process.pid, 1) for number, process in enumerate(self._processes, 1)]
+        self._jobs = [DemoJob(f"job{number}", process.pid, 1) for number, process in enumerate(self._processes, 1)]
 
     def _compare_times(self) -> None:
         self._view.say(f"What does it gain? {JOBS} jobs of fixed length, first on node 1 alone.")
@@ -161,7 +161,7 @@ class Demo:
             if job.node != 1:
                 self._migrate(job, "home", 1)
 
-    def _migrate(self, job: Job, to: str, node: int) -> None:
+    def _migrate(self, job: DemoJob, to: str, node: int) -> None:
         command = ["migrate", str(job.pid), to]
         with self._home.popen(command, user=ORDINARY_USER, stdout=PIPE, stderr="stdout") as process:
             self._until(lambda: process.poll() is not None, f"the end of {' '.join(command)}")
@@ -264,7 +264,7 @@ def main() -> int:
     cluster = None
     try:
         with Cluster(NODES, quota_percent=QUOTA_PERCENT) as cluster:
-            demo = Demo(cluster, View(NODES))
+            demo = Demo(cluster, DemoView(NODES))
             try:
                 demo.run()
             except BaseException:

@@ -13,7 +13,7 @@ _PLAIN = "\x1b[0m"
 
 
 @dataclass
-class Job:
+class DemoJob:
     """One job in the display: its name, its PID at home, its current node and its completed rounds."""
 
     name: str
@@ -22,7 +22,7 @@ class Job:
     rounds: int = 0
 
 
-class View:
+class DemoView:
     """Draws `nodes` nodes and their jobs on standard output."""
 
     def __init__(self, nodes: int) -> None:
@@ -38,7 +38,7 @@ class View:
         print(text, flush=True)
         self._drawn_at = 0.0
 
-    def show(self, jobs: list[Job]) -> None:
+    def show(self, jobs: list[DemoJob]) -> None:
         """Update the display. On a terminal, redraws are limited to one per _REDRAW_S."""
         places = [job.node for job in jobs]
         if not self._live:

@@ -68,7 +68,7 @@ def _claim(name: str) -> None:
             raise FileExistsError(f"the cluster {name} exists already (omlab down --name {name} removes it)")
         directory.mkdir(mode=0o700)
         (directory / "root").mkdir()
-        (directory / "maker").write_text(json.dumps(vars(state.Process.of(os.getpid()))))
+        (directory / "maker").write_text(json.dumps(vars(state.LabProcess.of(os.getpid()))))
 
 
 def _answer(message: dict[str, Any]) -> None:
@@ -133,8 +133,8 @@ def _build(spec: dict[str, Any], nodes: dict[int, int]) -> None:
             raise RuntimeError(f"node {number} did not start: {report.decode() or 'it died'}")
         os.close(go)
         os.close(ready)
-    processes = {number: state.Process.of(pid) for number, pid in nodes.items()}
-    state.Lab(name, state.Process.of(os.getpid()), processes, spec["detached"]).save()
+    processes = {number: state.LabProcess.of(pid) for number, pid in nodes.items()}
+    state.Lab(name, state.LabProcess.of(os.getpid()), processes, spec["detached"]).save()
 
 
 def _fork_init(groups: list[Path]) -> int:

@@ -24,7 +24,7 @@ _POLL_S = 0.02
 class Node:
     """Node `number` of the cluster `lab`; `init` is its PID 1, `keeper_pid` the cluster's keeper."""
 
-    def __init__(self, lab: str, number: int, init: state.Process, keeper_pid: int) -> None:
+    def __init__(self, lab: str, number: int, init: state.LabProcess, keeper_pid: int) -> None:
         self.lab = lab
         self.number = number
         self.address = network.address(number)

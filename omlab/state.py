@@ -30,14 +30,14 @@ def lab_directory(name: str) -> Path:
 
 
 @dataclass(frozen=True)
-class Process:
+class LabProcess:
     """A process identity that is safe against PID reuse: PID and start time in clock ticks since boot."""
 
     pid: int
     start_ticks: int
 
     @classmethod
-    def of(cls, pid: int) -> "Process":
+    def of(cls, pid: int) -> "LabProcess":
         """The process that has this PID now. Raises ProcessLookupError when there is none."""
         return cls(pid, _start_ticks(pid))
 
@@ -64,8 +64,8 @@ class Lab:
     """A running cluster: its keeper, each node's init by node number, and whether it outlives its creator."""
 
     name: str
-    keeper: Process
-    nodes: dict[int, Process]
+    keeper: LabProcess
+    nodes: dict[int, LabProcess]
     detached: bool
 
     def save(self) -> None:
@@ -80,8 +80,8 @@ def load(name: str) -> Lab | None:
     """Load a cluster's record, whether or not it still runs. Returns None if it is missing or unreadable."""
     try:
         raw = json.loads((lab_directory(name) / "lab.json").read_text())
-        nodes = {int(number): Process(**process) for number, process in raw["nodes"].items()}
-        return Lab(raw["name"], Process(**raw["keeper"]), nodes, raw["detached"])
+        nodes = {int(number): LabProcess(**process) for number, process in raw["nodes"].items()}
+        return Lab(raw["name"], LabProcess(**raw["keeper"]), nodes, raw["detached"])
     except (OSError, ValueError, KeyError, TypeError):
         return None
 

@@ -21,7 +21,7 @@ from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
 from openmosixview.core.metrics_text import counters_text, metrics_text
 from openmosixview.json_requests import body_of, query_number, word
-from openmosixview.view import View
+from openmosixview.view import ViewState
 
 T = TypeVar("T")
 ORDERS = ("start", "stop", "checkpoint", "save")
@@ -30,7 +30,7 @@ ORDERS = ("start", "stop", "checkpoint", "save")
 class CollectorOrders:
     """Request handlers for /api/collector, /api/history and /metrics."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: ViewState) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:

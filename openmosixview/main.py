@@ -27,7 +27,7 @@ from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 from omprotocol.paths import Paths
 from openmosixview.collector.control import default_directory
 from openmosixview.command_line import parser_for, run_command
-from openmosixview.view import View
+from openmosixview.view import ViewState
 from openmosixview.web_app import make_app
 
 PORT = 8334
@@ -148,7 +148,7 @@ async def _serve_until_signalled(
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         loop.add_signal_handler(number, ended.set)
     paths = Paths.from_environment()
-    view = View(paths, (options.collector_directory or default_directory(paths)).absolute())
+    view = ViewState(paths, (options.collector_directory or default_directory(paths)).absolute())
     runner = web.AppRunner(make_app(view, frozenset(options.name)), access_log=None, shutdown_timeout=CLOSE_S)
     await runner.setup()
     try:

@@ -19,13 +19,13 @@ MAX_RUNNING = 64
 MAX_ENDED = 20
 
 Spawn = Callable[[Awaitable[None]], None]
-Ended = Callable[[dict[str, Any]], None]
+OnMoveEnded = Callable[[dict[str, Any]], None]
 
 
 class Moves:
     """Starts and tracks migrations. `spawn` starts a background task; `ended` is called when a migration ends."""
 
-    def __init__(self, client: ControlClient, live: Live, spawn: Spawn, ended: Ended) -> None:
+    def __init__(self, client: ControlClient, live: Live, spawn: Spawn, ended: OnMoveEnded) -> None:
         self._client = client
         self._live = live
         self._spawn = spawn

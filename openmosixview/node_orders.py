@@ -14,7 +14,7 @@ from aiohttp import web
 from omprotocol.errors import MosixError
 from openmosixview.core.cluster_figures import MAX_SPEED
 from openmosixview.json_requests import bad, body_of, path_number, whole, word
-from openmosixview.view import View
+from openmosixview.view import ViewState
 
 SWITCHES = ("stay", "lstay", "block", "quiet", "nomfs", "drain", "stopped")
 EVACUATIONS = ("expel", "bring", "drain", "stop")
@@ -41,7 +41,7 @@ DONE = {"expel": "guests sent away", "bring": "processes brought home", "drain":
 class NodeOrders:
     """Request handlers for /api/nodes."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: ViewState) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:

@@ -19,7 +19,7 @@ from omprotocol.process_rows import ProcessLook, ProcessRow
 from omprotocol.timeouts import scaled
 from openmosixview.control_client import ControlClient
 from openmosixview.live import Live
-from openmosixview.user import User
+from openmosixview.user import ViewUser
 
 REASONS_S = scaled(30.0)
 """Generous, because finding out why processes cannot move reads much of /proc on a busy node."""
@@ -45,7 +45,7 @@ class Listing:
 class ProcessLists:
     """Lists the cluster's processes on behalf of one user."""
 
-    def __init__(self, client: ControlClient, live: Live, user: User) -> None:
+    def __init__(self, client: ControlClient, live: Live, user: ViewUser) -> None:
         self._client = client
         self._live = live
         self._user = user

@@ -18,7 +18,7 @@ from omprotocol.process_page import MAX_ROWS, Wanted, is_helper, is_idle
 from omprotocol.process_rows import FIRST_ORDINARY_UID, ProcessRow, as_plain, owner_of, same_process
 from openmosixview.json_requests import bad, body_of, path_number, query_number, whole, word
 from openmosixview.process_lists import MAX_TOLD
-from openmosixview.view import View
+from openmosixview.view import ViewState
 
 MAX_PID = 2**22
 MAX_NODE = 65535
@@ -31,7 +31,7 @@ SIGNALS = {name: getattr(signal, name) for name in ("SIGTERM", "SIGKILL", "SIGST
 class ProcessOrders:
     """Request handlers for /api/processes, /api/guests and /api/drawn."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: ViewState) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:

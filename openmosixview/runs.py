@@ -117,7 +117,7 @@ def _flags(order: Mapping[str, Any], **flags: str) -> list[str]:
     return [flag for name, flag in flags.items() if order.get(name) is True]
 
 
-class Run:
+class StartedRun:
     """One started program. `node` is its target node in a parallel run, otherwise 0."""
 
     def __init__(self, number: int, words: list[str], node: int = 0) -> None:
@@ -153,17 +153,17 @@ class Run:
         return plain
 
 
-class Runs:
+class StartedRuns:
     """The programs started by this server."""
 
-    def __init__(self, spawn: Spawn, ended: Callable[[Run], None], mosrun: list[str] | None = None) -> None:
+    def __init__(self, spawn: Spawn, ended: Callable[[StartedRun], None], mosrun: list[str] | None = None) -> None:
         self._spawn = spawn
         self._ended = ended
         self._mosrun = mosrun_command() if mosrun is None else mosrun
         self._serial = itertools.count(1)
-        self._runs: dict[int, Run] = {}
+        self._runs: dict[int, StartedRun] = {}
 
-    def start(self, lines: Mapping[int, list[str]]) -> list[Run]:
+    def start(self, lines: Mapping[int, list[str]]) -> list[StartedRun]:
         """Start one program per entry of `lines` (key: node, or 0), either all or none. Raises MosixError `busy`."""
         running = sum(1 for run in self._runs.values() if run.is_running)
         if running + len(lines) > MAX_RUNNING:
@@ -173,13 +173,13 @@ class Runs:
             raise MosixError("busy", message)
         for number in [run.number for run in self._runs.values() if not run.is_running][:-MAX_KEPT]:
             del self._runs[number]
-        runs = [Run(next(self._serial), ["mosrun", *words], node) for node, words in lines.items()]
+        runs = [StartedRun(next(self._serial), ["mosrun", *words], node) for node, words in lines.items()]
         for run, words in zip(runs, lines.values(), strict=True):
             self._runs[run.number] = run
             self._spawn(self._watch(run, [*self._mosrun, *words]))
         return runs
 
-    def get(self, number: int) -> Run:
+    def get(self, number: int) -> StartedRun:
         """A run by number. Raises MosixError `no-such-run`."""
         run = self._runs.get(number)
         if run is None:
@@ -196,7 +196,7 @@ class Runs:
         if run.pid and run.status is None:
             _signal_group(run.pid, signal.SIGTERM)
 
-    async def _watch(self, run: Run, argv: list[str]) -> None:
+    async def _watch(self, run: StartedRun, argv: list[str]) -> None:
         try:
             process = await asyncio.create_subprocess_exec(
                 *argv,

@@ -15,7 +15,7 @@ ADMIN_GROUP = "openmosix"
 
 
 @dataclass(frozen=True)
-class User:
+class ViewUser:
     """The user of this process. `why_not` explains why administration is denied, and is empty if it is allowed."""
 
     uid: int
@@ -30,7 +30,7 @@ class User:
         return f"It belongs to {user_name(uid)}; you are {self.name}."
 
 
-def current_user() -> User:
+def current_user() -> ViewUser:
     """The user of this process. May block on the name service."""
     uid = os.geteuid()
     try:
@@ -40,4 +40,4 @@ def current_user() -> User:
     is_admin = uid == 0 or (admin_gid is not None and admin_gid in {os.getegid(), *os.getgroups()})
     name = user_name(uid)
     why_not = "" if is_admin else f"This needs root or the group {ADMIN_GROUP}; you are {name}."
-    return User(uid, name, is_admin, why_not)
+    return ViewUser(uid, name, is_admin, why_not)

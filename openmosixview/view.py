@@ -19,20 +19,20 @@ from openmosixview.control_client import ControlClient
 from openmosixview.live import Live
 from openmosixview.moves import Moves
 from openmosixview.process_lists import ProcessLists
-from openmosixview.runs import Run, Runs
+from openmosixview.runs import StartedRun, StartedRuns
 from openmosixview.sessions import Sessions
-from openmosixview.user import User, current_user
+from openmosixview.user import ViewUser, current_user
 
 COLLECTOR_PERIOD_S = 2.0
 
 
 @dataclass
-class View:
+class ViewState:
     """The state shared by all request handlers. Call `start` and `stop` from the same task."""
 
     paths: Paths
     collector_dir: Path
-    user: User = field(default_factory=current_user)
+    user: ViewUser = field(default_factory=current_user)
     mosrun: list[str] | None = None
     period_s: float = 1.0
 
@@ -43,7 +43,7 @@ class View:
         self.lists = ProcessLists(self.client, self.live, self.user)
         self.collector = CollectorControl(self.collector_dir)
         self.moves = Moves(self.client, self.live, self._spawn, self._move_ended)
-        self.runs = Runs(self._spawn, self._run_ended, self.mosrun)
+        self.runs = StartedRuns(self._spawn, self._run_ended, self.mosrun)
         self._tasks: asyncio.TaskGroup | None = None
         self._running: asyncio.Task[None] | None = None
         self.live.tell("user", {"name": self.user.name, "is_admin": self.user.is_admin, "why_not": self.user.why_not})
@@ -91,7 +91,7 @@ class View:
     def _move_ended(self, move: dict[str, Any]) -> None:
         self.said(move["message"], ok=move["state"] == "done")
 
-    def _run_ended(self, run: Run) -> None:
+    def _run_ended(self, run: StartedRun) -> None:
         if run.message:
             self.said(f"{run.command}: {run.message}", ok=False)
         elif run.status is not None and run.status < 0:

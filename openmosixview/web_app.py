@@ -21,7 +21,7 @@ from openmosixview.pages import add_pages
 from openmosixview.process_orders import ProcessOrders
 from openmosixview.runs import mosrun_words, parallel_words
 from openmosixview.version import VERSION
-from openmosixview.view import View
+from openmosixview.view import ViewState
 
 BODY_BYTES = 64 << 10
 """Maximum size of a request body."""
@@ -29,7 +29,7 @@ PING_S = 15.0
 """Interval between keep-alive messages on an idle event stream."""
 
 
-def make_app(view: View, names: frozenset[str] = frozenset()) -> web.Application:
+def make_app(view: ViewState, names: frozenset[str] = frozenset()) -> web.Application:
     """Build the application for `view`. It accepts the loopback host names and those in `names`."""
     guard = Guard(view.sessions, names)
     app = web.Application(middlewares=[guard.middleware, errors_as_json], client_max_size=BODY_BYTES)
@@ -51,7 +51,7 @@ def make_app(view: View, names: frozenset[str] = frozenset()) -> web.Application
 class _General:
     """Request handlers for the event stream, the About dialog, logout and running programs."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: ViewState) -> None:
         self._view = view
 
     def add_to(self, app: web.Application) -> None:

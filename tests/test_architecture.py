@@ -137,6 +137,47 @@ def test_every_module_can_be_imported() -> None:
     subprocess.run([sys.executable, "-c", f"import {', '.join(names)}"], cwd=ROOT, timeout=100, check=True)
 
 
+def type_definitions(source: str) -> dict[str, str]:
+    """The public types of a module: "class", or the text of an alias.  `Old = New` only keeps a released name."""
+    found = {}
+    for node in ast.parse(source).body:
+        if isinstance(node, ast.ClassDef):
+            found[node.name] = "class"
+        elif isinstance(node, ast.Assign | ast.AnnAssign) and isinstance(node.value, ast.Subscript | ast.BinOp):
+            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+            found[ast.unparse(target)] = ast.unparse(node.value).replace("msgspec.", "")
+    return {name: text for name, text in found.items() if re.fullmatch(r"[A-Z]\w*[a-z]\w*", name)}
+
+
+def ambiguous_names(sources: dict[str, str]) -> dict[str, list[str]]:
+    """The names of more than one type, with their modules.  The aliases of `migrated` are not compared."""
+    meanings: dict[str, dict[str, str]] = {}
+    for module, source in sources.items():
+        for name, text in type_definitions(source).items():
+            if text == "class" or not module.startswith("migrated."):
+                meanings.setdefault(name, {})[module] = module if text == "class" else text
+    return {name: sorted(places) for name, places in meanings.items() if len(set(places.values())) > 1}
+
+
+def test_one_name_means_one_type() -> None:
+    paths = [path for path in module_files() if path.stem != "alias_adapters" and not path.stem.endswith("_pb2")]
+    assert ambiguous_names({module_name(path): path.read_text() for path in paths}) == {}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_ambiguous"),
+    [
+        ("class Job: ...", "class Job: ...", True),
+        ("class Job: ...", "Job = int | str", True),
+        ("Job = list[int]", "Job = list[str]", True),
+        ("Job = list[int]", "Job = list[int]", False),
+        ("class _Job: ...", "class _Job: ...", False),
+    ],
+)
+def test_a_second_type_of_one_name_would_be_seen(first: str, second: str, is_ambiguous: bool) -> None:
+    assert bool(ambiguous_names({"one": first, "other": second})) is is_ambiguous
+
+
 def test_no_folder_of_migrated_is_crowded() -> None:
     sizes = Counter(path.parent for path in (ROOT / "migrated").rglob("*.py") if path.stem != "__init__")
     assert [str(folder) for folder, size in sizes.items() if size > FOLDER_FILES_MAX] == []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from balancer.draw import Draw
-from balancer.facts import Move, Stay, View
+from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
 from balancer.trace import Trace
 
@@ -36,7 +36,7 @@ class Policy(Protocol):
         """The gossip parameters this policy was designed for."""
         ...
 
-    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
+    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         """Choose a process and its targets, or give the reason why nothing moves."""
         ...
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from balancer.candidates import pair_reason, peer_reason
 from balancer.decay import CPUJOB, IOJOB
 from balancer.draw import Draw
-from balancer.facts import Move, ProcessFacts, Stay, View
+from balancer.facts import MoveTo, ProcessFacts, Stay, View
 from balancer.gossip import OPENMOSIX_PLAN
 from balancer.load import effective_load
 from balancer.memory import shortage_bytes
@@ -35,7 +35,7 @@ class MosixPolicy:
     compares = False
     plan = OPENMOSIX_PLAN
 
-    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
+    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         own = view.own
         mine = effective_load(own.local_load, _units(own.speed), own.cpus)
         peers = [peer for peer in view.peers if not peer_reason(peer, view.limits) and peer.mem_free > 0]
@@ -63,7 +63,7 @@ class MosixPolicy:
             return Stay("the process chosen is best off here", process.pid)
         places.sort()
         targets = tuple(node for _, node in places[: view.limits.tries])
-        return Move(process.pid, targets, "its time would be shorter there", gain=min(here_s - places[0][0], 1e6))
+        return MoveTo(process.pid, targets, "its time would be shorter there", gain=min(here_s - places[0][0], 1e6))
 
     def _pick(self, view: View, trace: Trace | None) -> ProcessFacts | None:
         own = view.own

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from balancer.draw import Draw
-from balancer.facts import Move, Stay, View
+from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
 from balancer.trace import Trace
 
@@ -17,7 +17,7 @@ class NonePolicy:
     compares = False
     plan = GossipPlan()
 
-    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
+    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         return Stay("balancing is off")
 
     def choose_place(

@@ -11,7 +11,7 @@ import math
 
 from balancer.candidates import peer_reason
 from balancer.draw import Draw
-from balancer.facts import Move, Stay, View
+from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
 from balancer.trace import Trace
 
@@ -25,7 +25,7 @@ class OpportunityPolicy:
     compares = False
     plan = GossipPlan(fan_out=2, window=1, oldest=0, push_pull=False, own_only=True)
 
-    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
+    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         own = view.own
         n = float(max(view.nodes, 2))
         scale = _power_above(view.peak_load)
@@ -69,7 +69,7 @@ class OpportunityPolicy:
                     best = (saved - added, process.pid, peer.node)
         if best is None:
             return Stay("no move lowers the sum of the opportunity costs")
-        return Move(best[1], (best[2],), "lowers the sum of the opportunity costs", gain=best[0])
+        return MoveTo(best[1], (best[2],), "lowers the sum of the opportunity costs", gain=best[0])
 
     def choose_place(
         self, view: View, rss_bytes: float, allowed: frozenset[int] | None, draw: Draw, trace: Trace | None

@@ -10,7 +10,7 @@ from __future__ import annotations
 from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.cost import share
 from balancer.draw import Draw
-from balancer.facts import Move, PeerFacts, ProcessFacts, Stay, View
+from balancer.facts import MoveTo, PeerFacts, ProcessFacts, Stay, View
 from balancer.gossip import GossipPlan
 from balancer.memory import slowdown
 from balancer.placement import place
@@ -34,7 +34,7 @@ class OursPolicy:
     compares = False
     plan = GossipPlan(urgent=True)
 
-    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
+    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         peers = [peer for peer in view.peers if self._is_candidate(view, peer, trace)]
         if not peers:
             return Stay("no other node has clearly more CPU time to spare")
@@ -58,7 +58,7 @@ class OursPolicy:
             targets += [node for _, node in rest[: limits.tries - len(targets)]]
         why = f"saves {gain:.2f} s of waiting over its expected life"
         step = "paging" if _paging(view) else "load"
-        return Move(process.pid, tuple(targets), why, step, gain)
+        return MoveTo(process.pid, tuple(targets), why, step, gain)
 
     @staticmethod
     def _is_candidate(view: View, peer: PeerFacts, trace: Trace | None) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from balancer.candidates import peer_reason
 from balancer.cost import share
 from balancer.draw import Draw
-from balancer.facts import Move, Stay, View
+from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
 from balancer.memory import fits
 from balancer.trace import Trace
@@ -20,7 +20,7 @@ class BestInViewPolicy:
     compares = False
     plan = GossipPlan(window=32, oldest=0, push_pull=False)
 
-    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
+    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         return Stay("processes stay where they started")
 
     def choose_place(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from balancer.draw import Draw
-from balancer.facts import Move, Stay, View
+from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
 from balancer.trace import Trace
 
@@ -20,7 +20,7 @@ class TwoChoicesPolicy:
     compares = True
     plan = GossipPlan()
 
-    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> Move | Stay:
+    def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         return Stay("processes stay where they started")
 
     def choose_place(

@@ -16,7 +16,7 @@ from balancer.draw import Draw
 from balancer.events import Command, GuestArrived, MoveEnded, ProcessesEnded, StartMove, TickSoon
 from balancer.simulate.cluster import Simulation
 from balancer.simulate.machine import Job
-from balancer.simulate.streams import MB, Arrival, lognormal
+from balancer.simulate.streams import MB, StreamJob, lognormal
 from balancer.simulate.world import World
 
 START_S = 3.0  # by then the nodes know each other
@@ -54,7 +54,7 @@ class BatchSimulation(Simulation):
     """One batch, started on node 1. A move takes `world.fixed_cost_s` and more for memory in CPU time on each node."""
 
     def __init__(self, world: World, batch: Batch, policy: str, seed: int) -> None:
-        arrivals = [Arrival(_NOT_YET_S, size_s, batch.rss_bytes, 1) for size_s in batch.sizes_s]
+        arrivals = [StreamJob(_NOT_YET_S, size_s, batch.rss_bytes, 1) for size_s in batch.sizes_s]
         super().__init__(msgspec.structs.replace(world, places=False), arrivals, policy, seed)
         self._batch = batch
         self._away = {node: {} for node in self.machines}

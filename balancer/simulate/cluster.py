@@ -18,8 +18,8 @@ from balancer.events import (
     AnswerLease,
     AskLease,
     AwaySample,
+    BalancerEvent,
     Command,
-    Event,
     GuestArrived,
     HoldProcess,
     LeaseAnswered,
@@ -42,7 +42,7 @@ from balancer.settings import Settings
 from balancer.simulate.machine import Job, Machine
 from balancer.simulate.network import Network
 from balancer.simulate.outages import Outages
-from balancer.simulate.streams import Arrival
+from balancer.simulate.streams import StreamJob
 from balancer.simulate.world import Outage, World, clock_error_s, spoken
 from balancer.speed import STANDARD_SPEED
 
@@ -57,7 +57,7 @@ class Simulation:
     def __init__(
         self,
         world: World,
-        stream: Sequence[Arrival],
+        stream: Sequence[StreamJob],
         policy: str,
         seed: int,
         *,
@@ -308,7 +308,7 @@ class Simulation:
 
     # Commands ----------------------------------------------------------------------------------------------------
 
-    def feed(self, node: int, event: Event) -> None:
+    def feed(self, node: int, event: BalancerEvent) -> None:
         """Give an event to a node's core, and carry out the resulting commands and all that follow from them."""
         queue = self._queue
         busy = bool(queue)
@@ -362,7 +362,7 @@ class Simulation:
         if gone:
             self._handle(node, ProcessesEnded(gone))
 
-    def _handle(self, node: int, event: Event) -> list[Command]:
+    def _handle(self, node: int, event: BalancerEvent) -> list[Command]:
         return self.cores[node].handle(event, self.now + clock_error_s(self.world, node, self.now))
 
     def _ask(self, node: int, command: AskLease) -> None:

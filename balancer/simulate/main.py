@@ -23,8 +23,8 @@ from balancer.simulate.batches import BATCHES, Speedup, speedup
 from balancer.simulate.figures import interval, mean
 from balancer.simulate.outcome import Outcome, outcome
 from balancer.simulate.plot import line_chart
-from balancer.simulate.scenarios import SCENARIOS, Options, prepare, simulate
-from balancer.simulate.targets import TARGETS, Check, Effort, Target
+from balancer.simulate.scenarios import SCENARIOS, ScenarioOptions, prepare, simulate
+from balancer.simulate.targets import TARGETS, Effort, Target, TargetCheck
 
 _COLUMNS = (
     ("slowdown", "slowdown", 3),
@@ -138,7 +138,7 @@ def _scenario(options: argparse.Namespace) -> int:
     series: dict[str, list[tuple[float, float]]] = {policy: [] for policy in policies}
     results: list[dict[str, object]] = []
     for rho in options.rho:
-        settings = Options(
+        settings = ScenarioOptions(
             options.nodes,
             rho,
             options.seconds,
@@ -250,7 +250,7 @@ def _target(options: argparse.Namespace, targets: Mapping[str, Target]) -> int:
 
 def _measure(options: argparse.Namespace, targets: Mapping[str, Target], effort: Effort) -> int:
     names = list(targets) if options.name == "all" else [options.name]
-    checks: list[tuple[str, Check]] = []
+    checks: list[tuple[str, TargetCheck]] = []
     for name in names:
         for check in targets[name](effort, lambda text: print(f"  {text}", file=sys.stderr, flush=True)):
             checks.append((name, check))
@@ -262,7 +262,7 @@ def _measure(options: argparse.Namespace, targets: Mapping[str, Target], effort:
     return 0 if all(check.passed for _, check in checks) else 1
 
 
-def _print_check(name: str, check: Check) -> None:
+def _print_check(name: str, check: TargetCheck) -> None:
     value = check.value
     sign = ">=" if check.at_least else "<="
     verdict = "reached" if check.passed else "MISSED"

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Protocol
 
-from balancer.events import Event, MembersChanged
+from balancer.events import BalancerEvent, MembersChanged
 from balancer.simulate.machine import Machine
 from balancer.simulate.network import Network
 from balancer.simulate.world import Outage, World
@@ -23,7 +23,7 @@ class _Simulation(Protocol):
     def at(self, when: float, action: Callable[[], None]) -> None: ...
     def kill(self, node: int) -> None: ...
     def revive(self, node: int) -> None: ...
-    def feed(self, node: int, event: Event) -> None: ...
+    def feed(self, node: int, event: BalancerEvent) -> None: ...
 
 
 class Outages:

@@ -16,7 +16,7 @@ from balancer.simulate.cluster import Simulation
 from balancer.simulate.streams import (
     AMIR_MACHINES,
     MB,
-    Arrival,
+    StreamJob,
     amir_stream,
     burst_stream,
     memory_stream,
@@ -28,7 +28,7 @@ from balancer.simulate.world import Outage, World
 PAGING = Limits(overcommit=True)
 
 
-class Options(msgspec.Struct, frozen=True):
+class ScenarioOptions(msgspec.Struct, frozen=True):
     """What can be varied in a scenario."""
 
     nodes: int = 16
@@ -46,12 +46,12 @@ class Scenario(msgspec.Struct, frozen=True):
     """A prepared scenario, good for a run of any policy."""
 
     world: World
-    stream: tuple[Arrival, ...]
+    stream: tuple[StreamJob, ...]
     outages: tuple[Outage, ...] = ()
     limits: Limits = DEFAULT_LIMITS
 
 
-def _world(options: Options, speeds: tuple[float, ...], **more: object) -> World:
+def _world(options: ScenarioOptions, speeds: tuple[float, ...], **more: object) -> World:
     base = World(
         speeds,
         fixed_cost_s=options.fixed_cost_s,
@@ -63,23 +63,23 @@ def _world(options: Options, speeds: tuple[float, ...], **more: object) -> World
     return msgspec.structs.replace(base, **more)
 
 
-def _equal(options: Options, seed: int) -> Scenario:
+def _equal(options: ScenarioOptions, seed: int) -> Scenario:
     speeds = (1.0,) * options.nodes
     return Scenario(_world(options, speeds), tuple(pareto_stream(seed, speeds, options.rho, options.seconds)))
 
 
-def _speeds(options: Options, seed: int) -> Scenario:
+def _speeds(options: ScenarioOptions, seed: int) -> Scenario:
     speeds = tuple((1.0, 2.0, 4.0)[i % 3] for i in range(options.nodes))
     return Scenario(_world(options, speeds), tuple(pareto_stream(seed, speeds, options.rho, options.seconds)))
 
 
-def _skewed(options: Options, seed: int) -> Scenario:
+def _skewed(options: ScenarioOptions, seed: int) -> Scenario:
     speeds = (1.0,) * options.nodes
     stream = pareto_stream(seed, speeds, options.rho, options.seconds, skew=0.5)
     return Scenario(_world(options, speeds), tuple(stream))
 
 
-def _amir(options: Options, seed: int) -> Scenario:
+def _amir(options: ScenarioOptions, seed: int) -> Scenario:
     world = World(
         tuple(speed for speed, _ in AMIR_MACHINES),
         memory=tuple(megabytes * MB / USABLE for _, megabytes in AMIR_MACHINES),
@@ -89,17 +89,17 @@ def _amir(options: Options, seed: int) -> Scenario:
     return Scenario(world, tuple(amir_stream(seed)), limits=PAGING)
 
 
-def _burst(options: Options, seed: int) -> Scenario:
+def _burst(options: ScenarioOptions, seed: int) -> Scenario:
     return Scenario(_world(options, (1.0,) * options.nodes), tuple(burst_stream(3 * options.nodes, 10.0)))
 
 
-def _memory(options: Options, seed: int) -> Scenario:
+def _memory(options: ScenarioOptions, seed: int) -> Scenario:
     size = 1000 * MB
     world = _world(options, (1.0,) * options.nodes, memory=(size,) * options.nodes)
     return Scenario(world, tuple(memory_stream(seed, options.nodes, size, 8, 20.0)))
 
 
-def _churn(options: Options, seed: int) -> Scenario:
+def _churn(options: ScenarioOptions, seed: int) -> Scenario:
     base = _equal(options, seed)
     step = options.seconds / 8
     outages = tuple(
@@ -108,25 +108,25 @@ def _churn(options: Options, seed: int) -> Scenario:
     return msgspec.structs.replace(base, outages=outages)
 
 
-def _partition(options: Options, seed: int) -> Scenario:
+def _partition(options: ScenarioOptions, seed: int) -> Scenario:
     base = _equal(options, seed)
     half = tuple(range(1, options.nodes // 2 + 1))
     third = options.seconds / 3
     return msgspec.structs.replace(base, outages=(Outage(third, 2 * third, half, "cut"),))
 
 
-def _liar(options: Options, seed: int) -> Scenario:
+def _liar(options: ScenarioOptions, seed: int) -> Scenario:
     base = _equal(options, seed)
     return msgspec.structs.replace(base, world=msgspec.structs.replace(base.world, liars=(options.nodes,)))
 
 
-def _nonsense(options: Options, seed: int) -> Scenario:
+def _nonsense(options: ScenarioOptions, seed: int) -> Scenario:
     base = _equal(options, seed)
     world = msgspec.structs.replace(base.world, babblers=(options.nodes,), jumpers=(options.nodes - 1,))
     return msgspec.structs.replace(base, world=world)
 
 
-def _stopped(options: Options, seed: int) -> Scenario:
+def _stopped(options: ScenarioOptions, seed: int) -> Scenario:
     """Daemons starved of CPU: one node in eight at any time, each for 1 to 4 s."""
     base = _equal(options, seed)
     draw = Draw(seed)
@@ -138,14 +138,14 @@ def _stopped(options: Options, seed: int) -> Scenario:
     return msgspec.structs.replace(base, outages=tuple(outages))
 
 
-def _flapping(options: Options, seed: int) -> Scenario:
+def _flapping(options: ScenarioOptions, seed: int) -> Scenario:
     base = _equal(options, seed)
     outages = tuple(Outage(5.0 + i, 5.5 + i, (options.nodes,)) for i in range(int(options.seconds) - 10))
     world = msgspec.structs.replace(base.world, detect_s=0.2)
     return msgspec.structs.replace(base, world=world, outages=outages)
 
 
-SCENARIOS: dict[str, tuple[Callable[[Options, int], Scenario], str]] = {
+SCENARIOS: dict[str, tuple[Callable[[ScenarioOptions, int], Scenario], str]] = {
     "amir": (_amir, "six unequal machines, the job stream of Amir et al. 2000; moves are free"),
     "equal": (_equal, "equal nodes, Poisson arrivals of bounded Pareto jobs"),
     "speeds": (_speeds, "the same with speeds 1:2:4"),
@@ -161,7 +161,7 @@ SCENARIOS: dict[str, tuple[Callable[[Options, int], Scenario], str]] = {
 }
 
 
-def prepare(name: str, options: Options, seed: int) -> Scenario:
+def prepare(name: str, options: ScenarioOptions, seed: int) -> Scenario:
     """Build the named scenario, or raise ValueError listing the valid names."""
     if name not in SCENARIOS:
         raise ValueError(f"no scenario {name!r}; there are {', '.join(SCENARIOS)}")
@@ -186,3 +186,7 @@ def simulate(scenario: Scenario, policy: str, seed: int, window: int = 0) -> Sim
     )
     simulation.run()
     return simulation
+
+
+# Released names.
+Options = ScenarioOptions

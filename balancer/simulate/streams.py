@@ -16,7 +16,7 @@ from balancer.draw import Draw
 MB = 1e6
 
 
-class Arrival(msgspec.Struct, frozen=True, gc=False):
+class StreamJob(msgspec.Struct, frozen=True, gc=False):
     """One job of a stream."""
 
     at_s: float
@@ -56,7 +56,7 @@ def pareto_stream(
     low_s: float = 0.1,
     high_s: float = 5000.0,
     median_rss: float = 16 * MB,
-) -> list[Arrival]:
+) -> list[StreamJob]:
     """Poisson arrivals that load all nodes together to `rho`; sizes bounded Pareto, memory lognormal.
 
     With `skew` = 0 homes are uniform, otherwise node i gets a share proportional to i ** -skew.
@@ -69,14 +69,14 @@ def pareto_stream(
     for i in range(nodes):
         total += (i + 1) ** -skew
         bounds.append(total)
-    stream: list[Arrival] = []
+    stream: list[StreamJob] = []
     at = exponential(draw, gap_s)
     while at < horizon_s:
         size = bounded_pareto(draw, low_s, high_s)
         rss = min(lognormal(draw, median_rss, 1.0), 2000 * MB)
         where = draw.random() * total
         home = 1 + (int(where) if skew == 0 else _first_above(bounds, where))
-        stream.append(Arrival(at, size, rss, home))
+        stream.append(StreamJob(at, size, rss, home))
         at += exponential(draw, gap_s)
     return stream
 
@@ -99,14 +99,14 @@ AMIR_MEMORY = 64.0
 AMIR_HORIZON_S = 1000.0
 
 
-def amir_stream(seed: int, rate_per_s: float = 0.1) -> list[Arrival]:
+def amir_stream(seed: int, rate_per_s: float = 0.1) -> list[StreamJob]:
     """One run of the workload of Amir et al.
 
     A job needs 2/r CPU seconds and (1/m) % of the largest memory, with r and m uniform on (0, 1). 5 % of the jobs need
     20/r seconds, in 1 to 20 parallel parts. Parts start on the machines round robin, as with PVM.
     """
     draw = Draw(seed)
-    stream: list[Arrival] = []
+    stream: list[StreamJob] = []
     turn = 0
     at = exponential(draw, 1 / rate_per_s)
     while at < AMIR_HORIZON_S:
@@ -115,20 +115,24 @@ def amir_stream(seed: int, rate_per_s: float = 0.1) -> list[Arrival]:
         rss = AMIR_MEMORY * MB * min(1.0, 0.01 / (1 - draw.random()))
         parts = 1 + draw.below(20) if parallel else 1
         for _ in range(parts):
-            stream.append(Arrival(at, size / parts, rss, 1 + turn % len(AMIR_MACHINES)))
+            stream.append(StreamJob(at, size / parts, rss, 1 + turn % len(AMIR_MACHINES)))
             turn += 1
         at += exponential(draw, 1 / rate_per_s)
     return stream
 
 
-def burst_stream(jobs: int, size_s: float, home: int = 1, rss_bytes: float = 4 * MB) -> list[Arrival]:
+def burst_stream(jobs: int, size_s: float, home: int = 1, rss_bytes: float = 4 * MB) -> list[StreamJob]:
     """Equal jobs, all started on one node at once ("awk loops")."""
-    return [Arrival(1.0 + 0.001 * i, size_s, rss_bytes, home) for i in range(jobs)]
+    return [StreamJob(1.0 + 0.001 * i, size_s, rss_bytes, home) for i in range(jobs)]
 
 
-def memory_stream(seed: int, nodes: int, mem_total: float, jobs: int, size_s: float) -> list[Arrival]:
+def memory_stream(seed: int, nodes: int, mem_total: float, jobs: int, size_s: float) -> list[StreamJob]:
     """Jobs that together need 130 % of one node's memory, all started there."""
     draw = Draw(seed)
     sizes = [0.5 + draw.random() for _ in range(jobs)]
     scale = 1.3 * mem_total / sum(sizes)
-    return [Arrival(1.0 + 0.2 * i, size_s, sizes[i] * scale, 1) for i in range(jobs)]
+    return [StreamJob(1.0 + 0.2 * i, size_s, sizes[i] * scale, 1) for i in range(jobs)]
+
+
+# Released names.
+Arrival = StreamJob

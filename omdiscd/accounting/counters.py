@@ -15,7 +15,7 @@ MAX_ROWS = 2000
 """Keeps the answer to another node within one frame. Further rows are added up in `OTHERS`."""
 
 
-class Key(NamedTuple):
+class CounterKey(NamedTuple):
     """Processes of user `uid` from node `home`; `node` is the destination or the host, 0 if there was none."""
 
     uid: int
@@ -23,11 +23,11 @@ class Key(NamedTuple):
     node: int
 
 
-OTHERS = Key(-1, 0, 0)
+OTHERS = CounterKey(-1, 0, 0)
 
 
-class Row(msgspec.Struct):
-    """The counts for one `Key`. `failures` is by error code."""
+class CounterRow(msgspec.Struct):
+    """The counts for one `CounterKey`. `failures` is by error code."""
 
     uid: int
     home: int
@@ -41,7 +41,7 @@ class Snapshot(msgspec.Struct):
     """The counters as stored. `since`: Unix time; `charged`: CPU seconds counted so far, by migration id of a guest."""
 
     since: float
-    rows: list[Row] = []
+    rows: list[CounterRow] = []
     charged: dict[str, float] = {}
 
 
@@ -50,11 +50,11 @@ class Counters:
 
     def __init__(self, stored: Snapshot) -> None:
         self._since = stored.since
-        self._rows = {Key(row.uid, row.home, row.node): row for row in stored.rows}
+        self._rows = {CounterKey(row.uid, row.home, row.node): row for row in stored.rows}
         self._charged = stored.charged
         self.changes = 0
 
-    def count_move(self, key: Key, failure: str = "") -> None:
+    def count_move(self, key: CounterKey, failure: str = "") -> None:
         """Count one move, or one that failed with the error code `failure`."""
         row = self._row(key)
         if failure:
@@ -62,7 +62,7 @@ class Counters:
         else:
             row.moves += 1
 
-    def charge(self, guests: Mapping[str, tuple[Key, float]]) -> None:
+    def charge(self, guests: Mapping[str, tuple[CounterKey, float]]) -> None:
         """Count new CPU time. `guests`: all guests by migration id, with their CPU seconds since they arrived."""
         before, self._charged = self._charged, {}
         for name, (key, cpu_s) in guests.items():
@@ -75,8 +75,8 @@ class Counters:
         """The present state; it shares its rows with the counters."""
         return Snapshot(self._since, list(self._rows.values()), self._charged)
 
-    def _row(self, key: Key) -> Row:
+    def _row(self, key: CounterKey) -> CounterRow:
         self.changes += 1
         if key not in self._rows and len(self._rows) >= MAX_ROWS:
             key = OTHERS
-        return self._rows.setdefault(key, Row(*key))
+        return self._rows.setdefault(key, CounterRow(*key))

@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 
 from omdiscd.accounting import store
-from omdiscd.accounting.counters import Counters, Key, Row
+from omdiscd.accounting.counters import CounterKey, CounterRow, Counters
 from omdiscd.balancing.guest_groups import guest_cpu_s
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.attempt import Attempt
@@ -33,13 +33,13 @@ class NodeCounts(msgspec.Struct):
     """What one node has counted since the Unix time `since`."""
 
     since: float
-    rows: list[Row]
+    rows: list[CounterRow]
 
 
 class Accounting:
     """The accounting service (see `omdiscd.cluster.service.Service`)."""
 
-    def __init__(self, node: Node, migration: Migration) -> None:
+    def __init__(self, node: ThisNode, migration: Migration) -> None:
         self._node = node
         self._migration = migration
         self._counters = Counters(store.load(node.paths.state_dir))
@@ -76,13 +76,13 @@ class Accounting:
         own = self._node.number
         # A user can request any node number, so only real nodes get a row.
         is_known = attempt.target == own or self._node.member(attempt.target) is not None
-        self._counters.count_move(Key(attempt.uid, own, attempt.target if is_known else 0), attempt.cause)
+        self._counters.count_move(CounterKey(attempt.uid, own, attempt.target if is_known else 0), attempt.cause)
 
     def _sample_guests(self) -> None:
         own = self._node.number
         self._counters.charge(
             {
-                guest.migration_id: (Key(guest.uid, guest.home, own), guest_cpu_s(guest.host_pid))
+                guest.migration_id: (CounterKey(guest.uid, guest.home, own), guest_cpu_s(guest.host_pid))
                 for guest in self._migration.service.guests()
                 if guest.home != own and guest.host_pid
             }

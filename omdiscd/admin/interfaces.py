@@ -12,7 +12,7 @@ from typing import Any, Literal, Protocol
 from migrated.core.hints import NO_HINTS, Hints
 from omprotocol.errors import EXIT_FAILED, MosixError
 
-Destination = int | Literal["home", "balance"]
+MoveTarget = int | Literal["home", "balance"]
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
@@ -45,7 +45,7 @@ class ProcessAway:
     members: tuple[int, ...] = ()
 
     @property
-    def family(self) -> tuple[int, ...]:
+    def tree(self) -> tuple[int, ...]:
         """The PIDs of the process and its descendants."""
         return (self.pid, *self.members)
 
@@ -79,12 +79,10 @@ class MigrationControl(Protocol):
     async def usage(self, pid: int) -> Usage | None:
         """The usage of a migrated process on its host, or None if unknown. Applies its own timeout."""
 
-    async def move(
-        self, pid: int, to: Destination, progress: Progress, hints: Hints | None = None
-    ) -> Mapping[str, Any]:
+    async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         """Move a process whose home is here. Returns when it runs there. Raises MosixError; cancellable."""
 
-    async def send_guest(self, pid: int, to: Destination, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
         """Ask the guest's home node to move it. Returns the report of `move` once it has left. Raises MosixError."""
 
 
@@ -106,12 +104,10 @@ class NoMigration:
     async def usage(self, pid: int) -> Usage | None:
         return None
 
-    async def move(
-        self, pid: int, to: Destination, progress: Progress, hints: Hints | None = None
-    ) -> Mapping[str, Any]:
+    async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         raise MosixError("no-migration", "Migration is not available on this node.", EXIT_FAILED)
 
-    async def send_guest(self, pid: int, to: Destination, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
         raise MosixError("no-migration", "Migration is not available on this node.", EXIT_FAILED)
 
 

@@ -51,7 +51,7 @@ class NodeFacts:
     status: int
 
 
-class Heard(Protocol):
+class HeardFacts(Protocol):
     """A node's gossiped facts. `born` is when they were measured, in this node's monotonic seconds."""
 
     @property
@@ -107,14 +107,14 @@ class NodeQueries:
         self._cache: dict[int, tuple[float, NodeFacts | None]] = {}
         self._query_locks: dict[int, asyncio.Lock] = {}
         self._slots = asyncio.Semaphore(ASKED_AT_ONCE)
-        self._heard: Callable[[int], Heard | None] = lambda _node: None
+        self._heard: Callable[[int], HeardFacts | None] = lambda _node: None
         self._changed_at: dict[int, float] = {}
 
     def use_load(self, load: LoadSource) -> None:
         """Replace the source of this node's load."""
         self._load = load
 
-    def hear_from(self, heard: Callable[[int], Heard | None]) -> None:
+    def hear_from(self, heard: Callable[[int], HeardFacts | None]) -> None:
         """Set the function that returns a node's latest gossiped facts."""
         self._heard = heard
 

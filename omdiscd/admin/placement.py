@@ -13,7 +13,7 @@ from collections.abc import Awaitable
 
 from omdiscd.admin import process_facts
 from omdiscd.admin.evacuation import nobody_listens
-from omdiscd.admin.interfaces import Destination, MigrationControl
+from omdiscd.admin.interfaces import MigrationControl, MoveTarget
 from omdiscd.admin.processes import not_yours
 from omdiscd.control.registry import Caller
 from omdiscd.core.admin_process import ProcessIdentity
@@ -35,7 +35,7 @@ class Placement:
         self._waiting = 0
         self._results: dict[int, tuple[int, asyncio.Future[str]]] = {}
 
-    def begin(self, who: ProcessIdentity, before: str, to: Destination) -> Awaitable[None]:
+    def begin(self, who: ProcessIdentity, before: str, to: MoveTarget) -> Awaitable[None]:
         """Register a placement for `result`, and return the awaitable that performs it (`after_exec`)."""
         result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         if to != "balance":
@@ -62,7 +62,7 @@ class Placement:
             raise not_yours(pid)
         return await asyncio.shield(result)
 
-    async def after_exec(self, who: ProcessIdentity, before: str, to: Destination) -> str:
+    async def after_exec(self, who: ProcessIdentity, before: str, to: MoveTarget) -> str:
         """Wait until the process runs another image than `before`, then move it.
 
         Returns why it stays at home, which is also logged; "" when it has moved or ended.

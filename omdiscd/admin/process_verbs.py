@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any
 
 from omdiscd.admin import process_facts
-from omdiscd.admin.interfaces import Destination
+from omdiscd.admin.interfaces import MoveTarget
 from omdiscd.admin.processes import ProcessSettings
 from omdiscd.admin.verbs import whole
 from omdiscd.control.registry import Caller, Registry
@@ -32,7 +32,7 @@ SIGNALS = {name: getattr(signal, name) for name in ("SIGTERM", "SIGKILL", "SIGST
 class ProcessVerbs:
     """The verbs process.table, process.renice, process.signal and guest.send."""
 
-    def __init__(self, processes: ProcessSettings, send_guest: Callable[[int, Destination], None]) -> None:
+    def __init__(self, processes: ProcessSettings, send_guest: Callable[[int, MoveTarget], None]) -> None:
         self._processes = processes
         self._send_guest = send_guest
         self._sampler = ProcessLook()

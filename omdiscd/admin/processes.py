@@ -87,7 +87,7 @@ class ProcessSettings:
     def where(self, pid: int) -> int:
         """Node on which the process runs; 0 is here. Raises MosixError `no-such-process`."""
         for process in self._migration.away():
-            if pid in process.family:
+            if pid in process.tree:
                 return process.node
         process_facts.read_stat(pid)
         return 0
@@ -104,7 +104,7 @@ class ProcessSettings:
         For a guest, `guest` is its home node and `home_pid` its PID there. `jail_of` is that home node for every
         process in a guest's jail. The cantmove reasons are collected in a thread, because that reads much of /proc.
         """
-        away = {pid: process for process in self._migration.away() for pid in process.family}
+        away = {pid: process for process in self._migration.away() for pid in process.tree}
         locked = self._locked()
         guests = {guest.pid: guest for guest in self._migration.guests()}
         no_jail = ("", process_facts.pid_namespace(os.getpid()))

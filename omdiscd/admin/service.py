@@ -13,7 +13,7 @@ from pathlib import Path
 from migrated.daemon.refusal import refusal
 from omdiscd.admin import process_facts
 from omdiscd.admin.evacuation import Evacuation, nobody_listens
-from omdiscd.admin.interfaces import ClusterView, Destination, LoadSource, MigrationControl, Progress
+from omdiscd.admin.interfaces import ClusterView, LoadSource, MigrationControl, MoveTarget, Progress
 from omdiscd.admin.machine import RunQueueLoad, measured_speed
 from omdiscd.admin.nodes import NodeQueries, no_response, not_configured
 from omdiscd.admin.placement import Placement
@@ -137,7 +137,7 @@ class AdminService:
         self.change("stopped", True)
         return await self._evacuation.expel(progress) + await self._evacuation.bring(progress)
 
-    def start_move(self, pid: int, to: Destination) -> None:
+    def start_move(self, pid: int, to: MoveTarget) -> None:
         """Start moving a local process in the background; the result is logged.
 
         Raises MosixError for failures known in advance: `unmovable`, `no-such-node`, `no-such-process`.
@@ -153,14 +153,14 @@ class AdminService:
 
         self._spawn(_log_error(move(), pid))
 
-    def start_move_of_guest(self, pid: int, to: Destination) -> None:
+    def start_move_of_guest(self, pid: int, to: MoveTarget) -> None:
         """Start moving a guest in the background; the result is logged. Raises MosixError."""
         self._check_destination(to)
         if all(guest.pid != pid for guest in self.migration.guests()):
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
         self._spawn(_log_error(self.migration.send_guest(pid, to), pid))
 
-    def start_placement(self, pid: int, to: Destination) -> None:
+    def start_placement(self, pid: int, to: MoveTarget) -> None:
         """Move the process once it has exec'd its program. Raises MosixError for a node that is not there."""
         self._check_destination(to)
         if isinstance(to, int) and not self.cluster.is_up(to):
@@ -214,7 +214,7 @@ class AdminService:
 
         return self._tasks.create_task(owned(), name="admin move")
 
-    def _check_destination(self, to: Destination) -> None:
+    def _check_destination(self, to: MoveTarget) -> None:
         if isinstance(to, int) and self.cluster.address_of(to) is None:
             raise not_configured(to)
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from ipaddress import AddressValueError, IPv4Address
 from typing import Any
 
-from omdiscd.admin.interfaces import Destination, Progress
+from omdiscd.admin.interfaces import MoveTarget, Progress
 from omdiscd.admin.nodes import FACTS_VERB, not_configured
 from omdiscd.admin.service import AdminService
 from omdiscd.control.registry import Caller, Registry
@@ -160,7 +160,7 @@ class AdminVerbs:
     async def _process_place(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = whole(args, "pid", caller.pid) or caller.pid
         self._service.processes.check_owner(pid, caller.uid, caller.is_admin)
-        to: Destination = "balance" if args.get("to") == "balance" else whole(args, "to")
+        to: MoveTarget = "balance" if args.get("to") == "balance" else whole(args, "to")
         self._service.start_placement(pid, to)
         return {"pid": pid}
 

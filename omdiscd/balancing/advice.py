@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from balancer.events import Event, Place, PlaceWanted
+from balancer.events import BalancerEvent, Place, PlaceWanted
 from balancer.node import BalancerCore
 from balancer.speed import relative_speed
 from migrated.core.hints import NO_HINTS, Hints
@@ -37,7 +37,7 @@ class Advice:
         core: BalancerCore,
         administration: AdminService,
         migration: MigrationControl,
-        feed: Callable[[Event], None],
+        feed: Callable[[BalancerEvent], None],
         notice_ends: Callable[[], None],
     ) -> None:
         self._core = core

@@ -15,7 +15,7 @@ KEPT = 0.7
 ENOUGH = 0.75
 
 
-class Delivery:
+class CpuDelivery:
     """A moving average of CPU time received against CPU time due. One per daemon."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ import msgspec
 from balancer.node import BalancerCore
 from omdiscd.admin import process_facts
 from omdiscd.balancing.facts import ProcessFactsOfHere
-from omdiscd.cluster.node import Node
+from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
@@ -44,7 +44,7 @@ class Explaining:
     def __init__(
         self,
         core: BalancerCore,
-        node: Node,
+        node: ThisNode,
         migration: Migration,
         facts: ProcessFactsOfHere | bool | None = None,
         why_off: Callable[[], str] | None = None,
@@ -70,7 +70,7 @@ class Explaining:
 
     async def _explain(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid, node = _parse_args(args)
-        away = next((process for process in self._migration.away() if pid in process.family), None)
+        away = next((process for process in self._migration.away() if pid in process.tree), None)
         if away is None:
             identity = process_facts.read_stat(pid).identity
             here = self._explain_local(pid, node)

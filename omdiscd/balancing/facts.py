@@ -21,19 +21,18 @@ from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Select
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.local_calls import LocalCalls
-from omdiscd.balancing.programs import (
-    DesktopClients,
+from omdiscd.balancing.programs import DesktopClients, control_group
+from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
+from omdiscd.core.admin_process import ProcessRules
+from omdiscd.io.program_keys import (
     arguments_key,
     arguments_of,
-    control_group,
     is_worker_without_semaphores,
     program_key,
     program_names,
     program_of,
     spawner_arguments,
 )
-from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
-from omdiscd.core.admin_process import ProcessRules
 from omdiscd.migration.recalls import Recalls
 from omprotocol.errors import MosixError
 
@@ -106,7 +105,7 @@ class ProcessFactsOfHere:
         """
         self._failed.forget_changed(_program, now)
         guests = self._guests
-        away = {pid for entry in self._migration.away() for pid in entry.family}
+        away = {pid for entry in self._migration.away() for pid in entry.tree}
         uptime = uptime_s()
         seen = [entry for entry in self._sampler.sweep(now, self._held) if entry.pid not in away]
         alive = {(entry.pid, entry.start_ticks, entry.command) for entry in seen}

@@ -15,9 +15,9 @@ import msgspec
 
 from balancer.events import (
     AskLease,
+    BalancerEvent,
     BringHome,
     Command,
-    Event,
     HoldProcess,
     LeaseAnswered,
     MoveEnded,
@@ -33,7 +33,7 @@ from migrated.probe.status import read_facts
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.shim_time import ShimTime
-from omdiscd.cluster.node import Node
+from omdiscd.cluster.node import ThisNode
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -49,11 +49,11 @@ class Orders:
 
     def __init__(
         self,
-        node: Node,
+        node: ThisNode,
         migration: Migration,
         facts: ProcessFactsOfHere,
         advice: Advice,
-        feed: Callable[[Event], None],
+        feed: Callable[[BalancerEvent], None],
     ) -> None:
         self.tasks: asyncio.TaskGroup | None = None
         self.gossip_to: Callable[[Iterable[int]], None] = lambda _nodes: None

@@ -21,8 +21,8 @@ from balancer import node as node_core
 from balancer.decay import DecayRates
 from balancer.events import (
     AnswerLease,
+    BalancerEvent,
     ClearStatistics,
-    Event,
     LeaseAsked,
     LeaseReleased,
     MembersChanged,
@@ -42,7 +42,7 @@ from omdiscd.balancing.away import AwayWatch
 from omdiscd.balancing.budget import Budget
 from omdiscd.balancing.bursts import BURST, Bursts
 from omdiscd.balancing.capacity import Capacity
-from omdiscd.balancing.delivery import Delivery
+from omdiscd.balancing.delivery import CpuDelivery
 from omdiscd.balancing.exits import Exits
 from omdiscd.balancing.explaining import Explaining
 from omdiscd.balancing.facts import ProcessFactsOfHere
@@ -52,7 +52,7 @@ from omdiscd.balancing.lending import Lending
 from omdiscd.balancing.orders import Orders
 from omdiscd.balancing.programs import selection_of
 from omdiscd.balancing.speed import estimate, kept_speed, measure
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.sections import BalancingForm
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin import AdminSettings
@@ -78,7 +78,9 @@ PLACE_LEASE_S = scaled(10.0)
 class Balancing:
     """The balancing service (see `omdiscd.cluster.service.Service`)."""
 
-    def __init__(self, node: Node, administration: Administration, migration: Migration, form: BalancingForm) -> None:
+    def __init__(
+        self, node: ThisNode, administration: Administration, migration: Migration, form: BalancingForm
+    ) -> None:
         self._node = node
         self._admin = administration.service
         self._migration = migration
@@ -86,7 +88,7 @@ class Balancing:
         self._facts = ProcessFactsOfHere(administration.service, migration, selection_of(form), migration.recalls)
         self._lending = Lending(node.number, form, migration, node.paths.run_dir)
         migration.refuse_guests_when(self._lending.refusal_of_guests)
-        self._delivery = Delivery()
+        self._delivery = CpuDelivery()
         self._capacity = Capacity()
         self._budget = Budget()
         self._tick_wanted = asyncio.Event()
@@ -249,7 +251,7 @@ class Balancing:
     def _vector(self, event: VectorReceived, now: float) -> None:
         self._orders.carry_out(self.core.handle(event, now))
 
-    def _feed(self, event: Event) -> None:
+    def _feed(self, event: BalancerEvent) -> None:
         self._orders.carry_out(self.core.handle(event, time.monotonic()))
 
     async def _lease_asked(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:

@@ -19,11 +19,11 @@ from typing import Final, Literal
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.effects import Effect, MemberChanged, Multicast, Report, Send
 from omdiscd.core.member import Member, MemberState
-from omdiscd.core.strangers import Source
+from omdiscd.core.strangers import DatagramSource
 from omdiscd.io.datagrams import UNICAST, DatagramSockets
 from omdiscd.io.interfaces import Interface
 from omdiscd.io.link_watch import LinkWatch
-from omdiscd.wire.messages import Message, decode_message, encode_message
+from omdiscd.wire.messages import MembershipMessage, decode_message, encode_message
 from omdiscd.wire.seal import Drop, Opener, Sealer
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import next_beat
@@ -155,7 +155,7 @@ class Membership:
             facts = {"kind": type(message).__name__, "node": opened.header.node, "address": source[0]}
             log.debug("membership.heard", extra=facts)
         try:
-            origin = Source(int.from_bytes(socket.inet_aton(source[0]), "big"), source[1])
+            origin = DatagramSource(int.from_bytes(socket.inet_aton(source[0]), "big"), source[1])
             self._perform(self.discovery.receive(opened.header, message, origin, now))
         except Exception:
             self.drops["broken"] += 1
@@ -219,7 +219,7 @@ class Membership:
                     shown = {k: str(IPv4Address(v)) if k == "address" else v for k, v in facts}
                     log.log(logging.WARNING if level == "warning" else logging.INFO, event, extra=shown)
 
-    def _sealed(self, message: Message) -> bytes:
+    def _sealed(self, message: MembershipMessage) -> bytes:
         return self._sealer.seal(encode_message(message))
 
     def _changed(self, member: Member, before: MemberState | None) -> None:

@@ -49,7 +49,7 @@ class MemberView:
     heard_s: float
 
 
-class Node:
+class ThisNode:
     """This machine as a member of the cluster.
 
     `number` is the node number that it claims, derived from its address or taken from the static map. Another machine

@@ -31,12 +31,12 @@ Ipv4Text = Annotated[str, Meta(pattern=r"^[0-9]{1,3}(\.[0-9]{1,3}){3}$", descrip
 Label = Annotated[
     str, Meta(max_length=32, pattern=r"^[A-Za-z0-9._-]*$", description="up to 32 letters, digits and . _ - in quotes")
 ]
-Seconds = Annotated[float, Meta(gt=0, le=3600)]
+PeriodSeconds = Annotated[float, Meta(gt=0, le=3600)]
 T = TypeVar("T")
 _HOST_NAME = re.compile(r"(?![0-9.]*$)[\w.-]{1,253}", re.ASCII)
 
 
-class Network(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class NetworkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [network]: interfaces, ports and how the nodes find each other."""
 
     interfaces: Annotated[tuple[str, ...], Meta(max_length=INTERFACES_MAX)] = ()
@@ -56,13 +56,13 @@ class Network(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     mfs_port: Port = 723
 
 
-class Membership(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class MembershipSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [membership]: when a node counts as alive. The defaults notice a death in about 7 seconds."""
 
-    period_s: Seconds = 1.0
+    period_s: PeriodSeconds = 1.0
     """The interval between a node's pulses (heartbeats). A shorter one costs more traffic and idle CPU."""
-    announce_s: Seconds = 10.0
-    joining_s: Seconds = 1.0
+    announce_s: PeriodSeconds = 10.0
+    joining_s: PeriodSeconds = 1.0
     silent_periods: Annotated[float, Meta(ge=1, le=60)] = scaled(2.5)
     probe_periods: Annotated[float, Meta(gt=0, le=60)] = scaled(0.5)
     suspicion_min_periods: Annotated[float, Meta(gt=0, le=600)] = scaled(3.5)
@@ -91,8 +91,8 @@ class Timeouts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The whole file."""
 
-    network: Network = Network()
-    membership: Membership = Membership()
+    network: NetworkSection = NetworkSection()
+    membership: MembershipSection = MembershipSection()
     steering: Steering = Steering()
     timeouts: Timeouts = Timeouts()
     balancing: dict[str, Any] = {}
@@ -151,7 +151,7 @@ def place_of(path: Path, keys: Sequence[str]) -> str:
         return place(str(path))
 
 
-def _wrong_addresses(network: Network) -> Iterator[tuple[str, str]]:
+def _wrong_addresses(network: NetworkSection) -> Iterator[tuple[str, str]]:
     if network.address and not _is_address(network.address):
         yield "address", f"{network.address[:80]!r} is not an IPv4 address"
     if not _is_address(network.group) or not IPv4Address(network.group).is_multicast:

@@ -8,7 +8,7 @@ import msgspec
 
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.daemon.service import GUEST_PORTS
-from omdiscd.configuration.config import Seconds
+from omdiscd.configuration.config import PeriodSeconds
 from omprotocol.timeouts import scaled
 
 GRACE_MAX_S = 20 * GRACE_S
@@ -41,7 +41,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
     """
 
-    lease_s: Seconds = scaled(LEASE_S)
+    lease_s: PeriodSeconds = scaled(LEASE_S)
     grace_s: Annotated[float, msgspec.Meta(gt=0, le=GRACE_MAX_S)] = GRACE_S
     first_port: Port = GUEST_PORTS[0]
     last_port: Port = GUEST_PORTS[1]

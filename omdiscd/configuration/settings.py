@@ -14,12 +14,12 @@ from ipaddress import IPv4Address
 import msgspec
 
 from migrated.core.processor import WAIVABLE
-from omdiscd.balancing.programs import uid_of
-from omdiscd.configuration.config import Config, Hpc, Network, bad_config, load_config, place_of, section
+from omdiscd.configuration.config import Config, Hpc, NetworkSection, bad_config, load_config, place_of, section
 from omdiscd.configuration.numbering import Numbering, load_numbering
 from omdiscd.configuration.openmosix_config import FILE_NAME, OpenmosixConfig, read_openmosix_config
 from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
 from omdiscd.io.interfaces import default_interface
+from omdiscd.io.user_names import uid_of
 from omprotocol import cluster_key
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
@@ -37,7 +37,7 @@ class Options:
 
 
 @dataclass(frozen=True)
-class Settings:
+class DaemonSettings:
     """One consistent set. `interfaces` are names, the primary first. The seeds in `config` are addresses."""
 
     config: Config
@@ -53,13 +53,13 @@ def load_config_and_interfaces(options: Options, paths: Paths) -> tuple[Config, 
     return _load(options, paths, [])[:2]
 
 
-def load_settings(options: Options, paths: Paths) -> Settings:
+def load_settings(options: Options, paths: Paths) -> DaemonSettings:
     """Read and check all settings. Raises MosixError with file, line and cause. Blocks on files and DNS."""
     warnings: list[str] = []
     config, interfaces, numbering = _load(options, paths, warnings)
     network = msgspec.structs.replace(config.network, seeds=_seed_addresses(config.network, paths, warnings))
     config = msgspec.structs.replace(config, network=network)
-    return Settings(config, interfaces, numbering, cluster_key.load(paths.cluster_key), tuple(warnings))
+    return DaemonSettings(config, interfaces, numbering, cluster_key.load(paths.cluster_key), tuple(warnings))
 
 
 def _load(options: Options, paths: Paths, warnings: list[str]) -> tuple[Config, tuple[str, ...], Numbering]:
@@ -128,7 +128,7 @@ def _interfaces_in_map(
     return (listed[0],)
 
 
-def _seed_addresses(network: Network, paths: Paths, warnings: list[str]) -> tuple[str, ...]:
+def _seed_addresses(network: NetworkSection, paths: Paths, warnings: list[str]) -> tuple[str, ...]:
     """Resolve the seeds. An unknown name is only a warning, so that a removed machine does not stop the others."""
     found = []
     own_name = socket.gethostname().partition(".")[0]

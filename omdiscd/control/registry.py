@@ -42,16 +42,16 @@ class Caller:
         return self.is_admin or self.uid == uid
 
 
-Handler = Callable[[Caller, dict[str, Any]], Awaitable[dict[str, Any]]]
+VerbHandler = Callable[[Caller, dict[str, Any]], Awaitable[dict[str, Any]]]
 
 
 class Registry:
     """The verbs of one daemon."""
 
     def __init__(self) -> None:
-        self._verbs: dict[str, tuple[Handler, Access]] = {}
+        self._verbs: dict[str, tuple[VerbHandler, Access]] = {}
 
-    def add(self, verb: str, handler: Handler, access: Access) -> None:
+    def add(self, verb: str, handler: VerbHandler, access: Access) -> None:
         """Register `verb`. Raises ValueError when it is registered already."""
         if verb in self._verbs:
             raise ValueError(f"the verb {verb!r} is registered twice")

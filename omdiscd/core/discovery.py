@@ -21,16 +21,16 @@ from omdiscd.core.replay_window import ReplayWindow
 from omdiscd.core.rivalry import Rivalry
 from omdiscd.core.roster import Roster
 from omdiscd.core.speech import Channels, Speech
-from omdiscd.core.strangers import NumberOf, Source, Strangers
-from omdiscd.wire.header import Header
+from omdiscd.core.strangers import DatagramSource, NumberOf, Strangers
+from omdiscd.wire.header import DatagramHeader
 from omdiscd.wire.messages import (
     Ack,
     Announce,
     Challenge,
     Digest,
-    Gossip,
+    GossipMessage,
     Leave,
-    Message,
+    MembershipMessage,
     Ping,
     PingRequest,
     Pulse,
@@ -103,7 +103,9 @@ class Discovery:
         self.speech.leave()
         return self._drain()
 
-    def receive(self, header: Header, message: Message, source: Source, now: float) -> list[Effect]:
+    def receive(
+        self, header: DatagramHeader, message: MembershipMessage, source: DatagramSource, now: float
+    ) -> list[Effect]:
         """Handle one authenticated message. No message from another node makes it raise."""
         to = getattr(message, "to", self.node)
         if header.boot_id == self.boot_id:
@@ -116,7 +118,9 @@ class Discovery:
             self._from_node(header, message, source, now)
         return self._drain()
 
-    def _from_node(self, header: Header, message: Message, source: Source, now: float) -> None:
+    def _from_node(
+        self, header: DatagramHeader, message: MembershipMessage, source: DatagramSource, now: float
+    ) -> None:
         member = self.roster.get(header.node)
         if member is None or member.boot_id != header.boot_id:
             announce = self._strangers.hear(header, message, source, now)
@@ -138,19 +142,19 @@ class Discovery:
         self.detector.heard(member, now, now)
         self._from_member(member, message, source, now)
 
-    def _from_member(self, member: Member, message: Message, source: Source, now: float) -> None:
+    def _from_member(self, member: Member, message: MembershipMessage, source: DatagramSource, now: float) -> None:
         match message:
             case Pulse():
                 self._update_claim(member, message.incarnation, message.active_ms, now)
                 self.speech.payload.absorb(member.node, message.payload, now)
-            case Gossip():
+            case GossipMessage():
                 self._update_claim(member, message.incarnation, message.active_ms, now)
                 self.speech.payload.absorb(member.node, message.payload, now)
                 if message.wants_answer and self.claim.state is ClaimState.ACTIVE:
                     self.speech.gossip_to(member.node, source.address, source.port, False, now)
             case Digest():
                 for entry in self._digests.absorb(message.entries, now):
-                    at = Source(entry.address, entry.gossip_port)
+                    at = DatagramSource(entry.address, entry.gossip_port)
                     self._strangers.challenge(entry.node, entry.boot_id, at, now)
                 if message.wants_answer:
                     self.speech.digest_to(member.node, source.address, source.port, False, now)
@@ -199,7 +203,7 @@ class Discovery:
         if asker is not None:
             self._out.append(Send(asker.address, asker.gossip_port, msgspec.structs.replace(ack, to=asker.node)))
 
-    def _suspected(self, accuser: Member, notice: Suspect, source: Source, now: float) -> None:
+    def _suspected(self, accuser: Member, notice: Suspect, source: DatagramSource, now: float) -> None:
         if notice.node == self.node:
             if notice.boot_id == self.boot_id:
                 self.speech.refute(notice.incarnation, source.address, source.port, now)
@@ -208,7 +212,7 @@ class Discovery:
         if member is not None and member.boot_id == notice.boot_id:
             self.detector.accused(member, accuser.node, notice.incarnation, now)
 
-    def _admit(self, header: Header, announce: Announce, now: float) -> None:
+    def _admit(self, header: DatagramHeader, announce: Announce, now: float) -> None:
         active_since = now - announce.active_ms / 1000
         known = self.roster.get(header.node)
         holder = known if known is not None and known.is_present else None
@@ -238,7 +242,7 @@ class Discovery:
         if not self.roster.put(member):
             self.counts["table_full"] += 1
 
-    def _send(self, source: Source, message: Message) -> None:
+    def _send(self, source: DatagramSource, message: MembershipMessage) -> None:
         self._out.append(Send(source.address, source.port, message))
 
     def _drain(self) -> list[Effect]:

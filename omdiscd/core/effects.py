@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
 from omdiscd.core.member import Member, MemberState
-from omdiscd.wire.messages import Message
+from omdiscd.wire.messages import MembershipMessage
 
 
 @dataclass(frozen=True)
@@ -17,7 +17,7 @@ class Multicast:
     """Send `message` to the group on every interface: to the discovery port or to the gossip port."""
 
     channel: Literal["discovery", "gossip"]
-    message: Message
+    message: MembershipMessage
 
 
 @dataclass(frozen=True)
@@ -26,7 +26,7 @@ class Send:
 
     address: int
     port: int
-    message: Message
+    message: MembershipMessage
 
 
 @dataclass(frozen=True)

@@ -11,9 +11,9 @@ from omdiscd.core.claim import REPORT_S, Claim, Rival
 from omdiscd.core.effects import Effect, Report, Send
 from omdiscd.core.replay_window import ReplayWindow
 from omdiscd.core.speech import Speech
-from omdiscd.core.strangers import Source, Strangers
-from omdiscd.wire.header import Header
-from omdiscd.wire.messages import Answer, Challenge, Conflict, Leave, Message
+from omdiscd.core.strangers import DatagramSource, Strangers
+from omdiscd.wire.header import DatagramHeader
+from omdiscd.wire.messages import Answer, Challenge, Conflict, Leave, MembershipMessage
 
 OBJECTION_S = 1.0
 """The minimum interval between `Conflict` messages to one rival."""
@@ -38,7 +38,7 @@ class Rivalry:
         self._out = out
         self._counts = counts
 
-    def hear(self, header: Header, message: Message, source: Source, now: float) -> None:
+    def hear(self, header: DatagramHeader, message: MembershipMessage, source: DatagramSource, now: float) -> None:
         """Handle one message from a rival and update the claim."""
         if source.address in self._speech.me.addresses:
             self._counts["own"] += 1  # a replay from an earlier start of this host's daemon
@@ -60,7 +60,7 @@ class Rivalry:
             self._out.append(Report("info", "membership.claim", facts))
             self._speech.announce(now)
 
-    def _from_known(self, rival: Rival, message: Message, source: Source, now: float) -> None:
+    def _from_known(self, rival: Rival, message: MembershipMessage, source: DatagramSource, now: float) -> None:
         if isinstance(message, Leave):
             self._claim.drop(rival.boot_id)
             return
@@ -75,7 +75,7 @@ class Rivalry:
         if not isinstance(message, Conflict):
             self._report_conflict(rival, now)
 
-    def _admit(self, header: Header, message: Message, source: Source, now: float) -> None:
+    def _admit(self, header: DatagramHeader, message: MembershipMessage, source: DatagramSource, now: float) -> None:
         announce = self._strangers.hear(header, message, source, now)
         if announce is None:
             return

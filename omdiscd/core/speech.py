@@ -18,7 +18,7 @@ from omdiscd.core.effects import Effect, Multicast, Send
 from omdiscd.core.gossip_payload import GossipPayload, NoPayload
 from omdiscd.core.member import Member, Timings
 from omdiscd.core.roster import Roster
-from omdiscd.wire.messages import Announce, Digest, Gossip, Leave, Message, Pulse
+from omdiscd.wire.messages import Announce, Digest, GossipMessage, Leave, MembershipMessage, Pulse
 
 if TYPE_CHECKING:
     from random import Random
@@ -126,7 +126,7 @@ class Speech:
         payload = self.payload.encode_vector(now)
         if payload or not self._channels.is_broad:
             active_ms = self._claim.active_ms(now)
-            message = Gossip(node, wants_answer, self.incarnation, active_ms, payload)
+            message = GossipMessage(node, wants_answer, self.incarnation, active_ms, payload)
             self._out.append(Send(address, port, message))
 
     def digest_to(self, node: int, address: int, port: int, wants_answer: bool, now: float) -> None:
@@ -174,7 +174,7 @@ class Speech:
     def _partners(self) -> list[Member]:
         return self._roster.sample(self._rng, 1 if self._channels.is_broad else FAN_OUT_UNICAST)
 
-    def _multicast(self, channel: Literal["discovery", "gossip"], message: Message) -> None:
+    def _multicast(self, channel: Literal["discovery", "gossip"], message: MembershipMessage) -> None:
         if self._channels.uses_multicast:
             self._out.append(Multicast(channel, message))
 

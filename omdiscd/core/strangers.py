@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 from omdiscd.core.challenges import Challenges
 from omdiscd.core.effects import Effect, Send
 from omdiscd.core.speech import Speech
-from omdiscd.wire.header import Header
-from omdiscd.wire.messages import Announce, Answer, Challenge, Leave, Message
+from omdiscd.wire.header import DatagramHeader
+from omdiscd.wire.messages import Announce, Answer, Challenge, Leave, MembershipMessage
 
 if TYPE_CHECKING:
     from random import Random
@@ -24,7 +24,7 @@ NumberOf = Callable[[int], int | None]
 
 
 @dataclass(frozen=True)
-class Source:
+class DatagramSource:
     """Where a datagram came from: IPv4 as an integer, UDP port."""
 
     address: int
@@ -43,7 +43,9 @@ class Strangers:
         self._out = out
         self._counts = counts
 
-    def hear(self, header: Header, message: Message, source: Source, now: float) -> Announce | None:
+    def hear(
+        self, header: DatagramHeader, message: MembershipMessage, source: DatagramSource, now: float
+    ) -> Announce | None:
         """Handle a message with an unknown boot id.
 
         Returns the sender's announcement once it has passed the challenge.
@@ -60,20 +62,20 @@ class Strangers:
         self.challenge(header.node, header.boot_id, source, now)
         return None
 
-    def challenge(self, node: int, boot_id: bytes, source: Source, now: float) -> None:
+    def challenge(self, node: int, boot_id: bytes, source: DatagramSource, now: float) -> None:
         """Send a challenge to this boot id, unless one was just sent."""
         nonce = self._challenges.give(node, boot_id, now)
         if nonce is not None:
             self._counts["challenged"] += 1
             self._out.append(Send(source.address, source.port, Challenge(to=node, nonce=nonce)))
 
-    def answer(self, node: int, nonce: bytes, source: Source, now: float) -> None:
+    def answer(self, node: int, nonce: bytes, source: DatagramSource, now: float) -> None:
         """Answer a challenge, subject to the rate limit."""
         if self._challenges.may_answer(now):
             answer = Answer(to=node, nonce=nonce, announce=self._speech.announcement(now))
             self._out.append(Send(source.address, source.port, answer))
 
-    def is_true(self, announce: Announce, node: int, source: Source) -> bool:
+    def is_true(self, announce: Announce, node: int, source: DatagramSource) -> bool:
         """Whether an announcement fits the address it came from and the number its sender uses."""
         if source.address not in announce.addresses:
             self._counts["wrong_source"] += 1

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omdiscd.cluster.node import Node
-from omdiscd.configuration.config import Network
+from omdiscd.cluster.node import ThisNode
+from omdiscd.configuration.config import NetworkSection
 from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.ports import CONNECT_S
 from omprotocol import peer
@@ -14,7 +14,7 @@ from omprotocol.errors import MosixError
 _JOIN = "run `mosctl invite` on a member of the cluster and its line on the other machine"
 
 
-async def check_absent(own: Node, node: int, address: str) -> Finding:
+async def check_absent(own: ThisNode, node: int, address: str) -> Finding:
     """The finding for a known node that is not up.
 
     Its peer port shows whether its daemon is down or has another key.
@@ -36,7 +36,7 @@ async def check_absent(own: Node, node: int, address: str) -> Finding:
     return Finding("udp", "failed", why)
 
 
-def check_strangers(addresses: Sequence[str], is_alone: bool, network: Network) -> list[Finding]:
+def check_strangers(addresses: Sequence[str], is_alone: bool, network: NetworkSection) -> list[Finding]:
     """The findings for daemons heard with another key, and for a node that sees no other node."""
     why = f"it has another cluster key or label; {_JOIN}, or give each cluster its own [network] group"
     findings = [Finding("key", "failed", why, address) for address in addresses]

@@ -16,7 +16,7 @@ from migrated.core.compatibility import dotted
 from migrated.criu.locate import MINIMUM_VERSION, find_criu
 from migrated.linux import kernel_features
 from migrated.ptrace.freezer import hierarchies
-from omdiscd.configuration.settings import Options, Settings, load_settings
+from omdiscd.configuration.settings import DaemonSettings, Options, load_settings
 from omdiscd.doctor.finding import Finding, judged
 from omprotocol import cluster_key
 from omprotocol.errors import MosixError
@@ -25,7 +25,9 @@ from omprotocol.paths import Paths
 _KEY_ERRORS = ("no-key", "bad-key")
 
 
-def check_machine(paths: Paths, read: Callable[[], Settings], in_force: Settings | None = None) -> list[Finding]:
+def check_machine(
+    paths: Paths, read: Callable[[], DaemonSettings], in_force: DaemonSettings | None = None
+) -> list[Finding]:
     """Check this machine. `read` returns the settings on disk; `in_force` are those of the running daemon, if any."""
     return [*_kernel(), _criu(), _cgroups(), _key(paths), *_configuration(read, in_force)]
 
@@ -75,7 +77,7 @@ def _key(paths: Paths) -> Finding:
         return Finding("key", "failed", error.message + cure)
 
 
-def _configuration(read: Callable[[], Settings], in_force: Settings | None) -> list[Finding]:
+def _configuration(read: Callable[[], DaemonSettings], in_force: DaemonSettings | None) -> list[Finding]:
     try:
         settings = read()
     except MosixError as error:  # the key is read last, and has a check of its own

@@ -16,7 +16,7 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from omdiscd.cluster.node import PEER_TIMEOUT_S, Node
+from omdiscd.cluster.node import PEER_TIMEOUT_S, ThisNode
 from omdiscd.configuration.config import Port
 from omdiscd.io.peer_server import PeerCaller
 from omdiscd.io.spare_ports import listen_on_first_free
@@ -43,7 +43,7 @@ class _Request(msgspec.Struct):
 class PortTests:
     """Tests TCP ports between two nodes. `serves_files` returns whether this node's MFS port is open."""
 
-    def __init__(self, node: Node, guest_ports: range, serves_files: Callable[[], bool]) -> None:
+    def __init__(self, node: ThisNode, guest_ports: range, serves_files: Callable[[], bool]) -> None:
         self._node = node
         self._guest_ports = guest_ports
         self._serves_files = serves_files

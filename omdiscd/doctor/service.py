@@ -18,8 +18,8 @@ import msgspec
 from omdiscd import __version__
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.membership import Membership
-from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, Node
-from omdiscd.configuration.settings import Settings
+from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, ThisNode
+from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.doctor import verdicts
 from omdiscd.doctor.absent import check_absent, check_strangers
@@ -49,7 +49,7 @@ class Probed(msgspec.Struct):
     """
 
     heard: list[str]
-    users: verdicts.Users
+    users: verdicts.UserNames
     tried: Tried
     untried: str
 
@@ -59,12 +59,12 @@ class Doctor:
 
     def __init__(
         self,
-        node: Node,
+        node: ThisNode,
         membership: Membership,
         migration: Migration,
         ports: PortTests,
-        settings: Settings,
-        reread: Callable[[], Settings],
+        settings: DaemonSettings,
+        reread: Callable[[], DaemonSettings],
     ) -> None:
         self._node = node
         self._membership = membership
@@ -146,7 +146,7 @@ class Doctor:
             return Finding("daemon", "ok", f"node {node.number} at {node.address}, release {__version__}")
         return Finding("daemon", "failed", why)
 
-    async def _against(self, node: int, address: str, users: verdicts.Users) -> list[Finding]:
+    async def _against(self, node: int, address: str, users: verdicts.UserNames) -> list[Finding]:
         member, own, theirs = self._node.member(node), *map(self._node.profile_of, (self._node.number, node))
         if member is None or not member.is_up or own is None or theirs is None:
             return [await check_absent(self._node, node, address)]
@@ -164,7 +164,7 @@ class Doctor:
                 return [*findings, Finding("tcp", "skipped", "its release has no network checks")]
             return [*findings, Finding("tcp", "failed", error.message)]
 
-    async def _network(self, member: MemberView, users: verdicts.Users) -> list[Finding]:
+    async def _network(self, member: MemberView, users: verdicts.UserNames) -> list[Finding]:
         began = time.monotonic()
         await self._send_beacons(member.node)
         probed = checked(await self._node.call_peer(member.node, PROBE_VERB, {}, 2 * PEER_TIMEOUT_S), Probed)
@@ -196,7 +196,7 @@ class Doctor:
             await asyncio.sleep(BEACON_S)
 
 
-def _ordinary_users() -> verdicts.Users:
+def _ordinary_users() -> verdicts.UserNames:
     """The uid and name of each ordinary account. Blocks on the name service."""
     accounts = (entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY)
     return [(entry.pw_uid, entry.pw_name[:64]) for entry in accounts][: verdicts.USERS_MAX]

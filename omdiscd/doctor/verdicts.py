@@ -8,12 +8,12 @@ from typing import Annotated
 import msgspec
 
 from migrated.core.compatibility import Profile, dotted
-from omdiscd.configuration.config import Network
+from omdiscd.configuration.config import NetworkSection
 from omdiscd.doctor.finding import Finding, judged
 
 USERS_MAX = 5000
 _SHOWN = 3
-Users = Annotated[list[tuple[int, Annotated[str, msgspec.Meta(max_length=64)]]], msgspec.Meta(max_length=USERS_MAX)]
+UserNames = Annotated[list[tuple[int, Annotated[str, msgspec.Meta(max_length=64)]]], msgspec.Meta(max_length=USERS_MAX)]
 """The uid and name of each ordinary account."""
 
 
@@ -35,7 +35,7 @@ def compatibility(own_release: str, own: Profile, release: str, theirs: Profile,
     ]
 
 
-def accounts(own: Users, theirs: Users) -> list[Finding]:
+def accounts(own: UserNames, theirs: UserNames) -> list[Finding]:
     """The check `users`. An account that only one node has is no failure: a guest needs none on its host."""
     name_there, uid_there = dict(reversed(theirs)), {name: uid for uid, name in theirs}
     conflicts = []
@@ -49,7 +49,7 @@ def accounts(own: Users, theirs: Users) -> list[Finding]:
     return judged("users", [failure] if conflicts else [], "names and uids agree")
 
 
-def datagrams(network: Network, has_seeds: bool, here: Collection[str], there: Collection[str]) -> list[Finding]:
+def datagrams(network: NetworkSection, has_seeds: bool, here: Collection[str], there: Collection[str]) -> list[Finding]:
     """The checks `multicast` and `udp`, from the paths (`omdiscd.io.datagrams`) on which each heard the other."""
     ports = {"discovery": network.discovery_port, "gossip": network.gossip_port}
     lost = [

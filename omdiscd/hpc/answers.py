@@ -16,7 +16,7 @@ from migrated.mfs.protocol import fuse_structs as fs
 from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply, SetattrValid
 from migrated.mfs.protocol.fuse_wire import dirent, dirent_bytes, name_at, pack_attr_out, pack_entry
 from omdiscd.hpc.inodes import Inodes
-from omdiscd.hpc.tree import Content, Directory, Entry, File, Visitor, find
+from omdiscd.hpc.tree import Content, Directory, File, TreeEntry, Visitor, find
 
 MAX_OPEN_FILES = 8192
 """Root may open twice as many, so that other users cannot lock it out."""
@@ -39,7 +39,7 @@ _CHANGING = (
 
 
 @dataclass(slots=True)
-class OpenFile:
+class OpenEntry:
     """An open file or directory, with its content cached by the first read."""
 
     content: bytes | None = None
@@ -52,7 +52,7 @@ class Answers:
     def __init__(self, root: Directory) -> None:
         self.inodes = Inodes()
         self._root = root
-        self._open: dict[int, OpenFile] = {}
+        self._open: dict[int, OpenEntry] = {}
         self._next_handle = 1
 
     def look_up(self, parent: int, body: bytes, visitor: Visitor) -> bytes:
@@ -93,7 +93,7 @@ class Answers:
                 raise OSError(errno.EACCES, "not for reading")
             reply_flags = int(OpenReply.DIRECT_IO)
         handle, self._next_handle = self._next_handle, self._next_handle + 1
-        self._open[handle] = OpenFile()
+        self._open[handle] = OpenEntry()
         return fs.OPEN_OUT.pack(handle, reply_flags, 0)
 
     def read(self, number: int, wanted: fs.ReadIn, visitor: Visitor) -> bytes | Awaitable[bytes]:
@@ -156,19 +156,19 @@ class Answers:
             return errno.EOPNOTSUPP
         return errno.ENOSYS
 
-    def _entry(self, number: int, visitor: Visitor) -> Entry:
+    def _entry(self, number: int, visitor: Visitor) -> TreeEntry:
         entry = find(self._root, self.inodes.path(number), visitor)
         if entry is None:
             raise OSError(errno.ENOENT, "no such entry")
         return entry
 
-    def _opened(self, handle: int) -> OpenFile:
+    def _opened(self, handle: int) -> OpenEntry:
         try:
             return self._open[handle]
         except KeyError:
             raise OSError(errno.EBADF, "not open") from None
 
-    async def _read_later(self, opened: OpenFile, content: Awaitable[Content], wanted: fs.ReadIn) -> bytes:
+    async def _read_later(self, opened: OpenEntry, content: Awaitable[Content], wanted: fs.ReadIn) -> bytes:
         opened.content = _encoded(await content)
         return opened.content[wanted.offset : wanted.offset + wanted.size]
 
@@ -182,6 +182,6 @@ def _encoded(content: Content) -> bytes:
     return content.encode("utf-8", "surrogateescape") if isinstance(content, str) else content
 
 
-def _attributes(number: int, entry: Entry) -> tuple[int, ...]:
+def _attributes(number: int, entry: TreeEntry) -> tuple[int, ...]:
     links = 1 if isinstance(entry, File) else 2
     return (number, 0, 0, 0, 0, 0, 0, 0, 0, entry.full_mode, links, entry.uid, 0, 0, 4096, 0)

@@ -8,7 +8,7 @@ daemon when it is frozen.
 from __future__ import annotations
 
 from omdiscd.admin import process_facts
-from omdiscd.admin.interfaces import Destination, GuestHere
+from omdiscd.admin.interfaces import GuestHere, MoveTarget
 from omdiscd.admin.service import AdminService
 from omdiscd.core.admin import improper
 from omdiscd.core.admin_process import DECAY_TYPES
@@ -169,7 +169,7 @@ def _numbered(service: AdminService, name: str, text: str) -> str:
     return " ".join(map(number, words(text)))
 
 
-def _destination(service: AdminService, name: str, text: str) -> Destination:
+def _destination(service: AdminService, name: str, text: str) -> MoveTarget:
     node = one(name, _numbered(service, name, text))
     if node == 0:
         return "home"

@@ -36,7 +36,7 @@ _CHOICE = InitChoice(
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class KernelRequest:
     """One request of the kernel, with its body still packed."""
 
     head: fs.Header
@@ -76,7 +76,7 @@ class HpcServer:
             head = fs.HEADER.unpack(data)
         except fs.WireError:
             return
-        request = Request(head, memoryview(data)[HEADER_BYTES:])
+        request = KernelRequest(head, memoryview(data)[HEADER_BYTES:])
         if head.opcode in UNANSWERED:
             self._unanswered(request)
             return
@@ -94,7 +94,7 @@ class HpcServer:
             task = self._tasks.create_task(self._wait(head.unique, answer), name=f"hpc {head.unique}")
             self._waiting[head.unique] = task
 
-    def _unanswered(self, request: Request) -> None:
+    def _unanswered(self, request: KernelRequest) -> None:
         try:
             if request.head.opcode == Opcode.INTERRUPT:
                 unique = fs.INTERRUPT_IN.unpack(request.body).value
@@ -126,7 +126,7 @@ class HpcServer:
         self._waiting.pop(unique, None)
         self._device.send(message)
 
-    def _answer(self, request: Request) -> bytes | Awaitable[bytes]:
+    def _answer(self, request: KernelRequest) -> bytes | Awaitable[bytes]:
         head, body, answers = request.head, request.body, self._answers
         match head.opcode:
             case Opcode.INIT:

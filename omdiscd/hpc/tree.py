@@ -26,7 +26,7 @@ class Visitor(NamedTuple):
 
 
 Content = str | bytes
-Read = Callable[[Visitor], Content | Awaitable[Content]]
+ReadContent = Callable[[Visitor], Content | Awaitable[Content]]
 Write = Callable[[Visitor, str], Awaitable[None] | None]
 
 
@@ -39,7 +39,7 @@ class File:
     """
 
     mode: int
-    read: Read | None = None
+    read: ReadContent | None = None
     write: Write | None = None
     uid: int = 0
 
@@ -61,23 +61,23 @@ class Directory(ABC):
         """The current names of the entries."""
 
     @abstractmethod
-    def entry(self, name: str, visitor: Visitor) -> Entry | None:
+    def entry(self, name: str, visitor: Visitor) -> TreeEntry | None:
         """The entry with this name, or None."""
 
 
-Entry = File | Directory
+TreeEntry = File | Directory
 
 
 class Fixed(Directory):
     """A directory whose names never change."""
 
-    def __init__(self, entries: Mapping[str, Entry]) -> None:
+    def __init__(self, entries: Mapping[str, TreeEntry]) -> None:
         self._entries = dict(entries)
 
     def names(self, visitor: Visitor) -> Iterable[str]:
         return self._entries
 
-    def entry(self, name: str, visitor: Visitor) -> Entry | None:
+    def entry(self, name: str, visitor: Visitor) -> TreeEntry | None:
         return self._entries.get(name)
 
 
@@ -104,7 +104,7 @@ class Numbered(Directory):
     def names(self, visitor: Visitor) -> Iterable[str]:
         return map(str, sorted(self._numbers()))
 
-    def entry(self, name: str, visitor: Visitor) -> Entry | None:
+    def entry(self, name: str, visitor: Visitor) -> TreeEntry | None:
         if self._self_name and name == self._self_name:
             number = visitor.pid
         elif name.isascii() and name.isdecimal() and len(name) <= 10 and name == str(int(name)):
@@ -117,9 +117,9 @@ class Numbered(Directory):
 Path = tuple[str, ...]
 
 
-def find(root: Directory, path: Path, visitor: Visitor) -> Entry | None:
+def find(root: Directory, path: Path, visitor: Visitor) -> TreeEntry | None:
     """The entry at `path`, or None."""
-    entry: Entry = root
+    entry: TreeEntry = root
     for name in path:
         if not isinstance(entry, Directory):
             return None

@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 
-from omdiscd.cluster.node import MemberView, Node
-from omdiscd.configuration.settings import Settings
+from omdiscd.cluster.node import MemberView, ThisNode
+from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry, PeerServer
 from omdiscd.io.spare_ports import listen_on_first_free
@@ -96,7 +96,7 @@ class Invitation:
 class Inviting:
     """The service behind `mosctl invite` (see `omdiscd.cluster.service.Service`). `ports` is the range for guests."""
 
-    def __init__(self, node: Node, settings: Settings, ports: range) -> None:
+    def __init__(self, node: ThisNode, settings: DaemonSettings, ports: range) -> None:
         self._node = node
         self._settings = settings
         self._ports = ports

@@ -18,9 +18,9 @@ import msgspec
 
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import known_guests
-from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, Node
-from omdiscd.configuration.config import SEEDS_MAX, Network
-from omdiscd.configuration.settings import Settings
+from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, ThisNode
+from omdiscd.configuration.config import SEEDS_MAX, NetworkSection
+from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.interfaces import present_interfaces
 from omdiscd.io.peer_server import PeerRegistry
@@ -33,7 +33,7 @@ from omdiscd.joining.protocol import (
     KEY_VERB,
     SHARED_SETTINGS,
     TERMS_VERB,
-    Key,
+    KeyAnswer,
     Terms,
     require_root,
 )
@@ -52,14 +52,14 @@ _Answer = TypeVar("_Answer")
 class Restart:
     """`reread` returns the settings on disk or raises MosixError, and blocks. `now` restarts the daemon."""
 
-    reread: Callable[[], Settings]
+    reread: Callable[[], DaemonSettings]
     now: Callable[[], None]
 
 
 class Joining:
     """The service behind `mosctl join`. No process may move while `is_under_way`."""
 
-    def __init__(self, node: Node, settings: Settings, restart: Restart) -> None:
+    def __init__(self, node: ThisNode, settings: DaemonSettings, restart: Restart) -> None:
         self.is_under_way = False
         self._node = node
         self._settings = settings
@@ -117,7 +117,7 @@ class Joining:
         await asyncio.to_thread(self._require_usable, interface, token.address)
         self._require_no_migrated_process()  # a move may have been on its way
 
-        key = (await _ask(token, KEY_VERB, {}, Key)).key
+        key = (await _ask(token, KEY_VERB, {}, KeyAnswer)).key
         if key != self._settings.key:
             previous = paths.cluster_key.with_suffix(".key.old")
             changes.write(previous, cluster_key.encoded(self._settings.key), cluster_key.KEY_MODE)
@@ -193,13 +193,13 @@ class Joining:
 
 
 def _not_default(settings: Mapping[str, Any]) -> dict[str, Any]:
-    return {key: value for key, value in settings.items() if value != getattr(Network(), key)}
+    return {key: value for key, value in settings.items() if value != getattr(NetworkSection(), key)}
 
 
-def _network_of(terms: Terms, inviter: str) -> Network:
+def _network_of(terms: Terms, inviter: str) -> NetworkSection:
     try:
         return msgspec.convert(
-            {key: terms.network[key] for key in (*SHARED_SETTINGS, *ADVISED_SETTINGS, "seeds")}, Network
+            {key: terms.network[key] for key in (*SHARED_SETTINGS, *ADVISED_SETTINGS, "seeds")}, NetworkSection
         )
     except (KeyError, msgspec.ValidationError) as error:
         raise _refused(f"the settings of {inviter} are not understood ({error}). Install the same release") from None

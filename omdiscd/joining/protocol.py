@@ -39,7 +39,7 @@ class Terms(msgspec.Struct, frozen=True):
     map: str
 
 
-class Key(msgspec.Struct, frozen=True):
+class KeyAnswer(msgspec.Struct, frozen=True):
     """The answer to `key`."""
 
     key: Annotated[bytes, msgspec.Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import uvloop
 
 from omdiscd.cluster.membership import AddressChanged
-from omdiscd.configuration.settings import Settings
+from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.daemon import Daemon
 from omdiscd.io.sd_notify import notify_ready
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
@@ -18,7 +18,9 @@ from omprotocol.paths import Paths
 log = logging.getLogger(__name__)
 
 
-def serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], report: Callable[[str], None]) -> int:
+def serve(
+    settings: DaemonSettings, paths: Paths, reread: Callable[[], DaemonSettings], report: Callable[[str], None]
+) -> int:
     """Block until the daemon ends, and return the exit status.  `report` gets an error, or "" once it is ready."""
 
     def ready() -> None:
@@ -43,7 +45,9 @@ def serve(settings: Settings, paths: Paths, reread: Callable[[], Settings], repo
             return EXIT_FAILED
 
 
-def _run_once(settings: Settings, paths: Paths, reread: Callable[[], Settings], ready: Callable[[], None]) -> bool:
+def _run_once(
+    settings: DaemonSettings, paths: Paths, reread: Callable[[], DaemonSettings], ready: Callable[[], None]
+) -> bool:
     """Run one `Daemon`; returns True if it is to restart. Known errors are unwrapped from their exception group."""
     daemon = Daemon(settings, paths, reread)
     log.info("daemon.starting", extra={"node": daemon.node.number, "address": daemon.node.address})

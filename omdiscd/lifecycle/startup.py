@@ -13,7 +13,7 @@ from pathlib import Path
 
 from omdiscd.configuration.boot_map import choose_map, unused_maps
 from omdiscd.configuration.openmosix_config import FILE_NAME, read_openmosix_config
-from omdiscd.configuration.settings import Options, Settings, load_config_and_interfaces, load_settings
+from omdiscd.configuration.settings import DaemonSettings, Options, load_config_and_interfaces, load_settings
 from omdiscd.io import logs
 from omdiscd.io.background import to_background
 from omdiscd.io.run_directory import PidFile, make_directory
@@ -70,7 +70,7 @@ def _settle_map(paths: Paths, finds_map: bool) -> list[str]:
     return choose_map(paths, read_openmosix_config(paths.etc_dir / FILE_NAME).wants_discovery)
 
 
-def _reread(options: Options, paths: Paths) -> Settings:
+def _reread(options: Options, paths: Paths) -> DaemonSettings:
     settings = load_settings(options, paths)
     _log_warnings(settings.warnings)
     return settings

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from omdiscd.admin import process_facts
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_USAGE, MosixError
@@ -27,7 +27,7 @@ PEER_VERB = "moves"
 Counted = Callable[[int], int | None]
 
 
-class Moved(msgspec.Struct, frozen=True):
+class LoggedMove(msgspec.Struct, frozen=True):
     """One migration. `serial` counts from the start of the daemon; `frozen_ms` is how long the process was frozen."""
 
     serial: int
@@ -49,10 +49,10 @@ class Cursor(msgspec.Struct, frozen=True):
 class MoveLog:
     """The service behind `moves`. `counted` returns a node's gossiped migration count, or None if unknown."""
 
-    def __init__(self, node: Node, counted: Counted) -> None:
+    def __init__(self, node: ThisNode, counted: Counted) -> None:
         self._node = node
         self._counted = counted
-        self._log: deque[tuple[float, Moved]] = deque(maxlen=KEPT)
+        self._log: deque[tuple[float, LoggedMove]] = deque(maxlen=KEPT)
         self.count = 0
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -75,7 +75,7 @@ class MoveLog:
             command = ""  # it has ended meanwhile
         origin, target = int(report.get("origin", 0)), int(report.get("target", 0))
         frozen_ms = float(report.get("frozen_ms", 0.0))
-        moved = Moved(self.count, 0.0, pid, origin, target, command, frozen_ms)
+        moved = LoggedMove(self.count, 0.0, pid, origin, target, command, frozen_ms)
         self._log.append((time.monotonic(), moved))
 
     def since(self, cursor: Cursor) -> dict[str, Any]:

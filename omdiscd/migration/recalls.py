@@ -35,7 +35,7 @@ class _Recall(NamedTuple):
 class Recalls:
     """The last recall of each process, by PID and start time, and of each program. Times are monotonic seconds.
 
-    A `program` is a key from `omdiscd.balancing.programs`, which includes the user; empty if it is unknown.
+    A `program` is a key from `omdiscd.io.program_keys`, which includes the user; empty if it is unknown.
     """
 
     def __init__(self) -> None:

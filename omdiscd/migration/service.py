@@ -25,14 +25,14 @@ from migrated.daemon.service import MigrationService
 from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import GuestRecord
 from migrated.probe.status import ProcessStatus, ProcessVanished, read_facts
-from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
+from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
-from omdiscd.balancing.programs import program_of
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.config import section
 from omdiscd.configuration.sections import MigrationForm
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.io.program_keys import program_of
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.precedence import Rank, Turns
 from omdiscd.migration.recalls import RecallOrder, Recalls
@@ -75,7 +75,7 @@ class Advisor(Protocol):
 class Migration:
     """The migration service (see `omdiscd.cluster.service.Service`). Implements `MigrationControl`."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: ThisNode) -> None:
         self._node = node
         self._refusals: list[Callable[[], str | None]] = []
         self._is_stopped: Callable[[], bool] = lambda: False
@@ -186,9 +186,7 @@ class Migration:
         except (MosixError, OSError, KeyError, TypeError, ValueError):
             return None
 
-    async def move(
-        self, pid: int, to: Destination, progress: Progress, hints: Hints | None = None
-    ) -> Mapping[str, Any]:
+    async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.
 
         `hints` mark a request of a balancer, which yields to all other requests.
@@ -221,7 +219,7 @@ class Migration:
                 listener(pid, report)
         return report
 
-    async def send_guest(self, pid: int, to: Destination, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
         """Ask the guest's home node, which may be this node, to move it.
 
         Returns the report of `move`. Raises MosixError.
@@ -246,10 +244,10 @@ class Migration:
         return find_node(to)
 
     def _root_of(self, pid: int) -> int:
-        return next((entry.pid for entry in self.away() if pid in entry.family), pid)
+        return next((entry.pid for entry in self.away() if pid in entry.tree), pid)
 
     def _current(self, pid: int) -> int:
-        return next((entry.node for entry in self.away() if pid in entry.family), self._node.number)
+        return next((entry.node for entry in self.away() if pid in entry.tree), self._node.number)
 
     async def _migrate(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = _own_process(caller, args)
@@ -301,7 +299,7 @@ class Migration:
 
     async def _where(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_process_or_deputy(args.get("pid"))
-        entry = next((one for one in self.away() if facts.pid in one.family), None)
+        entry = next((one for one in self.away() if facts.pid in one.tree), None)
         if entry is None:
             return {"pid": facts.pid, "node": 0, "nmigs": self.nmigs(facts.pid)}
         status = await self.service.status(entry.pid)
@@ -350,7 +348,7 @@ class Migration:
 class _Facts:
     """The view of this node that `migrated.daemon.service` needs."""
 
-    def __init__(self, node: Node, waived: tuple[str, ...]) -> None:
+    def __init__(self, node: ThisNode, waived: tuple[str, ...]) -> None:
         self._node = node
         self.waived = waived
         self.profile = node.profile_of(node.number) or Profile()

@@ -11,7 +11,7 @@ from omdiscd.admin.mapped_cluster import MappedCluster
 from omdiscd.admin.process_verbs import ProcessVerbs
 from omdiscd.admin.service import AdminService
 from omdiscd.admin.verbs import AdminVerbs
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.numbering import load_numbering
 from omdiscd.configuration.openmosix_config import FILE_NAME, read_openmosix_config
 from omdiscd.control.registry import Registry
@@ -22,7 +22,9 @@ from omdiscd.io.peer_server import PeerRegistry
 class Administration:
     """The administration service (see `omdiscd.cluster.service.Service`). Without `migration`, nothing can move."""
 
-    def __init__(self, node: Node, migration: MigrationControl | None = None, load: LoadSource | None = None) -> None:
+    def __init__(
+        self, node: ThisNode, migration: MigrationControl | None = None, load: LoadSource | None = None
+    ) -> None:
         self._node = node
         self.service = AdminService(
             node.paths.state_dir,

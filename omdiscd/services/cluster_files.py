@@ -24,7 +24,7 @@ from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.service import AdminService
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.config import section
 from omdiscd.configuration.sections import FilesForm
 from omdiscd.control.registry import Registry
@@ -57,7 +57,7 @@ class _Record(msgspec.Struct):
 class ClusterFiles:
     """The /mfs service (see `omdiscd.cluster.service.Service`)."""
 
-    def __init__(self, node: Node, admin: AdminService, shims: Shims) -> None:
+    def __init__(self, node: ThisNode, admin: AdminService, shims: Shims) -> None:
         self._node = node
         self._admin = admin
         self._shims = shims

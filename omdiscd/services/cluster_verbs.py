@@ -13,8 +13,8 @@ from typing import Any
 
 from omdiscd import __version__
 from omdiscd.cluster.membership import Membership
-from omdiscd.cluster.node import MemberView, Node
-from omdiscd.configuration.settings import Settings
+from omdiscd.cluster.node import MemberView, ThisNode
+from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.control.server import ControlServer
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry, PeerServer
@@ -26,11 +26,11 @@ class ClusterVerbs:
 
     def __init__(
         self,
-        node: Node,
+        node: ThisNode,
         membership: Membership,
         peers: PeerServer,
         control: ControlServer,
-        settings: Settings,
+        settings: DaemonSettings,
     ) -> None:
         self._node = node
         self._table = settings.numbering.table

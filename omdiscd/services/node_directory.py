@@ -15,7 +15,7 @@ import msgspec
 
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.nodes import ANSWER_S, ASKED_AT_ONCE
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
@@ -37,7 +37,7 @@ class Details(msgspec.Struct, frozen=True):
 class NodeDirectory:
     """The directory service (see `omdiscd.cluster.service.Service`). `obstacle_to` is `Migration.obstacle_to`."""
 
-    def __init__(self, node: Node, migration: MigrationControl, obstacle_to: Callable[[int], str]) -> None:
+    def __init__(self, node: ThisNode, migration: MigrationControl, obstacle_to: Callable[[int], str]) -> None:
         self._obstacle_to = obstacle_to
         self._node = node
         self._migration = migration

@@ -14,7 +14,7 @@ import msgspec
 
 from omdiscd.admin.process_verbs import check_steering
 from omdiscd.admin.verbs import whole
-from omdiscd.cluster.node import MemberView, Node
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError
@@ -42,7 +42,7 @@ class AskedUser(msgspec.Struct, frozen=True):
 class UsersElsewhere:
     """The service behind `node.ask` (see `omdiscd.cluster.service.Service`)."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: ThisNode) -> None:
         self._node = node
         self._verbs = Registry()
 

@@ -15,9 +15,9 @@ from typing import TypeAlias
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.effects import Effect, MemberChanged, Multicast, Report, Send
 from omdiscd.core.member import MemberState, Timings
-from omdiscd.core.strangers import Source
-from omdiscd.wire.header import Header
-from omdiscd.wire.messages import Announce, Message, decode_message, encode_message
+from omdiscd.core.strangers import DatagramSource
+from omdiscd.wire.header import DatagramHeader
+from omdiscd.wire.messages import Announce, MembershipMessage, decode_message, encode_message
 
 TICK_S = 0.25
 DELAY_S = 0.001
@@ -25,7 +25,7 @@ PORT = 5428
 BUFFERED_MAX = 256
 """Datagrams that a socket keeps for a process that does not read."""
 
-Datagram: TypeAlias = tuple[Header, bytes, Source]
+Datagram: TypeAlias = tuple[DatagramHeader, bytes, DatagramSource]
 """A datagram in transit: header, plaintext and source."""
 
 
@@ -75,7 +75,7 @@ class VirtualLan:
         self.loss = 0.0
         self.cut: set[frozenset[int]] = set()
         self.uses_multicast = uses_multicast
-        self.log: list[tuple[Header, bytes, Source, int]] = []
+        self.log: list[tuple[DatagramHeader, bytes, DatagramSource, int]] = []
         self._keeps_log = keeps_log
         self._events: list[tuple[float, int, list[Host], Datagram | None]] = []
         self._order = 0
@@ -134,7 +134,7 @@ class VirtualLan:
                     self._carry_out(host, host.core.receive(header, message, source, self.now))
         self.now = until
 
-    def deliver(self, host: Host, header: Header, data: bytes, source: Source) -> None:
+    def deliver(self, host: Host, header: DatagramHeader, data: bytes, source: DatagramSource) -> None:
         """Deliver one decrypted datagram to a host."""
         message = decode_message(data)
         assert message is not None
@@ -164,10 +164,10 @@ class VirtualLan:
                     if member.state is MemberState.DEAD:
                         host.deaths.append((self.now, member.node))
 
-    def _send(self, sender: Host, message: Message, targets: list[Host]) -> None:
+    def _send(self, sender: Host, message: MembershipMessage, targets: list[Host]) -> None:
         sender.counter += 1
-        header = Header(0, sender.core.node, sender.boot_id, sender.counter)
-        datagram = (header, encode_message(message), Source(sender.address, PORT))
+        header = DatagramHeader(0, sender.core.node, sender.boot_id, sender.counter)
+        datagram = (header, encode_message(message), DatagramSource(sender.address, PORT))
         if self._keeps_log:
             self.log += [(*datagram, target.address) for target in targets]
         if self.loss:

@@ -30,7 +30,7 @@ MESSAGE_LIMIT_BYTES = DATAGRAM_LIMIT_BYTES - HEADER_BYTES - TAG_BYTES
 _SHORTEST = HEADER_BYTES + TAG_BYTES + 1
 
 
-class Header(NamedTuple):
+class DatagramHeader(NamedTuple):
     """Identifies a datagram: its cluster, its sender and the sender's counter."""
 
     key_id: int
@@ -39,16 +39,16 @@ class Header(NamedTuple):
     counter: int
 
 
-def pack_header(header: Header) -> bytes:
+def pack_header(header: DatagramHeader) -> bytes:
     """Return the 34 bytes of `header`."""
     return _FORM.pack(MAGIC, VERSION, 0, header.key_id, header.node, header.boot_id, header.counter)
 
 
-def unpack_header(datagram: bytes) -> Header | None:
+def unpack_header(datagram: bytes) -> DatagramHeader | None:
     """Return the header, None when the datagram is not one of ours by length, magic, version or node number."""
     if not _SHORTEST <= len(datagram) <= DATAGRAM_LIMIT_BYTES:
         return None
     magic, version, zero, key_id, node, boot_id, counter = _FORM.unpack_from(datagram)
     if magic != MAGIC or version != VERSION or zero or not node:
         return None
-    return Header(key_id, node, boot_id, counter)
+    return DatagramHeader(key_id, node, boot_id, counter)

@@ -29,7 +29,7 @@ Milliseconds = Annotated[int, Meta(ge=0, le=1 << 48)]
 Incarnation = Annotated[int, Meta(ge=0, le=1 << 48)]
 Payload = Annotated[bytes, Meta(max_length=PAYLOAD_LIMIT_BYTES)]
 Name = Annotated[str, Meta(max_length=63, pattern=r"^[a-z0-9-]*$")]
-Version = Annotated[str, Meta(max_length=24, pattern=r"^[A-Za-z0-9.+-]*$")]
+ReleaseName = Annotated[str, Meta(max_length=24, pattern=r"^[A-Za-z0-9.+-]*$")]
 
 
 class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
@@ -42,7 +42,7 @@ class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
     gossip_port: Port
     peer_port: Port
     name: Name
-    version: Version
+    version: ReleaseName
     incarnation: Incarnation
     active_ms: Milliseconds
     is_joining: bool = False
@@ -123,7 +123,7 @@ class DigestEntry(msgspec.Struct, array_like=True, frozen=True):
     age_ms: Milliseconds
 
 
-class Gossip(msgspec.Struct, array_like=True, tag=10, frozen=True):
+class GossipMessage(msgspec.Struct, array_like=True, tag=10, frozen=True):
     """The sender's load vector. With `wants_answer` the recipient replies with its own (push-pull)."""
 
     to: NodeNumber
@@ -149,23 +149,34 @@ class Digest(msgspec.Struct, array_like=True, tag=12, frozen=True):
     entries: Annotated[tuple[DigestEntry, ...], Meta(max_length=DIGEST_MAX)]
 
 
-Message: TypeAlias = (
-    Announce | Leave | Pulse | Challenge | Answer | Ping | Ack | PingRequest | Suspect | Gossip | Conflict | Digest
+MembershipMessage: TypeAlias = (
+    Announce
+    | Leave
+    | Pulse
+    | Challenge
+    | Answer
+    | Ping
+    | Ack
+    | PingRequest
+    | Suspect
+    | GossipMessage
+    | Conflict
+    | Digest
 )
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Message).decode
+_decode = msgspec.msgpack.Decoder(MembershipMessage).decode
 
 
-def encode_message(message: Message) -> bytes:
+def encode_message(message: MembershipMessage) -> bytes:
     """Return the bytes of `message`."""
     return _encode(message)
 
 
-def decode_message(data: bytes) -> Message | None:
+def decode_message(data: bytes) -> MembershipMessage | None:
     """Decode a message; None if the bytes are malformed or exceed a bound."""
     try:
-        message: Message = _decode(data)
+        message: MembershipMessage = _decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError, OverflowError):
         return None
     return message

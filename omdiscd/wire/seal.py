@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from omdiscd.wire.header import HEADER_BYTES, MESSAGE_LIMIT_BYTES, Header, pack_header, unpack_header
+from omdiscd.wire.header import HEADER_BYTES, MESSAGE_LIMIT_BYTES, DatagramHeader, pack_header, unpack_header
 
 KEYS_KEPT = 8192
 """Derived keys of other daemons kept at a time; 4096 members, restarted once each."""
@@ -44,7 +44,7 @@ class Drop(Enum):
 class Opened(NamedTuple):
     """An authentic datagram: its header and the message in it, not parsed yet."""
 
-    header: Header
+    header: DatagramHeader
     message: bytes
 
 
@@ -68,7 +68,7 @@ class Sealer:
         if len(message) > MESSAGE_LIMIT_BYTES or self.counter >= _COUNTER_LIMIT:
             raise ValueError(f"a message of {len(message)} bytes does not fit a datagram")
         self.counter += 1
-        header = pack_header(Header(self._key_id, self.node, self.boot_id, self.counter))
+        header = pack_header(DatagramHeader(self._key_id, self.node, self.boot_id, self.counter))
         return header + self._cipher.encrypt(_nonce(self.counter), message, header)
 
 

@@ -21,7 +21,7 @@ from omprotocol.errors import EXIT_OK, EXIT_USAGE, MosixError
 from omprotocol.paths import Paths
 from openmosixview.collector.control import CollectorControl, default_directory
 from openmosixview.collector.reading import as_csv, as_json
-from openmosixview.collector.sampler import Sampler
+from openmosixview.collector.sampler import HistorySampler
 from openmosixview.collector.schema import open_history
 from openmosixview.command_line import parser_for, run_command
 from openmosixview.control_client import ControlClient
@@ -105,7 +105,7 @@ def _collect(control: CollectorControl, paths: Paths, ready: Callable[[], None])
     try:
         connection = open_history(control.history, create=True)
         try:
-            asyncio.run(_until_signalled(Sampler(ControlClient(paths.control_socket), connection), ready))
+            asyncio.run(_until_signalled(HistorySampler(ControlClient(paths.control_socket), connection), ready))
         finally:
             connection.close()
     finally:
@@ -113,7 +113,7 @@ def _collect(control: CollectorControl, paths: Paths, ready: Callable[[], None])
     return EXIT_OK
 
 
-async def _until_signalled(sampler: Sampler, ready: Callable[[], None]) -> None:
+async def _until_signalled(sampler: HistorySampler, ready: Callable[[], None]) -> None:
     sampling = asyncio.create_task(sampler.run())
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, sampling.cancel)

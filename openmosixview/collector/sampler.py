@@ -39,7 +39,7 @@ CURSOR = ("life", "serial")
 KEPT_FIELDS = ("pid", "user", "node", "nmigs", "state", "nice", "cpu_percent", "rss_bytes", "time_s", "command")
 
 
-class Sampler:
+class HistorySampler:
     """Takes samples and writes them to one history database. `clock` returns Unix time in seconds."""
 
     def __init__(

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from balancer.facts import Move
+from balancer.facts import MoveTo
 from balancer.ring import load_dump
 from balancer.simulate.main import main as omsim
 from omlab.cluster import Cluster
@@ -80,6 +80,6 @@ def test_jobs_spread_by_themselves_unless_they_are_to_stay(small: Cluster, tmp_p
         assert all(len(_explain(home, job)) > 1 for job in jobs)
         dump = tmp_path / "decisions.json"
         dump.write_text(home.run(["mosctl", "--json", "decisions"]).stdout)
-        assert any(isinstance(decision.choice, Move) for decision in load_dump(dump.read_bytes()))
+        assert any(isinstance(decision.choice, MoveTo) for decision in load_dump(dump.read_bytes()))
         assert omsim(["replay", str(dump)]) == 0
         assert all(job.poll() is None for job in [locked, *jobs])

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from balancer.decide import choose
 from balancer.events import LeaseAsked, MembersChanged, ProcessSample, Tick, VectorReceived
-from balancer.facts import Move, OwnFacts, PeerFacts, ProcessFacts, View
+from balancer.facts import MoveTo, OwnFacts, PeerFacts, ProcessFacts, View
 from balancer.leases import LeaseAsk
 from balancer.migration_cost import MoveCost
 from balancer.node import BalancerCore
@@ -133,7 +133,7 @@ def test_no_policy_moves_what_must_stay_or_to_where_it_must_not(
     view = View(own, tuple(peers), tuple(processes), MoveCost(), policy, len(peers) + 1)
     choice = choose(view, seed)
     assert choose(view, seed) == choice
-    if not isinstance(choice, Move):
+    if not isinstance(choice, MoveTo):
         return
     process = next(p for p in processes if p.pid == choice.pid)
     assert not process.exempt

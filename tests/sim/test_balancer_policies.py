@@ -13,18 +13,20 @@ from balancer.simulate.ages import entry_ages
 from balancer.simulate.figures import interval, jain, percentile, ratio_interval
 from balancer.simulate.main import main
 from balancer.simulate.outcome import Outcome, outcome
-from balancer.simulate.scenarios import SCENARIOS, Options, prepare, simulate
+from balancer.simulate.scenarios import SCENARIOS, ScenarioOptions, prepare, simulate
 from balancer.simulate.streams import AMIR_HORIZON_S, amir_stream, pareto_stream
 
 
-def results(name: str, options: Options, policies: tuple[str, ...], seed: int = 3) -> dict[str, Outcome]:
+def results(name: str, options: ScenarioOptions, policies: tuple[str, ...], seed: int = 3) -> dict[str, Outcome]:
     scenario = prepare(name, options, seed)
     return {p: outcome(simulate(scenario, p, seed, options.window), p, seed) for p in policies}
 
 
 def test_ours_beats_the_others_on_equal_nodes() -> None:
     found = results(
-        "equal", Options(16, 0.8, 150.0, fixed_cost_s=0.3), ("none", "mosix", "opportunity", "placement", "ours")
+        "equal",
+        ScenarioOptions(16, 0.8, 150.0, fixed_cost_s=0.3),
+        ("none", "mosix", "opportunity", "placement", "ours"),
     )
     ours = found.pop("ours")
     assert all(ours.slowdown < other.slowdown for other in found.values())
@@ -36,7 +38,7 @@ def test_ours_beats_the_others_on_equal_nodes() -> None:
 def test_the_amir_stream() -> None:
     total = dict.fromkeys(("none", "mosix", "opportunity", "ours"), 0.0)
     for seed in (1, 2, 5, 6):
-        for policy, found in results("amir", Options(), tuple(total), seed).items():
+        for policy, found in results("amir", ScenarioOptions(), tuple(total), seed).items():
             total[policy] += found.slowdown
     assert total["ours"] < total["mosix"]
     assert total["ours"] < total["opportunity"]
@@ -45,24 +47,24 @@ def test_the_amir_stream() -> None:
 
 @pytest.mark.parametrize(("window", "loss"), [(8, 0.0), (8, 0.3), (100, 0.3)])
 def test_stale_load_data_is_never_worse_than_no_balancing(window: int, loss: float) -> None:
-    found = results("equal", Options(40, 0.7, 60.0, window=window, loss=loss), ("none", "ours"))
+    found = results("equal", ScenarioOptions(40, 0.7, 60.0, window=window, loss=loss), ("none", "ours"))
     assert found["ours"].slowdown < found["none"].slowdown
 
 
 def test_a_burst_spreads_over_four_nodes() -> None:
-    found = results("burst", Options(nodes=4), ("ours",))["ours"]
+    found = results("burst", ScenarioOptions(nodes=4), ("ours",))["ours"]
     assert found.makespan_s - 1.0 <= 1.10 * 30.0
     assert found.work_jain > 0.98
 
 
 def test_short_memory_is_relieved() -> None:
-    found = results("memory", Options(nodes=8), ("none", "ours"))
+    found = results("memory", ScenarioOptions(nodes=8), ("none", "ours"))
     assert found["ours"].makespan_s < 0.1 * found["none"].makespan_s
 
 
 @pytest.mark.parametrize("name", ["liar", "nonsense", "stopped", "flapping", "churn", "partition", "skewed", "speeds"])
 def test_faults_are_never_worse_than_no_balancing(name: str) -> None:
-    found = results(name, Options(nodes=12, rho=0.7, seconds=60.0), ("none", "ours"))
+    found = results(name, ScenarioOptions(nodes=12, rho=0.7, seconds=60.0), ("none", "ours"))
     assert found["ours"].slowdown < found["none"].slowdown
     assert found["ours"].lost <= found["none"].lost + 3
     if name in ("liar", "nonsense", "stopped", "partition", "skewed", "speeds"):
@@ -70,7 +72,7 @@ def test_faults_are_never_worse_than_no_balancing(name: str) -> None:
 
 
 def test_a_node_with_absurd_entries_gets_nothing_and_explain_says_why() -> None:
-    options = Options(nodes=8, rho=0.8, seconds=60.0)
+    options = ScenarioOptions(nodes=8, rho=0.8, seconds=60.0)
     simulation = simulate(prepare("nonsense", options, 2), "ours", 2)
     assert all(job.node != 8 for job in simulation.jobs if job.home != 8)
     assert simulation.moves > 0
@@ -80,13 +82,13 @@ def test_a_node_with_absurd_entries_gets_nothing_and_explain_says_why() -> None:
 
 @pytest.mark.parametrize("name", ["equal", "churn"])
 def test_the_same_seed_gives_the_same_run(name: str) -> None:
-    options = Options(nodes=8, seconds=40.0, loss=0.1)
+    options = ScenarioOptions(nodes=8, seconds=40.0, loss=0.1)
     assert results(name, options, ("ours",)) == results(name, options, ("ours",))
     assert results(name, options, ("ours",)) != results(name, options, ("ours",), seed=4)
 
 
 def test_every_job_ends_with_the_work_it_asked_for() -> None:
-    scenario = prepare("equal", Options(nodes=6, rho=0.8, seconds=60.0), 5)
+    scenario = prepare("equal", ScenarioOptions(nodes=6, rho=0.8, seconds=60.0), 5)
     simulation = simulate(scenario, "ours", 5)
     assert simulation.unfinished == 0
     work_s = sum(machine.share_sum for machine in simulation.machines.values())

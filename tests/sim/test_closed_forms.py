@@ -9,7 +9,7 @@ from balancer.gossip import GossipPlan
 from balancer.simulate.cluster import Simulation
 from balancer.simulate.figures import mean
 from balancer.simulate.outcome import outcome
-from balancer.simulate.streams import Arrival, exponential, pareto_stream
+from balancer.simulate.streams import StreamJob, exponential, pareto_stream
 from balancer.simulate.world import World
 
 
@@ -28,10 +28,10 @@ def test_two_choices_come_near_the_fluid_limit(rho: float, fluid: float) -> None
     """Mitzenmacher: mean time in the system, in service times, for exponential sizes and many nodes."""
     nodes, horizon_s, warm_s = 50, 130.0, 30.0
     draw = Draw(5)
-    stream: list[Arrival] = []
+    stream: list[StreamJob] = []
     at = exponential(draw, 1 / (rho * nodes))
     while at < horizon_s:
-        stream.append(Arrival(at, exponential(draw, 1.0), 1e6, 1 + draw.below(nodes)))
+        stream.append(StreamJob(at, exponential(draw, 1.0), 1e6, 1 + draw.below(nodes)))
         at += exponential(draw, 1 / (rho * nodes))
     plan = GossipPlan(window=4, oldest=4, push_pull=False)
     simulation = Simulation(World((1.0,) * nodes), stream, "two-choices", 1, plan=plan)

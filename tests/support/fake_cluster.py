@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 from migrated.core.hints import Hints
-from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
+from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omprotocol.errors import MosixError, PeerUnreachable
 
 PeerAnswer = Callable[[str, Mapping[str, Any]], Awaitable[dict[str, Any]]]
@@ -50,7 +50,7 @@ class FakeMigration:
         self.immovable: dict[int, str] = {}
         self.reasons: dict[int, list[str]] = {}
         self.uses: dict[int, Usage] = {}
-        self.moves: list[tuple[int, Destination]] = []
+        self.moves: list[tuple[int, MoveTarget]] = []
         self.started = asyncio.Event()
         self.gate = asyncio.Event()
         self.gate.set()
@@ -70,9 +70,7 @@ class FakeMigration:
     async def usage(self, pid: int) -> Usage | None:
         return self.uses.get(pid)
 
-    async def move(
-        self, pid: int, to: Destination, progress: Progress, hints: Hints | None = None
-    ) -> Mapping[str, Any]:
+    async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         await self._go(pid, to)
         await progress({"phase": "running"})
         self.away_list = [process for process in self.away_list if process.pid != pid]
@@ -80,12 +78,12 @@ class FakeMigration:
             self.away_list.append(ProcessAway(pid, to))
         return {"pid": pid, "from": 1, "to": to, "frozen_ms": 2.0, "bytes": 4096, "total_ms": 5.0}
 
-    async def send_guest(self, pid: int, to: Destination, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
         await self._go(pid, to)
         self.guest_list = [guest for guest in self.guest_list if guest.pid != pid]
         return {"pid": pid, "to": to}
 
-    async def _go(self, pid: int, to: Destination) -> None:
+    async def _go(self, pid: int, to: MoveTarget) -> None:
         self.moves.append((pid, to))
         self.started.set()
         await self.gate.wait()

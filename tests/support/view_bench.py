@@ -16,13 +16,13 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
-from openmosixview.user import User
-from openmosixview.view import View
+from openmosixview.user import ViewUser
+from openmosixview.view import ViewState
 from openmosixview.web_app import make_app
 
 WAIT_S = 60
-ADMIN = User(0, "root", True, "")
-STRANGER = User(4242, "eva", False, "This needs root or the group openmosix; you are eva.")
+ADMIN = ViewUser(0, "root", True, "")
+STRANGER = ViewUser(4242, "eva", False, "This needs root or the group openmosix; you are eva.")
 
 Answer = Callable[[dict[str, Any]], dict[str, Any]]
 
@@ -91,7 +91,7 @@ class FakeControl:
 class ViewBench:
     """A running server and an HTTP client for it. The client has no session until `unlock` is called."""
 
-    def __init__(self, view: View, client: TestClient[Any, Any], control: FakeControl) -> None:
+    def __init__(self, view: ViewState, client: TestClient[Any, Any], control: FakeControl) -> None:
         self.view = view
         self.client = client
         self.control = control
@@ -120,13 +120,13 @@ class ViewBench:
 
 
 @contextlib.asynccontextmanager
-async def view_bench(base: Path, user: User = ADMIN, mosrun: list[str] | None = None) -> AsyncIterator[ViewBench]:
+async def view_bench(base: Path, user: ViewUser = ADMIN, mosrun: list[str] | None = None) -> AsyncIterator[ViewBench]:
     """Run the server and a fake control server, with their files below `base`."""
     paths = Paths(base / "run", base / "state", base / "etc")
     paths.run_dir.mkdir()
     control = FakeControl()
     server = await asyncio.start_unix_server(control.serve, str(paths.control_socket))
-    view = View(paths, base / "collector", user, mosrun, period_s=0.02)
+    view = ViewState(paths, base / "collector", user, mosrun, period_s=0.02)
     try:
         async with asyncio.timeout(WAIT_S), TestClient(TestServer(make_app(view))) as client:
             yield ViewBench(view, client, control)

@@ -12,9 +12,9 @@ from typing import Any, cast
 import pytest
 
 from omdiscd.admin import process_verbs
-from omdiscd.admin.interfaces import Destination, GuestHere
+from omdiscd.admin.interfaces import GuestHere, MoveTarget
 from omdiscd.admin.processes import ProcessSettings
-from omdiscd.cluster.node import Node
+from omdiscd.cluster.node import ThisNode
 from omdiscd.configuration.config import Config, Steering
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
@@ -38,11 +38,11 @@ class TwoNodes:
         self.here, self.there = Registry(), Registry()
         self._peers = PeerRegistry()
         self.number = self.own_node = 1
-        UsersElsewhere(cast(Node, self)).register(self.here, PeerRegistry())
-        there = UsersElsewhere(cast(Node, self))
+        UsersElsewhere(cast(ThisNode, self)).register(self.here, PeerRegistry())
+        there = UsersElsewhere(cast(ThisNode, self))
         there.register(self.there, self._peers)
         self.migration = FakeMigration()
-        self.sent: list[tuple[int, Destination]] = []
+        self.sent: list[tuple[int, MoveTarget]] = []
         settings = ProcessSettings(self.migration, Path("/nonexistent"))
         process_verbs.ProcessVerbs(settings, lambda pid, to: self.sent.append((pid, to))).register(self.there)
 

@@ -50,7 +50,7 @@ def traces(name: str) -> list[str]:
     return left + ([str(directory)] if directory.exists() else [])
 
 
-def nodes_of(name: str) -> list[state.Process]:
+def nodes_of(name: str) -> list[state.LabProcess]:
     lab = state.load(name)
     assert lab is not None
     return [lab.keeper, *lab.nodes.values()]

@@ -17,7 +17,7 @@ from omprotocol.errors import MosixError
 from omprotocol.process_rows import ProcessRow, as_plain
 from openmosixview.collector import command, reading
 from openmosixview.collector.control import CollectorControl
-from openmosixview.collector.sampler import Sampler
+from openmosixview.collector.sampler import HistorySampler
 from openmosixview.collector.schema import open_history
 from tests.support.view_bench import ViewBench, node_row, view_bench
 
@@ -41,7 +41,7 @@ async def test_samples_processes_and_migrations_of_all_nodes_are_recorded(
     bench: ViewBench, history: sqlite3.Connection
 ) -> None:
     now = T
-    sampler = Sampler(bench.view.client, history, lambda: now)
+    sampler = HistorySampler(bench.view.client, history, lambda: now)
     pid = os.getpid()
     move = {"serial": 4, "age_s": 3.0, "pid": 9, "from_node": 2, "to_node": 1, "command": "job", "frozen_ms": 3.0}
     row = ProcessRow(9, 77, 1000, "om", 1, 1, False, "", "S", 0, 50.0, 4096, 1.0, "job", "job 9")
@@ -63,7 +63,7 @@ async def test_samples_processes_and_migrations_of_all_nodes_are_recorded(
 
 async def test_a_silent_daemon_leaves_a_gap(bench: ViewBench, history: sqlite3.Connection) -> None:
     now = T
-    sampler = Sampler(bench.view.client, history, lambda: now)
+    sampler = HistorySampler(bench.view.client, history, lambda: now)
     await sampler.sample()
     table = bench.control.answers.pop("node.table")
     now += 10
@@ -78,7 +78,7 @@ async def test_a_silent_daemon_leaves_a_gap(bench: ViewBench, history: sqlite3.C
 
 async def test_a_full_history_makes_room(bench: ViewBench, history: sqlite3.Connection) -> None:
     now = T
-    sampler = Sampler(bench.view.client, history, lambda: now)
+    sampler = HistorySampler(bench.view.client, history, lambda: now)
     rows = [node_row(number) for number in range(1, 65)]
     bench.control.answers["node.table"] = lambda _args: {"node": 1, "yardstick": 15000, "nodes": rows}
     await sampler.sample()
@@ -107,7 +107,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_a_full_disk_loses_only_what_could_not_be_written(bench: ViewBench, small_disk: Path) -> None:
     now = T
     with contextlib.closing(open_history(small_disk / "history.db", create=True)) as history:
-        sampler = Sampler(bench.view.client, history, lambda: now)
+        sampler = HistorySampler(bench.view.client, history, lambda: now)
         await sampler.sample()
         with contextlib.suppress(OSError), (small_disk / "filler").open("wb", buffering=0) as filler:
             while True:

@@ -15,7 +15,7 @@ import pytest
 from omprotocol.errors import MosixError
 from omprotocol.process_rows import ProcessRow, as_plain, command_line, same_process
 from openmosixview.pages import PAGES
-from openmosixview.user import User
+from openmosixview.user import ViewUser
 from tests.support.paths import CHECKOUT
 from tests.support.view_bench import STRANGER, ViewBench, view_bench
 
@@ -298,7 +298,7 @@ async def test_signals_nice_values_and_locks(view: ViewBench, sleeper: subproces
 async def test_an_administrator_who_is_not_root_has_the_daemon_send_signals(
     tmp_path: Path, sleeper: subprocess.Popen[bytes]
 ) -> None:
-    async with view_bench(tmp_path, User(4242, "eva", True, "")) as bench:
+    async with view_bench(tmp_path, ViewUser(4242, "eva", True, "")) as bench:
         await bench.unlock()
         bench.control.answers["process.signal"] = lambda args: {"pid": args["pid"]}
         start = (await bench.get(f"/api/processes/{sleeper.pid}"))["row"]["start"]

@@ -11,7 +11,7 @@ import pytest
 from balancer.decay import CPUJOB
 from balancer.decide import choose, decide
 from balancer.explain import explain
-from balancer.facts import Hold, Limits, Move, OwnFacts, PeerFacts, ProcessFacts, Stay, View
+from balancer.facts import Hold, Limits, MoveTo, OwnFacts, PeerFacts, ProcessFacts, Stay, View
 from balancer.migration_cost import MoveCost
 from balancer.policies import POLICIES, policy_named
 from balancer.ring import DecisionRing, load_dump
@@ -44,13 +44,13 @@ THREE = (process(10), process(11, cpu_s=50.0), process(12, cpu_s=30.0, rss_bytes
 @pytest.mark.parametrize("policy", ["ours", "mosix", "opportunity"])
 def test_a_crowded_node_sends_one_to_an_idle_node(policy: str) -> None:
     choice = choose(view(*THREE, peers=(peer(2), peer(3, 3.0)), policy=policy), 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert choice.targets[0] == 2
 
 
 def test_old_and_small_processes_go_first() -> None:
     choice = choose(view(*THREE, peers=(peer(2),)), 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert choice.pid == 11
 
 
@@ -61,7 +61,7 @@ def test_equal_nodes_exchange_nothing(policy: str) -> None:
 
 
 def test_a_lone_process_moves_to_a_faster_node() -> None:
-    assert isinstance(choose(view(process(10), peers=(peer(2, speed=3.0),)), 1), Move)
+    assert isinstance(choose(view(process(10), peers=(peer(2, speed=3.0),)), 1), MoveTo)
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_stay_lstay_and_a_move_under_way() -> None:
     assert isinstance(choose(view(*THREE, peers=peers, moving_out=True), 1), Stay)
     guest = process(13, home=9)
     choice = choose(view(*THREE, guest, peers=peers, lstay=True), 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert choice.pid == 13
 
 
@@ -113,20 +113,20 @@ def test_frequent_calls_to_home_keep_a_process_there_unless_it_is_a_cpujob() -> 
     chatty = {"io_calls_per_s": 8000.0}
     assert isinstance(choose(view(process(10, **chatty), load=2.0, peers=(peer(2),)), 1), Stay)
     chosen = choose(view(process(10, decay_class=CPUJOB, **chatty), load=2.0, peers=(peer(2),)), 1)
-    assert isinstance(chosen, Move)
+    assert isinstance(chosen, MoveTo)
 
 
 def test_memory_shortage_moves_the_smallest_process_that_relieves_it() -> None:
     crowd = (process(10, rss_bytes=0.1 * GB), process(11, rss_bytes=0.5 * GB), process(12, rss_bytes=2 * GB))
     choice = choose(view(*crowd, mem_used=4.1 * GB, peers=(peer(2, mem_free=2 * GB), peer(3))), 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert (choice.pid, choice.targets[0], choice.step) == (11, 3, "memory")
 
 
 def test_a_process_that_grows_leaves_before_memory_is_short() -> None:
     grows = process(11, rss_bytes=1 * GB, soon_bytes=3 * GB)
     choice = choose(view(process(10), grows, peers=(peer(2, mem_free=8 * GB, mem_total=8 * GB),)), 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert (choice.pid, choice.step) == (11, "memory")
     nowhere = choose(view(process(10), grows, peers=(peer(2, 2.0, mem_free=1 * GB),)), 1)
     assert isinstance(nowhere, Stay)  # no process is suspended for a shortage that is only predicted
@@ -140,14 +140,14 @@ def test_short_memory_without_room_elsewhere_suspends_one() -> None:
     assert choice.pid == 11
     waiting = process(11, rss_bytes=3 * GB, held=True)
     choice = choose(view(crowd[0], waiting, peers=(peer(3, mem_free=3.5 * GB),)), 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert choice.pid == 11
 
 
 def test_a_drained_node_sends_guests_first_and_ends_empty() -> None:
     guest = process(13, home=9)
     choice = choose(view(*THREE, guest, peers=(peer(2, 5.0),), draining=True), 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert (choice.pid, choice.step) == (13, "drain")
     assert isinstance(choose(view(process(10, exempt="reads its terminal"), peers=(peer(2),), draining=True), 1), Stay)
 
@@ -157,7 +157,7 @@ def test_many_nodes_do_not_all_choose_the_same_target() -> None:
     firsts = set()
     for seed in range(60):
         choice = choose(view(*THREE, peers=peers), seed)
-        assert isinstance(choice, Move)
+        assert isinstance(choice, MoveTo)
         firsts.add(choice.targets[0])
     assert len(firsts) >= 8
 
@@ -206,5 +206,5 @@ def test_a_process_that_fits_nowhere_moves_only_where_nodes_have_swap() -> None:
     paging = msgspec.structs.replace(tight, limits=Limits(hold_when_short=False, overcommit=True))
     assert isinstance(choose(strict, 1), Stay)
     choice = choose(paging, 1)
-    assert isinstance(choice, Move)
+    assert isinstance(choice, MoveTo)
     assert choice.step == "paging"

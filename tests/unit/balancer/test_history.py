@@ -24,8 +24,8 @@ from balancer.events import (
     TickSoon,
     VectorReceived,
 )
-from balancer.facts import Move, Stay
-from balancer.history import MAX_PROGRAMS, MEASURED_LOSS_S, History, Run, median_remaining_s
+from balancer.facts import MoveTo, Stay
+from balancer.history import MAX_PROGRAMS, MEASURED_LOSS_S, History, PastRun, median_remaining_s
 from balancer.leases import MAX_PENDING, LeaseAsk
 from balancer.migration_cost import MoveCost, learn
 from balancer.node import BalancerCore
@@ -81,35 +81,35 @@ def with_one_away(**report: float) -> tuple[BalancerCore, StartMove]:
 def test_the_median_remaining_life(
     ended: tuple[float, ...], left: tuple[float, ...], used: float, remaining: float
 ) -> None:
-    runs = [Run(cpu_s, True, 1) for cpu_s in ended] + [Run(cpu_s, False, 1) for cpu_s in left]
+    runs = [PastRun(cpu_s, True, 1) for cpu_s in ended] + [PastRun(cpu_s, False, 1) for cpu_s in left]
     assert median_remaining_s(runs, used) == pytest.approx(remaining)
 
 
 def test_runs_of_the_same_process_group_come_first() -> None:
     history = History()
-    history.add("awk", Run(0.2, False, 1), 0.0)
+    history.add("awk", PastRun(0.2, False, 1), 0.0)
     assert history.forecast("awk", 1, 0.0, 0.0) is None
     for _ in range(3):
-        history.add("awk", Run(10.0, True, 1), 0.0)
+        history.add("awk", PastRun(10.0, True, 1), 0.0)
     assert history.forecast("awk", 2, 0.0, 0.0) == (10.0, True, 0.0)
-    history.add("awk", Run(0.05, True, 2), 0.0)
+    history.add("awk", PastRun(0.05, True, 2), 0.0)
     assert history.forecast("awk", 2, 0.0, 0.0) == (0.05, True, 0.0)
     assert history.forecast("awk", 3, 0.0, 0.0) == (10.0, False, 0.0)
     for number in range(MAX_PROGRAMS):
-        history.add(str(number), Run(1.0, True, 1), 0.0)
+        history.add(str(number), PastRun(1.0, True, 1), 0.0)
     assert history.forecast("awk", 2, 0.0, 0.0) is None
 
 
 def test_unlike_runs_are_told_apart_by_their_arguments() -> None:
     history = History()
     for arguments, cpu_s in enumerate((0.125, 0.25, 1.0, 1.5), 1):
-        history.add("cc1", Run(cpu_s, True, 1), 0.0, arguments)
+        history.add("cc1", PastRun(cpu_s, True, 1), 0.0, arguments)
     assert history.forecast("cc1", 1, 0.0, 0.0, 5) == (0.25, False, 0.0)
-    history.add("cc1", Run(0.0625, False, 2), 0.0, 4)
+    history.add("cc1", PastRun(0.0625, False, 2), 0.0, 4)
     assert history.forecast("cc1", 3, 0.25, 0.0, 4) == (1.25, True, 0.0)
     assert history.forecast("cc1", 3, 0.0, 0.0, 1) == (0.125, True, 0.0)
     assert history.forecast("cc1", 3, 0.5, 0.0, 1) == (0.5, False, 0.0)
-    history.add("cc1", Run(1.0, False, 2), 0.0, 6)
+    history.add("cc1", PastRun(1.0, False, 2), 0.0, 6)
     assert history.forecast("cc1", 3, 0.0, 0.0, 6) == (2.0, True, 0.0)
 
 
@@ -131,7 +131,7 @@ def test_no_crowd_makes_brief_jobs_move_or_asks_for_more_ticks() -> None:
 
 
 def test_an_unknown_process_must_outlive_the_cost_of_a_move() -> None:
-    for cpu_s, kind in ((0.05, Stay), (0.15, Move)):
+    for cpu_s, kind in ((0.05, Stay), (0.15, MoveTo)):
         crowd = [process(10 + i, cpu_s=cpu_s) for i in range(4)]
         assert isinstance(choose(view(*crowd, peers=(peer(2),)), 1), kind)
 
@@ -144,7 +144,7 @@ def test_a_start_is_worth_a_tick_if_it_must_wait_for_a_cpu() -> None:
 
 def test_an_idle_cpu_is_filled_although_the_loads_per_cpu_are_close() -> None:
     crowd = [process(10 + i, remaining_s=20.0, is_sure=True) for i in range(9)]
-    for load, kind in ((7.0, Move), (8.0, Stay)):
+    for load, kind in ((7.0, MoveTo), (8.0, Stay)):
         assert isinstance(choose(view(*crowd, peers=(peer(2, load, cpus=8.0),), cpus=8.0), 1), kind)
 
 
@@ -202,7 +202,7 @@ def test_the_io_of_a_program_that_loads_its_libraries_is_soon_forgotten() -> Non
 
 def test_a_process_that_would_end_during_its_transfer_stays() -> None:
     crowd = [process(10 + i, remaining_s=4.0, is_sure=True, rss_bytes=GB) for i in range(2)]
-    for transfer_s, kind in ((0.0, Move), (9.0, Stay)):
+    for transfer_s, kind in ((0.0, MoveTo), (9.0, Stay)):
         cost = MoveCost()
         for _ in range(5):
             cost = learn(cost, GB, 0.5, transfer_s)

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from moscmd.mosmon_chart import MB, MIN_HEIGHT, MIN_WIDTH, View, chart, per_screen, scrolled
+from moscmd.mosmon_chart import MB, MIN_HEIGHT, MIN_WIDTH, ChartOptions, chart, per_screen, scrolled
 from moscmd.mps import with_column
-from moscmd.mtop_text import HEADER, Choice, chosen, row_text
-from moscmd.process_places import Place, Places
+from moscmd.mtop_text import HEADER, TableOptions, chosen, row_text
+from moscmd.process_places import Places, ProcessPlace
 from moscmd.process_table import Process
 from moscmd.process_use import with_true_use
 
@@ -26,7 +26,7 @@ def node(number: int, load: int = 100, up: bool = True) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def text_of(rows: list[dict[str, Any]], view: View, width: int = 80, height: int = 24) -> list[str]:
+def text_of(rows: list[dict[str, Any]], view: ChartOptions, width: int = 80, height: int = 24) -> list[str]:
     return ["".join(piece.text for piece in line) for line in chart(rows, view, width, height, 15000)]
 
 
@@ -43,7 +43,7 @@ def test_a_chart_of_any_size_fits_its_screen(
     count: int, quantity: str, numbering: str, width: int, height: int, first: int
 ) -> None:
     rows = [node(65535 - number, number * 7, up=number % 5 != 4) for number in range(count)]
-    view = View(quantity, True, True, True, numbering, first)
+    view = ChartOptions(quantity, True, True, True, numbering, first)
     lines = text_of(rows, view, width, height)
     assert len(lines) == height
     assert max(map(len, lines)) <= width
@@ -52,7 +52,7 @@ def test_a_chart_of_any_size_fits_its_screen(
 
 
 def test_the_picture_of_loads() -> None:
-    lines = text_of([node(1, 200), node(2, 100), node(3, 0), node(4, up=False)], View("load", with_dead=True))
+    lines = text_of([node(1, 200), node(2, 100), node(3, 0), node(4, up=False)], ChartOptions("load", with_dead=True))
     assert lines[0].startswith("   2.00 |")
     columns = [sum(line[14 + 8 * index : 17 + 8 * index] == "###" for line in lines) for index in range(4)]
     assert columns[0] - 2 * columns[1] in (0, 1)
@@ -63,24 +63,24 @@ def test_the_picture_of_loads() -> None:
 
 
 def test_a_small_value_is_still_seen() -> None:
-    lines = text_of([node(1, 10000), node(2, 1)], View())
+    lines = text_of([node(1, 10000), node(2, 1)], ChartOptions())
     assert sum("####" in line[17:25] for line in lines) == 1
 
 
 def test_memory_shows_used_and_total() -> None:
-    lines = "\n".join(text_of([node(1)], View("memory")))
+    lines = "\n".join(text_of([node(1)], ChartOptions("memory")))
     assert lines.count("####") > 0
     assert lines.count("++++") > lines.count("####")
 
 
 def test_an_idle_cluster_and_an_unconfigured_one() -> None:
-    assert any("IDLE" in line for line in text_of([node(1, 0)], View()))
-    assert "Not Configured" in text_of([], View())[0]
+    assert any("IDLE" in line for line in text_of([node(1, 0)], ChartOptions()))
+    assert "Not Configured" in text_of([], ChartOptions())[0]
 
 
 def test_scrolling_stays_within_the_nodes() -> None:
     rows = [node(number) for number in range(1, 101)]
-    view = View(numbering="w")
+    view = ChartOptions(numbering="w")
     page = per_screen(rows, view, 80)
     assert scrolled(view, rows, 80, -1).first == 0
     last = scrolled(view, rows, 80, 1000)
@@ -88,7 +88,7 @@ def test_scrolling_stays_within_the_nodes() -> None:
     assert text_of(rows, replace(last))[-1].endswith("of 100]")
 
 
-PLACES = Places({7: Place(3, 2), 4194303: Place(65535)})
+PLACES = Places({7: ProcessPlace(3, 2), 4194303: ProcessPlace(65535)})
 
 
 @pytest.mark.parametrize(
@@ -153,9 +153,9 @@ def test_rows_of_mtop_stand_below_their_titles() -> None:
 
 def test_choices_of_mtop() -> None:
     rows = [process(1, cpu_percent=5.0), process(2, node=4), process(3, user="bob", rss_bytes=9 << 30)]
-    assert [row.pid for row in chosen(rows, Choice())] == [1, 2, 3]
-    assert [row.pid for row in chosen(rows, Choice("node"))] == [2, 1, 3]
-    assert [row.pid for row in chosen(rows, Choice("mem", is_reversed=True))] == [2, 1, 3]
-    assert [row.pid for row in chosen(rows, Choice(user="bob"))] == [3]
-    assert [row.pid for row in chosen(rows, Choice(with_idle=False))] == [1]
-    assert chosen(rows, Choice(pattern="nothing")) == []
+    assert [row.pid for row in chosen(rows, TableOptions())] == [1, 2, 3]
+    assert [row.pid for row in chosen(rows, TableOptions("node"))] == [2, 1, 3]
+    assert [row.pid for row in chosen(rows, TableOptions("mem", is_reversed=True))] == [2, 1, 3]
+    assert [row.pid for row in chosen(rows, TableOptions(user="bob"))] == [3]
+    assert [row.pid for row in chosen(rows, TableOptions(with_idle=False))] == [1]
+    assert chosen(rows, TableOptions(pattern="nothing")) == []

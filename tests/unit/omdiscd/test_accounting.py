@@ -10,7 +10,7 @@ import pytest
 
 from moscmd.mosctl_report import add_up, as_text
 from omdiscd.accounting import store
-from omdiscd.accounting.counters import MAX_ROWS, Counters, Key, Snapshot
+from omdiscd.accounting.counters import MAX_ROWS, CounterKey, Counters, Snapshot
 from openmosixview.core.metrics_text import counters_text
 
 NAMELESS = 4_000_000
@@ -18,16 +18,16 @@ NAMELESS = 4_000_000
 
 def two_nodes() -> dict[str, Any]:
     home, host = Counters(Snapshot(100.0)), Counters(Snapshot(50.0))
-    home.count_move(Key(0, 1, 2))
-    home.count_move(Key(0, 1, 1))
-    home.count_move(Key(NAMELESS, 1, 2), "blocked")
-    host.charge({"a": (Key(0, 1, 2), 5400.0)})
+    home.count_move(CounterKey(0, 1, 2))
+    home.count_move(CounterKey(0, 1, 1))
+    home.count_move(CounterKey(NAMELESS, 1, 2), "blocked")
+    host.charge({"a": (CounterKey(0, 1, 2), 5400.0)})
     nodes = {"1": msgspec.to_builtins(home.snapshot()), "2": msgspec.to_builtins(host.snapshot())}
     return {"nodes": nodes, "missing": {"3": "Node #3 is down."}}
 
 
 def test_cpu_time_is_counted_once_also_across_a_restart(tmp_path: Path) -> None:
-    key = Key(1000, 1, 2)
+    key = CounterKey(1000, 1, 2)
     counters = Counters(store.load(tmp_path))
     counters.charge({"a": (key, 3.0)})
     counters.charge({"a": (key, 0.0), "b": (key, 1.0)})  # a could not be read
@@ -47,7 +47,7 @@ def test_a_damaged_file_starts_the_counts_again(tmp_path: Path, caplog: pytest.L
 def test_rows_beyond_the_limit_are_added_up() -> None:
     counters = Counters(Snapshot(0.0))
     for uid in range(MAX_ROWS + 5):
-        counters.count_move(Key(uid, 1, 2))
+        counters.count_move(CounterKey(uid, 1, 2))
     rows = counters.snapshot().rows
     assert (len(rows), rows[-1].uid, rows[-1].moves) == (MAX_ROWS + 1, -1, 5)
 

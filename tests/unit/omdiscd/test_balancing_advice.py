@@ -9,7 +9,16 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from balancer.events import AskLease, Event, LeaseAnswered, MembersChanged, Place, ProcessSample, Tick, VectorReceived
+from balancer.events import (
+    AskLease,
+    BalancerEvent,
+    LeaseAnswered,
+    MembersChanged,
+    Place,
+    ProcessSample,
+    Tick,
+    VectorReceived,
+)
 from balancer.node import BalancerCore
 from balancer.settings import Settings
 from balancer.vector import LoadEntry, stamp
@@ -37,7 +46,7 @@ class Bench:
         self.core.handle(Tick(loops, 4 * GB, 1 * GB), 0.1)
         self.core.handle(VectorReceived(2, ((idle, 0.0),)), 0.2)
 
-    def feed(self, event: Event) -> None:
+    def feed(self, event: BalancerEvent) -> None:
         for command in self.core.handle(event, 0.3):
             if isinstance(command, AskLease):
                 self.feed(LeaseAnswered(command.ask.ask_id, command.node, True, 0.0))

@@ -10,8 +10,8 @@ import sys
 
 from omdiscd.balancing.budget import SAVED_S, SHARE, Budget
 from omdiscd.balancing.exits import Exits
-from omdiscd.balancing.programs import arguments_key, arguments_of, is_worker_without_semaphores, program_key
 from omdiscd.balancing.traffic import Traffic, traffic_of, uncounted_s
+from omdiscd.io.program_keys import arguments_key, arguments_of, is_worker_without_semaphores, program_key
 from omdiscd.migration.recalls import REST_S, Recalls
 
 DEADLINE_S = 60.0

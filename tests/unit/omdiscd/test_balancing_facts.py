@@ -19,12 +19,12 @@ import pytest
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from migrated.core.hints import Hints
-from omdiscd.admin.interfaces import Destination, GuestHere, ProcessAway, Progress, Usage
+from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing import facts as facts_module
 from omdiscd.balancing.away import MAX_ASKED, AwayWatch
 from omdiscd.balancing.bursts import Bursts
-from omdiscd.balancing.delivery import Delivery
+from omdiscd.balancing.delivery import CpuDelivery
 from omdiscd.balancing.facts import REASONS_FOR_S, REFUSED_FOR_S, ProcessFactsOfHere
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, cpu_used_s, uptime_s
 from omdiscd.balancing.traffic import Traffic, traffic_of
@@ -161,12 +161,10 @@ class Migration:
         delay_s = pid / 100 if self.delay_s is None else self.delay_s
         return None if pid in self.silent else Usage(cpu_s=pid / 10, rss_bytes=1, run_delay_s=delay_s)
 
-    async def move(
-        self, pid: int, to: Destination, progress: Progress, hints: Hints | None = None
-    ) -> Mapping[str, Any]:
+    async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         raise NotImplementedError
 
-    async def send_guest(self, pid: int, to: Destination, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
         raise NotImplementedError
 
 
@@ -291,7 +289,7 @@ def _used(cpu_s: float, run_delay_s: float) -> ProcessSample:
 
 
 def test_a_node_that_gets_less_than_its_quota_knows_it() -> None:
-    delivery = Delivery()
+    delivery = CpuDelivery()
     for second in range(10):
         delivery.observe([_used(0.4 * second, 0.6 * second)], 0.4, float(second))
     assert not delivery.is_short

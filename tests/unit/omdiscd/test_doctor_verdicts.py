@@ -1,7 +1,7 @@
 """The verdicts that the doctor derives from its observations."""
 
 from migrated.core.compatibility import PROTOCOL, Profile
-from omdiscd.configuration.config import Network
+from omdiscd.configuration.config import NetworkSection
 from omdiscd.doctor import verdicts
 from omdiscd.doctor.absent import check_strangers
 from omdiscd.doctor.finding import Finding
@@ -35,21 +35,25 @@ def test_accounts_conflict_by_name_and_by_uid_but_not_by_absence() -> None:
 
 
 def test_lost_multicast_fails_only_where_it_is_relied_on() -> None:
-    def multicast(network: Network, has_seeds: bool) -> str:
+    def multicast(network: NetworkSection, has_seeds: bool) -> str:
         return verdicts.datagrams(network, has_seeds, ["unicast"], ALL_PATHS)[0].state
 
-    assert multicast(Network(), has_seeds=False) == "failed"
-    assert multicast(Network(), has_seeds=True) == multicast(Network(multicast=False), has_seeds=False) == "skipped"
+    assert multicast(NetworkSection(), has_seeds=False) == "failed"
+    assert (
+        multicast(NetworkSection(), has_seeds=True)
+        == multicast(NetworkSection(multicast=False), has_seeds=False)
+        == "skipped"
+    )
 
 
 def test_the_side_with_the_closed_port_is_named() -> None:
-    udp = verdicts.datagrams(Network(), False, ALL_PATHS[:2], ALL_PATHS)[1]
+    udp = verdicts.datagrams(NetworkSection(), False, ALL_PATHS[:2], ALL_PATHS)[1]
     assert udp.text.startswith("UDP 5428 does not arrive here;")
     (tcp,) = verdicts.streams({723: "", 4660: ""}, {723: "no answer", 4660: ""}, [])
     assert tcp.text.startswith("TCP 723 cannot be reached here (no answer)")
 
 
 def test_a_cluster_of_one_is_reported() -> None:
-    assert states(check_strangers([], True, Network())) == [("multicast", "failed")]
-    assert states(check_strangers(["10.0.0.3"], True, Network())) == [("key", "failed")]
-    assert check_strangers([], False, Network()) == []
+    assert states(check_strangers([], True, NetworkSection())) == [("multicast", "failed")]
+    assert states(check_strangers(["10.0.0.3"], True, NetworkSection())) == [("key", "failed")]
+    assert check_strangers([], False, NetworkSection()) == []

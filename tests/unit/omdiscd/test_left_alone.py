@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from omdiscd.balancing.automatic import Selection, exempt_reason, is_part_of_openmosix
-from omdiscd.balancing.programs import DesktopClients, program_names, selection_of
+from omdiscd.balancing.programs import DesktopClients, selection_of
 from omdiscd.configuration.sections import BalancingForm
+from omdiscd.io.program_keys import program_names
 from tests.support.paths import CHECKOUT
 from tests.unit.omdiscd.test_balancing_rules import JOB
 

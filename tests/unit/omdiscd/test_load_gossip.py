@@ -8,7 +8,7 @@ from balancer.vector import decode
 from omdiscd.balancing.gossip import LoadGossip
 from omdiscd.core.effects import Send
 from omdiscd.simulate.deaths import settled
-from omdiscd.wire.messages import Gossip
+from omdiscd.wire.messages import GossipMessage
 from tests.unit.balancer.test_node import core, run
 
 
@@ -37,6 +37,6 @@ def test_an_urgent_vector_goes_at_once_to_those_named_that_are_members() -> None
     sender.speech.payload = LoadGossip(made, lambda _event, _now: None, lambda: 0)
     (effect,) = sender.gossip_to([receiver.node, 60000], 100.0)
     assert isinstance(effect, Send)
-    assert isinstance(effect.message, Gossip)
+    assert isinstance(effect.message, GossipMessage)
     assert effect.address == receiver.speech.me.addresses[0]
     assert decode(effect.message.payload).sender == made.node

@@ -10,7 +10,7 @@ import pytest
 
 from balancer.vector import BLOCK, LoadEntry
 from omdiscd.balancing.heard import added_flags, heard_of
-from omdiscd.cluster.node import Node
+from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin import AdminSettings
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
@@ -33,7 +33,7 @@ class TwoNodes:
         self.there.register(Registry(), self._peers)
 
     def _log(self, life: str) -> MoveLog:
-        node = cast(Node, self if life == "one" else SimpleNamespace(own_node=2, boot_id=life, members=list))
+        node = cast(ThisNode, self if life == "one" else SimpleNamespace(own_node=2, boot_id=life, members=list))
         return MoveLog(node, lambda _node: self.spread)
 
     def members(self) -> list[Any]:

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from omdiscd.balancing.programs import program_key, program_of
+from omdiscd.io.program_keys import program_key, program_of
 from omdiscd.migration.recalls import LONGEST_REST_S, REST_S, Recalls
 
 WHY = "it was about to map /data/db-shm, which another process uses"

@@ -14,9 +14,9 @@ from omdiscd.wire.messages import (
     Conflict,
     Digest,
     DigestEntry,
-    Gossip,
+    GossipMessage,
     Leave,
-    Message,
+    MembershipMessage,
     Ping,
     PingRequest,
     Pulse,
@@ -27,7 +27,7 @@ from omdiscd.wire.messages import (
 
 LARGEST = 1 << 48
 ANNOUNCE = Announce((0xFFFFFFFE,) * 6, 65535, 65535, "n" * 63, "v" * 24, LARGEST, LARGEST, True)
-EXAMPLES: list[Message] = [
+EXAMPLES: list[MembershipMessage] = [
     ANNOUNCE,
     Leave(LARGEST),
     Pulse(LARGEST, LARGEST, bytes(PAYLOAD_LIMIT_BYTES)),
@@ -37,7 +37,7 @@ EXAMPLES: list[Message] = [
     Ack(65535, 65535, 65535, b"b" * 16, LARGEST),
     PingRequest(65535, 65535, LARGEST),
     Suspect(65535, b"b" * 16, LARGEST),
-    Gossip(65535, True, LARGEST, LARGEST, bytes(PAYLOAD_LIMIT_BYTES)),
+    GossipMessage(65535, True, LARGEST, LARGEST, bytes(PAYLOAD_LIMIT_BYTES)),
     Conflict(65535, b"b" * 16, ANNOUNCE),
     Digest(65535, True, (DigestEntry(65535, b"b" * 16, 0xFFFFFFFE, 65535, LARGEST, LARGEST),) * DIGEST_MAX),
 ]
@@ -54,7 +54,7 @@ def test_the_largest_of_every_message_fits_a_datagram() -> None:
 
 
 def test_values_out_of_bounds_are_no_message() -> None:
-    bad: list[Message] = [
+    bad: list[MembershipMessage] = [
         Leave(-1),
         Ping(0, 1, 1),
         Ping(70000, 1, 1),
@@ -76,7 +76,7 @@ def test_deep_nesting_is_no_message() -> None:
 
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(st.binary(max_size=200), st.sampled_from(EXAMPLES), st.integers(0, 1300), st.integers(0, 255))
-def test_no_bytes_make_decoding_raise(garbage: bytes, example: Message, place: int, value: int) -> None:
+def test_no_bytes_make_decoding_raise(garbage: bytes, example: MembershipMessage, place: int, value: int) -> None:
     decode_message(garbage)
     data = bytearray(encode_message(example))
     data[place % len(data)] = value

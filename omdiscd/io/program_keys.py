@@ -1,0 +1,113 @@
+"""Identifies the program that a process runs, so that its runs can be told from those of other programs."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import zlib
+from collections.abc import Iterable
+
+from migrated.probe.status import ProcessVanished, read_facts, stat_fields
+
+_COMMAND_LINE_BYTES = 4096
+_INTERPRETER = re.compile(
+    r"(python|pypy|perl|ruby|php|lua|luajit|node|julia|java|dotnet|mono|R|octave(-cli)?|guile|[gm]?awk|(ba|da|z|tcl)?sh)"
+    r"[-\d.]*"
+)
+_OPTIONS_WITH_VALUE = {
+    "python": (b"-W", b"-X"),
+    "pypy": (b"-W", b"-X"),
+    "perl": (b"-I",),
+    "ruby": (b"-I", b"-r"),
+    "php": (b"-c", b"-d"),
+    "node": (b"-r", b"--require", b"--import"),
+    "julia": (b"-t", b"--threads", b"-p", b"--procs", b"-J"),
+    "java": (b"-cp", b"-classpath", b"--class-path", b"-p", b"--module-path", b"--add-opens", b"--add-modules"),
+    "bash": (b"-o", b"-O"),
+}
+_SPAWN_DEPTH = 3  # a worker, its fork server, and perhaps a pool within a pool
+_SPAWNED_WORKER = re.compile(rb"from multiprocessing\.(spawn|forkserver) |\.popen_loky_posix$|\.resource_tracker ")
+_TEMPORARY = re.compile(rb"(/var)?/tmp/[^/]+")
+_CODE = re.compile(rb"[\s;(]")
+_OPERAND_BYTES = 64  # code on the command line often ends in values that differ between runs
+
+
+def program_names(pid: int, command: str) -> set[str]:
+    """Path and file name of the executable, and of the script or Python module that it runs. `command`: its comm."""
+    paths = []
+    with contextlib.suppress(OSError):  # it has ended
+        paths.append(os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)"))
+        with open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
+            arguments = os.fsdecode(file.read(_COMMAND_LINE_BYTES)).split("\0")
+        # The kernel names a process after its script, cut to 15 bytes; the interpreter may have one option.
+        paths += [word for word in arguments[:3] if os.path.basename(word)[:15] == command]
+        if command.startswith("python") and "-m" in arguments[1:3]:
+            paths += arguments[arguments.index("-m") + 1 :][:1]
+    return {name for path in paths for name in (path, os.path.basename(path))}
+
+
+def arguments_of(pid: int) -> list[bytes]:
+    """The beginning of a process's command line, without the program's name; empty if it has ended."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
+        return file.read(_COMMAND_LINE_BYTES).split(b"\0")[1:]
+    return []
+
+
+def spawner_arguments(pid: int, arguments: list[bytes]) -> list[bytes]:
+    """For a worker that `multiprocessing` or loky has spawned, the arguments of the program it works for; else none."""
+    found: list[bytes] = []
+    with contextlib.suppress(ProcessVanished, OSError):
+        for _ in range(_SPAWN_DEPTH):
+            if not any(map(_SPAWNED_WORKER.search, arguments)):
+                break
+            pid = int(stat_fields(pid)[1])
+            found = arguments = arguments_of(pid)
+    return found
+
+
+def program_key(
+    uid: int, command: str, names: Iterable[str], arguments: Iterable[bytes], spawner: Iterable[bytes] = ()
+) -> str:
+    """Identifies the runs of one program by one user. `names`, `spawner`: see `program_names`, `spawner_arguments`.
+
+    An interpreter is told apart by a checksum of its first operand, which is its script, module or code. The spawned
+    workers of all pools have the same operand, so that of their spawner is added.
+    """
+    names, operands = sorted(names), b""
+    if interpreter := next(filter(None, map(_INTERPRETER.fullmatch, (command, *names))), None):
+        operands = b"".join(_operand(interpreter[1], words) for words in (arguments, spawner))
+    return " ".join([str(uid), *names, str(zlib.crc32(operands))])
+
+
+def program_of(pid: int) -> str:
+    """The `program_key` of a process or a deputy; empty if it has ended."""
+    try:
+        uid, command = os.stat(f"/proc/{pid}").st_uid, read_facts(pid).comm
+    except (ProcessVanished, OSError):
+        return ""
+    names, arguments = program_names(pid, command), arguments_of(pid)
+    return program_key(uid, command, names, arguments, spawner_arguments(pid, arguments)) if names else ""
+
+
+def _operand(interpreter: str, arguments: Iterable[bytes]) -> bytes:
+    words = iter(arguments)
+    for word in words:
+        if word in _OPTIONS_WITH_VALUE.get(interpreter, ()):
+            next(words, None)
+        elif not word.startswith(b"-") or b"--file=" in word:
+            return word[:_OPERAND_BYTES] if _CODE.search(word) else word
+    return b""
+
+
+def arguments_key(arguments: Iterable[bytes]) -> int:
+    """A checksum of the arguments that are the same each time: without those that name a temporary file."""
+    return zlib.crc32(b"\0".join(word for word in arguments if not _TEMPORARY.fullmatch(word)))
+
+
+def is_worker_without_semaphores(pid: int, arguments: Iterable[bytes]) -> bool:
+    """Whether this is a worker or helper that `multiprocessing` or loky has spawned, and has no semaphore open."""
+    if any(map(_SPAWNED_WORKER.search, arguments)):
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/maps", "rb") as maps:  # it has ended
+            return b" /dev/shm/sem." not in maps.read()
+    return False
