@@ -7,8 +7,9 @@ step of a move and waits in a short queue; when that is full, TCP slows the send
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, TypeVar, get_args
 
@@ -126,10 +127,15 @@ class HomeDispatcher:
             raise GuestFailed(message.why)
         return message
 
-    def raise_reported_failure(self) -> None:
-        """After a failed step: raise GuestFailed if the guest reported a cause, which explains more than our error."""
-        if self._why_failed:
-            raise GuestFailed(self._why_failed)
+    @contextlib.contextmanager
+    def explaining_failures(self) -> Iterator[None]:
+        """If a step fails and the guest has reported a cause, raise that as GuestFailed: it explains more."""
+        try:
+            yield
+        except (MosixError, OSError) as error:
+            if self._why_failed:
+                raise GuestFailed(self._why_failed) from error
+            raise
 
     async def resume_guest(self) -> None:
         """Cancel the pending orders: the body resumes on its host, and answers to those orders are dropped.

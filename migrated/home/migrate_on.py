@@ -12,21 +12,16 @@ from __future__ import annotations
 import time
 
 from migrated.core.commit_states import State
+from migrated.home.commit import ProcessLost, begin_epoch, decide, revoke, send_go, until_running
+from migrated.home.criu_bodies import FromHost
 from migrated.home.dispatch import Dispatch, HomeDispatcher
-from migrated.home.jail_request import preparation
-from migrated.home.migrate_out import BARRIER_TIMEOUT_S, SLOWEST_BYTES_PER_S, ProcessLost, until_running
-from migrated.home.outcome_query import ask_outcome
 from migrated.home.precopy import Rounds, inspect_body, precopy_on, reason_against, resuming_on_failure
-from migrated.home.reconnect import survive_outages
-from migrated.home.remote_session import close_session, open_session, while_served
+from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import Reservation, cancelling_on_failure, reserve
-from migrated.home.send_memory import PAGES_TIMEOUT_S
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
-from migrated.linux.clock import now
 from migrated.resources.interface.home_side import Move
-from migrated.wire.image_transfer import send_images
 from migrated.wire.link import LinkLost
-from migrated.wire.messages import AtBarrier, Dumped, Finish, Go, Images, SendOn
+from migrated.wire.messages import Dumped, Finish
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -89,11 +84,10 @@ async def migrate_on(
     frozen_at = time.monotonic()
     try:
         dispatcher = dispatch(session)
-        try:
-            sent_bytes = await _transfer(home, move, old, session, dispatcher, progress)
-        except (MosixError, OSError):
-            dispatcher.raise_reported_failure()
-            raise
+        with dispatcher.explaining_failures():
+            report.bytes = await FromHost(home, old, progress).make(move, session, dispatcher)
+            await home.at("home-onward-ready")
+            home.cancellation.check()
     except BaseException as failure:
         close_session(home, session)
         await _resume_on_old_host(home, old)
@@ -106,49 +100,7 @@ async def migrate_on(
     home.record.moves += 1
     home.journal.write(home.record)
     report.total_ms = (time.monotonic() - began) * 1e3
-    report.bytes = sent_bytes
     return report
-
-
-async def _transfer(
-    home: HomeState,
-    move: Move,
-    old: HomeDispatcher,
-    session: HostSession,
-    dispatcher: HomeDispatcher,
-    progress: Progress,
-) -> int:
-    """Restore a copy up to the post-restore barrier, without committing.  Returns the bytes sent."""
-    assert move.source is not None
-    await progress({"phase": "copy"})
-    target = session.destination
-    for kind in home.kinds:
-        await kind.settle(move)
-    move.source.link.post(
-        SendOn(
-            address=target.address,
-            port=session.pages_port,
-            node=target.node,
-            migration_id=session.migration_id,
-            token=session.token,
-            streamed=session.streamed,
-        )
-    )
-    dumped, images = await home.cancellation.during(receive_dumped(old, PAGES_TIMEOUT_S))
-    move.dumped = dumped
-    for kind in home.kinds:
-        images = kind.edit_images(images, move)
-    prepare = preparation(home, move)
-    await progress({"phase": "restore"})
-    await session.link.send(prepare)
-    await send_images(session.link, images)
-    timeout_s = BARRIER_TIMEOUT_S + dumped.memory_bytes / SLOWEST_BYTES_PER_S
-    ready = await home.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
-    for kind in home.kinds:
-        kind.verify(move)
-    await home.at("home-onward-ready")
-    home.cancellation.check()
-    return sum(map(len, images.values())) + (ready.streamed_bytes or home.usage.rss_bytes)
 
 
 async def _commit(
@@ -161,23 +113,19 @@ async def _commit(
 ) -> None:
     """Make the new copy the body.  The old host gets it back only if the copy fails to start and has had no effect."""
     assert move.dumped is not None
-    home.lock.forget_effects()
-    _settle(home, session)
+    decide(home, session, State.AWAY)
     await home.at("home-onward-committed")
     _switch(home, session, move.dumped)
     for kind in home.kinds:
         kind.committed(move)
-    survive_outages(home, session)
     try:
-        await session.link.send(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
+        await send_go(home, session, dispatcher)
         await until_running(home, dispatcher)
     except (MosixError, TimeoutError):
-        close_session(home, session)
-        if home.lock.had_effect:
+        if not await revoke(home, session):
             close_session(home, origin)  # the supervisor then finds that no body is left
             raise ProcessLost(home.pid, session.destination.node) from None
-        await ask_outcome(home, session)
-        _settle(home, origin)
+        begin_epoch(home, origin, State.AWAY)
         _switch(home, origin, None)
         await _resume_on_old_host(home, old)
         raise StaysThere(home.pid, origin.destination.node, "the other node did not start it") from None
@@ -204,19 +152,6 @@ def _switch(home: HomeState, session: HostSession, dumped: Dumped | None) -> Non
     home.attach(session)
 
 
-def _settle(home: HomeState, session: HostSession) -> None:
-    """Journal that the body now lives at `session`, in a new epoch."""
-    home.lease.answered(now())
-    home.record.epoch += 1
-    home.record.node = session.destination.node
-    home.record.address = session.destination.address
-    home.record.migration_id = session.migration_id
-    if home.state is State.ONWARD:
-        home.step(State.AWAY)
-    else:
-        home.journal.write(home.record)
-
-
 async def _resume_on_old_host(home: HomeState, old: HomeDispatcher) -> None:
     if home.state is State.ONWARD:
         home.settle(State.AWAY)
@@ -225,16 +160,3 @@ async def _resume_on_old_host(home: HomeState, old: HomeDispatcher) -> None:
     except LinkLost:
         return  # the supervisor will find that the guest is lost
     home.resume()
-
-
-async def receive_dumped(dispatcher: HomeDispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:
-    """Receive the guest's answer to SendOn, and the images that precede it.
-
-    `timeout_s` applies to each message.  Raises what `HomeDispatcher.next_answer` raises.
-    """
-    images: dict[str, list[bytes]] = {}
-    while not isinstance(answer := await dispatcher.next_answer(timeout_s), Dumped):
-        if isinstance(answer, Images):
-            for name, data in answer.images.items():
-                images.setdefault(name, []).append(data)
-    return answer, {name: b"".join(parts) for name, parts in images.items()}

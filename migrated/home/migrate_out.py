@@ -1,9 +1,8 @@
-"""Migrate out, at home: freeze, dump, restore on the host, commit, and turn the original into the deputy.
+"""Migrate out, at home: freeze the tree, make a body on the host, commit, and turn the original into the deputy.
 
 A large tree first has its memory copied while it runs (precopy.py).  The process and its descendants move together or
 not at all.  Any failure before COMMITTED thaws the original, which continues unchanged.  After COMMITTED the original
-stays frozen until the host confirms that the copy runs.  Without that confirmation, home first closes the epoch, so
-that the copy can have no more effects, and then asks the host for the outcome.  See docs/dev/commit-protocol.md.
+stays frozen until the host confirms that the body runs, or the commit is revoked (commit.py).
 """
 
 from __future__ import annotations
@@ -19,25 +18,19 @@ from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
 from migrated.criu.dump import local_helper
-from migrated.criu.prefork import PreforkedHelper
-from migrated.deputy.channel import DeputyChannel
-from migrated.deputy.create import make_deputies
-from migrated.deputy.pending_signals import PendingFilter
+from migrated.home.become_deputies import become_deputies, begin_serving
+from migrated.home.commit import ProcessLost, decide, revoke, send_go, until_running
+from migrated.home.criu_bodies import FromOriginal
 from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatch, HomeDispatcher
-from migrated.home.dump import Dump, dumping
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
-from migrated.home.jail_request import preparation
-from migrated.home.outcome_query import ask_outcome
+from migrated.home.new_body import BodySource
 from migrated.home.precopy import Rounds, precopy_out, reason_against
-from migrated.home.reconnect import survive_outages
-from migrated.home.remote_session import close_session, open_session, while_served
+from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import Reservation, cancelling_on_failure, reservation_from_reply, reserve
 from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
-from migrated.home.stopped_tasks import after_deputies_made, stop_reasons, stopped_of
-from migrated.linux.clock import now
+from migrated.home.stopped_tasks import stop_reasons, stopped_of
 from migrated.memory.check import flag_reasons, page_table_reasons
-from migrated.memory.last_pass import LastPass
 from migrated.memory.layout import can_be_streamed, inspect_memory
 from migrated.memory.rounds import Precopy
 from migrated.probe.pipe_peers import flags_elsewhere
@@ -51,17 +44,10 @@ from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import Move
 from migrated.survey.check import survey
 from migrated.survey.retry import survey_with_retries
-from migrated.wire.fault_points import fault_point_blocking
-from migrated.wire.image_transfer import send_images
 from migrated.wire.memory_messages import MemoryLayout
-from migrated.wire.messages import AtBarrier, Go, Running
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
-BARRIER_TIMEOUT_S = scaled(60.0)
-SLOWEST_BYTES_PER_S = 5e6
-"""A slower memory transfer times out.  This is about half the rate of a 100 Mbit/s link."""
-RUNNING_TIMEOUT_S = scaled(10.0)
 SILENCE_TIMEOUT_S = scaled(10.0)
 _TRIES = 10
 _PAUSE_S = 0.1
@@ -74,13 +60,6 @@ class NotNow(CannotMove):
 
     def __init__(self, pid: int) -> None:
         super().__init__(pid, [IN_VFORK])
-
-
-class ProcessLost(MosixError):
-    """The copy ran, was cut off and cannot be resumed; the original was ended with SIGKILL."""
-
-    def __init__(self, pid: int, node: int) -> None:
-        super().__init__("process-lost", f"Process {pid} was lost: node {node} ran it and was cut off.", 255)
 
 
 async def migrate_out(home: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress) -> MoveReport:
@@ -169,7 +148,13 @@ async def _freeze_and_move(
         try:
             await entering
             await home.at("home-accepted")
-            return await _move_frozen(home, session, freezer, helper, precopy, dispatch, progress)
+            frozen_at = time.monotonic()
+            await progress({"phase": "freeze"})
+            await _take_frozen(home, freezer, precopy, streamed=session.streamed)
+            source = FromOriginal(home, freezer, helper, precopy, progress)
+            report = await hand_over(home, session, dispatch(session), source, freezer, frozen_at)
+            await progress({"phase": "running"})
+            return report
         finally:
             helper.dismiss()
     except BaseException as failure:
@@ -194,45 +179,46 @@ async def _reservation(home: HomeState, destination: Destination, layout: Memory
     )
 
 
-async def _move_frozen(
+async def hand_over(
     home: HomeState,
     session: HostSession,
+    dispatcher: HomeDispatcher,
+    source: BodySource,
     freezer: Freezer,
-    helper: PreforkedHelper,
-    precopy: Precopy,
-    dispatch: Dispatch,
-    progress: Progress,
+    frozen_at: float,
 ) -> MoveReport:
-    frozen_at = time.monotonic()
-    await progress({"phase": "freeze"})
-    await _take_frozen(home, freezer, precopy, streamed=session.streamed)
-    move = Move(None, session)
-    prepare = preparation(home, move)
-    await progress({"phase": "copy"})
-    session.link.post(prepare)
-    last_pass = LastPass({one.facts.pid: one.facts.pid for one in home.tree.all_processes}, precopy)
-    if session.streamed:
-        last_pass.start_early()
-    async with dumping(home, session, freezer, helper, last_pass) as dump:
-        dispatcher = dispatch(session)
-        dispatcher.silence_timeout_s = max(certain_after_s(home.spec.lease_s), SILENCE_TIMEOUT_S)
-        try:
-            streamed_bytes = await _copy(home, session, move, dump, last_pass, dispatcher, progress)
-            for kind in home.kinds:
-                kind.verify(move)
-            await _commit(home, session, move, dispatcher)
-            report = MoveReport(pid=home.pid, origin=home.spec.node, target=session.destination.node)
-            report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
-            _become_deputies(home, move, freezer)
-            await home.at("home-away")
-            await progress({"phase": "running"})
-        except (MosixError, OSError):
-            dispatcher.raise_reported_failure()
-            raise
+    """From FROZEN to AWAY: make a body from `source`, commit, and turn the originals in `freezer` into deputies.
+
+    After a failure the caller must revoke the commit if the state is COMMITTED, and roll back.
+    """
+    move, report = Move(None, session), MoveReport(home.pid, home.spec.node, session.node)
+    dispatcher.silence_timeout_s = max(certain_after_s(home.spec.lease_s), SILENCE_TIMEOUT_S)
+    with dispatcher.explaining_failures():
+        report.bytes = await source.make(move, session, dispatcher)
+        home.step(State.READY)
+        await home.at("home-ready")
+        home.cancellation.check()
+        home.attach(session)
+        await _commit(home, session, move, dispatcher)
+        report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
+        become_deputies(home, freezer)
+        for kind in home.kinds:
+            kind.taken_over(move)
+        begin_serving(home)
+        await home.at("home-away")
     home.session = session
-    resident_bytes = sum(one.facts.rss_bytes for one in home.tree.all_processes)
-    report.bytes = session.link.bytes_sent + (streamed_bytes or resident_bytes)
     return report
+
+
+async def _commit(home: HomeState, session: HostSession, move: Move, dispatcher: HomeDispatcher) -> None:
+    decide(home, session, State.COMMITTED)
+    await home.at("home-committed")
+    for kind in home.kinds:
+        kind.committed(move)
+    await send_go(home, session, dispatcher)
+    await home.at("home-gone")
+    await until_running(home, dispatcher)
+    await home.at("home-running")
 
 
 async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, streamed: bool) -> None:
@@ -258,85 +244,6 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
         kind.take(freezer)
 
 
-async def _copy(
-    home: HomeState,
-    session: HostSession,
-    move: Move,
-    dump: Dump,
-    last_pass: LastPass,
-    dispatcher: HomeDispatcher,
-    progress: Progress,
-) -> int:
-    """Send images and memory, and wait until the copy is at the barrier.  Returns what the page stream has carried."""
-    there = session.destination.address, session.pages_port, session.token
-    async with last_pass.sending(*there) if session.streamed else contextlib.nullcontext():
-        images = await dump
-        for kind in home.kinds:
-            images = kind.edit_images(images, move)
-        await home.at("home-dumped")
-        await send_images(session.link, images)
-        await progress({"phase": "restore"})
-        await home.at("home-prepared")
-        timeout_s = BARRIER_TIMEOUT_S + last_pass.planned_bytes / SLOWEST_BYTES_PER_S
-        ready = await home.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
-    return ready.streamed_bytes
-
-
-async def _commit(home: HomeState, session: HostSession, move: Move, dispatcher: HomeDispatcher) -> None:
-    """Journal the decision, tell the host to start the copy, and wait until it runs."""
-    home.step(State.READY)
-    await home.at("home-ready")
-    home.cancellation.check()
-    home.attach(session)
-    home.lease.answered(now())
-    home.record.epoch += 1
-    home.lock.forget_effects()
-    home.step(State.COMMITTED)
-    await home.at("home-committed")
-    for kind in home.kinds:
-        kind.committed(move)
-    dispatcher.silence_timeout_s = None  # from now on the lease decides when the guest is lost
-    survive_outages(home, session)
-    await session.link.send(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
-    await home.at("home-gone")
-    await until_running(home, dispatcher)
-    await home.at("home-running")
-
-
-async def until_running(home: HomeState, dispatcher: HomeDispatcher) -> None:
-    """Wait until the host reports that the copy runs.  Raises MosixError, TimeoutError.
-
-    A timeout is no error if the copy has had an effect at home, since that proves that it has run.
-    """
-    try:
-        await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(home.spec.lease_s)))
-    except TimeoutError:
-        if not home.lock.had_effect:
-            raise
-
-
-def _become_deputies(home: HomeState, move: Move, freezer: Freezer) -> None:
-    home.lock.effect()  # the copy runs: the original must never resume, not even in crash recovery
-
-    def fault(step: str) -> None:
-        fault_point_blocking(home.spec.run_dir, f"home-deputy-{step}")
-
-    deputies = make_deputies([home.pid, *home.descendants.members], freezer, fault=fault)
-    home.deputy = deputies[home.pid]
-    home.descendants.set_deputies(deputies)
-    for kind in home.kinds:
-        kind.taken_over(move)
-    queued = zip(home.deputy.pending, home.deputy.pending_codes, strict=True)
-    home.pending = PendingFilter(home.signals_in_image, queued)
-    after_deputies_made(home)
-    home.record.freezer, home.record.waits = None, []
-    home.record.deputy = home.deputy.to_json()
-    home.record.moves += 1
-    home.settle(State.AWAY)
-    home.channel = DeputyChannel.open_first(home.pid, home.deputy)
-    home.resume()
-
-
 def _movable(pid: int, found: Survey) -> Survey:
     if found.reasons:
         raise CannotMove(pid, found.reasons)
@@ -352,14 +259,8 @@ def _refuse_amx(pid: int, tree_pids: list[int], freezer: Freezer) -> None:
 
 
 async def _after_commit(home: HomeState, session: HostSession, freezer: Freezer, failure: BaseException) -> None:
-    """Resolve an in-doubt commit: close the epoch, and wait until the copy is certain not to run.
-
-    Returns if the copy has had no effect at home, so that the original may resume.  Otherwise kills the original and
-    raises ProcessLost or ProcessGone.
-    """
-    close_session(home, session)
-    if not home.lock.had_effect:
-        await ask_outcome(home, session)
+    """Return if the original may resume after a failed commit.  Otherwise kill it; raises ProcessLost, ProcessGone."""
+    if await revoke(home, session):
         return
     home.close_resources()
     home.settle(State.DEAD)

@@ -1,4 +1,4 @@
-"""Sends a frozen tree's memory to the host, by the page stream (`migrated.memory.last_pass`) or CRIU's page server.
+"""The sinks that send a dump's memory to a host, by the page stream (`migrated.memory`) or CRIU's page server.
 
 The page stream reads directly from the originals.  A dump cannot leave shared or locked memory in a process, so a tree
 with much of it uses the page server; otherwise home would have to store a copy.
@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from dataclasses import dataclass
 from pathlib import Path
 
 from migrated.core.compatibility import PROTOCOL
-from migrated.criu.dump import DumpRequest, run_dump
-from migrated.criu.prefork import PreforkedHelper
+from migrated.criu.dump import DumpRequest
+from migrated.home.dump import RunDump
 from migrated.home.state import HomeState, HostSession
 from migrated.images.image import images_of
 from migrated.linux.fork_child import Child, fork_child
 from migrated.memory.last_pass import LastPass
-from migrated.wire.fault_points import fault_point, fault_point_blocking
+from migrated.wire.fault_points import fault_point_blocking
 from migrated.wire.messages import Hello, Images
 from migrated.wire.tls_streams import dial, join
 from omprotocol.errors import MosixError
@@ -27,46 +28,53 @@ PAGES_TIMEOUT_S = scaled(120.0)
 _PART_BYTES = 64 << 10
 
 
-async def dump_leaving_memory(
-    home: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper, last_pass: LastPass
-) -> None:
-    """Dump the tree, send the few pages that are in the images, and leave the others to `last_pass`.
+@dataclass
+class ToPageStream:
+    """A PageSink that sends the few pages that are in the images, and leaves the others to `last_pass`."""
 
-    Raises MosixError, OSError, ValueError.
-    """
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        request.page_server_fd, request.leave_memory, request.unscanned = ours.fileno(), True, last_pass.unscanned()
-        dumping = asyncio.create_task(asyncio.to_thread(run_dump, request, helper))
-        await fault_point(home.spec.run_dir, "home-pages")
-        theirs.close()
-        await dumping
-    last_pass.plan(Path(request.images_dir))
-    for path in images_of(request.images_dir, "pages-"):
-        with path.open("rb") as image:
-            while data := image.read(_PART_BYTES):
-                await session.link.send(Images({path.name: data}, are_complete=False))
-        path.write_bytes(b"")  # sent with the other images: the file must exist even if it is empty
+    home: HomeState
+    session: HostSession
+    last_pass: LastPass
+
+    async def receive(self, request: DumpRequest, run: RunDump) -> None:
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            request.page_server_fd, request.leave_memory = ours.fileno(), True
+            request.unscanned = self.last_pass.unscanned()
+            dumping = asyncio.create_task(run())
+            await self.home.at("home-pages")
+            theirs.close()
+            await dumping
+        self.last_pass.plan(Path(request.images_dir))
+        for path in images_of(request.images_dir, "pages-"):
+            with path.open("rb") as image:
+                while data := image.read(_PART_BYTES):
+                    await self.session.link.send(Images({path.name: data}, are_complete=False))
+            path.write_bytes(b"")  # sent with the other images: the file must exist even if it is empty
 
 
-async def dump_with_memory(
-    home: HomeState, session: HostSession, request: DumpRequest, helper: PreforkedHelper
-) -> None:
-    """Dump the process with all of its memory going to the guest's node.  Raises MosixError, TimeoutError."""
-    ours, theirs = socket.socketpair()
-    pages = _stream_pages(home, session, theirs)
-    try:
-        request.page_server_fd = ours.fileno()
-        await asyncio.to_thread(run_dump, request, helper)
-        ours.close()
-        if await pages.wait(PAGES_TIMEOUT_S) != 0:
-            raise MosixError(
-                "pages-lost",
-                f"The memory of process {home.pid} did not reach the other node; it goes on at home.",
-            )
-    finally:
-        ours.close()
-        pages.kill()
+@dataclass
+class ToPageServer:
+    """A PageSink that has CRIU send all of the memory to the host's page server."""
+
+    home: HomeState
+    session: HostSession
+
+    async def receive(self, request: DumpRequest, run: RunDump) -> None:
+        ours, theirs = socket.socketpair()
+        pages = _stream_pages(self.home, self.session, theirs)
+        try:
+            request.page_server_fd = ours.fileno()
+            await run()
+            ours.close()
+            if await pages.wait(PAGES_TIMEOUT_S) != 0:
+                raise MosixError(
+                    "pages-lost",
+                    f"The memory of process {self.home.pid} did not reach the other node; it goes on at home.",
+                )
+        finally:
+            ours.close()
+            pages.kill()
 
 
 def _stream_pages(home: HomeState, session: HostSession, local: socket.socket) -> Child:

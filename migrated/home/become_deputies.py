@@ -1,0 +1,38 @@
+"""The last step of leaving home: the body runs, and the frozen originals become its deputies."""
+
+from __future__ import annotations
+
+from migrated.core.commit_states import State
+from migrated.deputy.channel import DeputyChannel
+from migrated.deputy.create import make_deputies
+from migrated.deputy.pending_signals import PendingFilter
+from migrated.home.state import HomeState
+from migrated.home.stopped_tasks import after_deputies_made
+from migrated.ptrace.freezer import Freezer
+from migrated.wire.fault_points import fault_point_blocking
+
+
+def become_deputies(home: HomeState, freezer: Freezer) -> None:
+    """Turn the originals in `freezer` into deputies.  They can never resume afterwards, even if this fails."""
+    home.lock.effect()  # or crash recovery would thaw them
+
+    def fault(step: str) -> None:
+        fault_point_blocking(home.spec.run_dir, f"home-deputy-{step}")
+
+    deputies = make_deputies([home.pid, *home.descendants.members], freezer, fault=fault)
+    home.deputy = deputies[home.pid]
+    home.descendants.set_deputies(deputies)
+
+
+def begin_serving(home: HomeState) -> None:
+    """With the deputies in place: journal AWAY, and send input to the body.  A Supervisor can then run."""
+    assert home.deputy is not None
+    queued = zip(home.deputy.pending, home.deputy.pending_codes, strict=True)
+    home.pending = PendingFilter(home.signals_in_image, queued)
+    after_deputies_made(home)
+    home.record.freezer, home.record.waits = None, []
+    home.record.deputy = home.deputy.to_json()
+    home.record.moves += 1
+    home.settle(State.AWAY)
+    home.channel = DeputyChannel.open_first(home.pid, home.deputy)
+    home.resume()
