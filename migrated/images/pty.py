@@ -13,7 +13,7 @@ from pathlib import Path
 
 from migrated.images.image import FILES, edit, edit_files, files_of_type, read
 from migrated.images.messages import Entry, TtyType
-from migrated.probe.fds import PTY_MAJORS
+from migrated.probe.fd_kinds import PTY_MAJORS
 
 OpenMasters = Callable[[Collection[int]], Mapping[int, tuple[int, int]]]
 """Opens a pseudo terminal for each wanted number; maps that number to the one it got and its master descriptor."""

@@ -10,26 +10,15 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
-import stat
 from collections.abc import Iterable
-from typing import Literal
 
 import msgspec
 
-from migrated.core.deleted_suffix import DELETED
-from migrated.linux.cached_stat import FileStatus, stat_cached
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines, fields_of, read_mount_ids
+from migrated.probe.fd_kinds import DescriptorKind, kind_of
 from migrated.probe.status import ProcessVanished, read_rlimits
 
-Kind = Literal[
-    "file", "directory", "pipe", "fifo", "tty", "master", "null", "device", "socket", "unix", "anon", "deleted"
-]
-"""The survey changes "socket" to "unix" for a unix socket that is connected or listening."""
-
-_STATELESS_DEVICES = {(1, 3), (1, 5), (1, 7), (1, 8), (1, 9)}  # null zero full random urandom
-PTY_MAJORS = range(136, 144)
-"""Device numbers of the slaves of pseudo terminals (Documentation/admin-guide/devices.txt)."""
-_PTMX = (5, 2)
 _OTHER_END = 1 << 30  # pipe inodes are sequential, so no other pipe of the tree is 2**30 away
 _ACCESS_MASK = os.O_ACCMODE
 _SPARE = 6
@@ -46,7 +35,7 @@ class Descriptor(msgspec.Struct, frozen=True):
     """
 
     fd: int
-    kind: Kind
+    kind: DescriptorKind
     target: str
     inode: int
     device: int
@@ -175,7 +164,7 @@ def _describe(pid: int, number: int) -> Descriptor | None:
         return None  # closed since the directory was listed
     return Descriptor(
         fd=number,
-        kind=_kind(target, info),
+        kind=kind_of(target, info),
         target=target,
         inode=info.st_ino,
         device=info.st_dev,
@@ -185,25 +174,3 @@ def _describe(pid: int, number: int) -> Descriptor | None:
         mount_id=int(fields.get("mnt_id", "0")),
         terminal=f"/dev/pts/{fields['tty-index']}" if "tty-index" in fields else "",
     )
-
-
-def _kind(target: str, info: FileStatus) -> Kind:
-    mode = info.st_mode
-    if stat.S_ISFIFO(mode):
-        return "pipe" if target.startswith("pipe:[") else "fifo"
-    if stat.S_ISSOCK(mode) or target.startswith("socket:["):
-        return "socket"
-    if target.startswith("anon_inode:"):
-        return "anon"
-    if stat.S_ISCHR(mode):
-        number = (os.major(info.st_rdev), os.minor(info.st_rdev))
-        if number in _STATELESS_DEVICES:
-            return "null"
-        if number == _PTMX:
-            return "master"
-        return "tty" if number[0] in PTY_MAJORS or (number[0] == 4 and number[1] > 0) else "device"
-    if stat.S_ISBLK(mode):
-        return "device"
-    if stat.S_ISDIR(mode):
-        return "directory"
-    return "deleted" if info.st_nlink == 0 or target.endswith(DELETED) else "file"

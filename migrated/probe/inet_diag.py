@@ -12,7 +12,7 @@ import struct
 import msgspec
 
 from migrated.core.ip_packets import TCP, UDP
-from migrated.probe.unix_diag import NETLINK_SOCK_DIAG, attributes, dump
+from migrated.linux.netlink import NETLINK_SOCK_DIAG, attributes, dump
 from omprotocol.timeouts import scaled
 
 LISTENS = 10

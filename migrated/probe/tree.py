@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+from typing import Final
 
 import msgspec
 
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessStatus
 
-PIPES = ("pipe", "fifo")
+PIPES: Final = ("pipe", "fifo")
 
 
 class Survey(msgspec.Struct, frozen=True):

@@ -12,22 +12,16 @@ import socket
 import stat
 import struct
 import sys
-from collections.abc import Iterator
 
 import msgspec
 
+from migrated.linux.netlink import NETLINK_SOCK_DIAG, attributes, dump
 from omprotocol.timeouts import scaled
 
-NETLINK_SOCK_DIAG = 4
-_SOCK_DIAG_BY_FAMILY = 20
-_NLM_F_REQUEST_DUMP = 0x301
-_NLMSG_ERROR, _NLMSG_DONE = 2, 3
 _SHOW = 1 | 2 | 4 | 16  # name, file, peer and queues
 _NAME, _FILE, _PEER, _QUEUES, _SHUTDOWN = 0, 1, 2, 4, 6
-_HEADER = struct.Struct("=IHHII")
 _REQUEST = struct.Struct("=BBHIIIII")
 _SOCKET = struct.Struct("=BBBBIII")
-_BUFFER_BYTES = 1 << 16
 _TIMEOUT_S = scaled(5.0)
 OPEN_FILE = 0x89E0
 """SIOCUNIXFILE of linux/un.h, the ioctl that opens the file to which a socket is bound."""
@@ -96,33 +90,6 @@ def bind_location(pid: int, found: UnixSocket) -> tuple[str, bytes]:
     return "", b""
 
 
-def dump(asking: socket.socket, request: bytes, wanted: int = _SOCK_DIAG_BY_FAMILY) -> list[bytes]:
-    """Send a netlink dump request and return the payloads of the replies.  Raises OSError.
-
-    `wanted`: the request's message type; the default lists sockets.
-    """
-    head = _HEADER.pack(_HEADER.size + len(request), wanted, _NLM_F_REQUEST_DUMP, 1, 0)
-    asking.sendto(head + request, (0, 0))
-    found: list[bytes] = []
-    while True:
-        for kind, payload in messages(asking.recv(_BUFFER_BYTES)):
-            if kind == _NLMSG_DONE:
-                return found
-            if kind == _NLMSG_ERROR:
-                raise OSError(-struct.unpack_from("=i", payload)[0], "the kernel does not list them")
-            found.append(payload)
-
-
-def messages(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Type and payload of each netlink message in `data`."""
-    while len(data) >= _HEADER.size:
-        length, kind, _, _, _ = _HEADER.unpack_from(data)
-        if not _HEADER.size <= length <= len(data):
-            return
-        yield kind, data[_HEADER.size : length]
-        data = data[(length + 3) & ~3 :]
-
-
 def parse_socket(payload: bytes) -> UnixSocket:
     """Parse one unix_diag_msg."""
     _, kind, state, _, inode, _, _ = _SOCKET.unpack_from(payload)
@@ -142,15 +109,3 @@ def parse_socket(payload: bytes) -> UnixSocket:
         number(_SHUTDOWN),
         number(_FILE),
     )
-
-
-def attributes(data: bytes) -> dict[int, bytes]:
-    """Parse the attributes at the end of a netlink message, by type."""
-    found = {}
-    while len(data) >= 4:
-        length, kind = struct.unpack_from("=HH", data)
-        if length < 4:
-            break
-        found[kind] = data[4:length]
-        data = data[(length + 3) & ~3 :]
-    return found

@@ -6,15 +6,15 @@ Source: proc(5), asm-generic/resource.h.
 from __future__ import annotations
 
 import os
-import stat
 from collections.abc import Mapping
 
 from migrated.core.errors import ProcessGone
 from migrated.images.eventfd import counts_as_semaphore
 from migrated.images.timerfd import SAME_CLOCKS
 from migrated.linux.procfs import fdinfo_lines, fields_of
+from migrated.probe.fd_kinds import reported_kind
 from migrated.probe.fdinfo import inotify_watch
-from migrated.probe.fds import COUNTER, PTY_MAJORS
+from migrated.probe.fds import COUNTER
 from migrated.probe.maps import as_process_gone
 from migrated.probe.paths import read_own_links
 from migrated.probe.status import read_rlimits
@@ -24,7 +24,6 @@ from migrated.ptrace.tracee import raw_syscall
 
 _SYS_KCMP = 312
 _KCMP_FILE, _LESS = 0, 1
-_TTY_MAJORS = frozenset({4, 5, 204, *PTY_MAJORS})
 _DETAILS = ("tfd:", "eventfd-count:", "sigmask:", "inotify ", "clockid:", "NSpid:")
 _INOTIFY_EVENTS = 0xFFF
 CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
@@ -43,7 +42,7 @@ def read_open_files(pid: int) -> list[OpenFile]:
     firsts: dict[str, list[tuple[int, int]]] = {}
     for fd, link in zip(numbers, links, strict=True):
         try:
-            mode = os.stat(f"/proc/{pid}/fd/{fd}")
+            status = os.stat(f"/proc/{pid}/fd/{fd}")
         except FileNotFoundError as error:
             raise ProcessGone(pid) from error
         with as_process_gone(pid):
@@ -55,7 +54,9 @@ def read_open_files(pid: int) -> list[OpenFile]:
             details.append(f"eventfd-semaphore: {counts_as_semaphore(pid, fd):d}")
         flags, offset = int(fields["flags"], 8), int(fields["pos"])
         timer = read_timer_descriptor(fields)
-        found.append(OpenFile(fd, link, _kind(mode, link), flags, offset, twin, details, mode.st_ino, timer))
+        found.append(
+            OpenFile(fd, link, reported_kind(link, status), flags, offset, twin, details, status.st_ino, timer)
+        )
     return found
 
 
@@ -109,18 +110,6 @@ def _compare(first: tuple[int, int], second: tuple[int, int]) -> int:
         return raw_syscall(_SYS_KCMP, first[0], second[0], _KCMP_FILE, first[1], second[1])
     except OSError:
         return _LESS
-
-
-def _kind(mode: os.stat_result, link: str) -> str:
-    if stat.S_ISFIFO(mode.st_mode):
-        return "pipe"
-    if stat.S_ISSOCK(mode.st_mode):
-        return "socket"
-    if stat.S_ISCHR(mode.st_mode):
-        return "tty" if os.major(mode.st_rdev) in _TTY_MAJORS else "device"
-    if stat.S_ISDIR(mode.st_mode):
-        return "directory"
-    return "anonymous" if link.startswith("anon_inode:") else "file"
 
 
 def read_limits(pid: int) -> dict[int, tuple[int, int]]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from migrated.core.msgpack_paths import decode, encode
+from migrated.probe.fd_kinds import ReportedKind
 from migrated.probe.forked_memory import ForkedMemory
 from migrated.probe.maps import Mapping
 from migrated.ptrace.capabilities import ThreadCredentials
@@ -49,10 +50,9 @@ class TimerDescriptor(msgspec.Struct, array_like=True):
 class OpenFile(msgspec.Struct, array_like=True):
     """One open descriptor.
 
-    `kind`: file, directory, device, tty, pipe, socket or anonymous. `twin`: the lowest descriptor of the process with
-    the same open file description. `shared`: the first such (PID, fd) in a tree of several processes. `details`: fdinfo
-    lines by which two event descriptors are compared. `inode`: the inode number, which for a file is the same at home
-    and through MFS. `timer`: set for a timerfd.
+    `twin`: the lowest descriptor of the process with the same open file description. `shared`: the first such (PID, fd)
+    in a tree of several processes. `details`: fdinfo lines by which two event descriptors are compared. `inode`: the
+    inode number, which for a file is the same at home and through MFS. `timer`: set for a timerfd.
 
     Filled in at home: `is_parted`, the descriptor no longer shares the description that it shares at home (see
     inplace/shared_descriptions.py); `is_served`, the file is known to be home's file with that `inode`.
@@ -60,7 +60,7 @@ class OpenFile(msgspec.Struct, array_like=True):
 
     fd: int
     link: str
-    kind: str
+    kind: ReportedKind
     flags: int
     offset: int
     twin: int

@@ -17,7 +17,8 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import PAGE_BYTES, Registers
 from migrated.linux.cached_stat import FileStatus, stat_cached
-from migrated.probe.fds import PTY_MAJORS, open_flags
+from migrated.probe.fd_kinds import PTY_MAJORS
+from migrated.probe.fds import open_flags
 from migrated.probe.maps import read_threads
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.status import read_syscall

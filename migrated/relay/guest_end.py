@@ -88,14 +88,14 @@ class GuestRelay:
         def answer(count: int) -> InputWanted:
             return InputWanted(relay=self.spec.relay, count=count)
 
-        if self.spec.kind == "unix":
+        if self.spec.is_socket:
             file = file_of_socket(int(self.identity.removeprefix("socket:[").removesuffix("]")))
             if sink is None:
                 return AnnouncedInput(file, lambda: False, lambda: False, answer)
             is_filled = self.is_filled or (lambda: unsent_bytes(sink.fd) > 0)
             return AnnouncedInput(file, is_filled, lambda: sink.fd < 0, answer)
         assert sink is not None
-        if self.spec.kind == "tty":
+        if self.spec.is_terminal:
             slave = os.fstat(self.body_fd)
             return AnnouncedInput(
                 (slave.st_dev, slave.st_ino), lambda: False, lambda: sink.fd < 0, answer, is_terminal=True
@@ -113,7 +113,7 @@ class GuestRelay:
 
     def return_shared_input(self, post: Post) -> None:
         """The tree has ended: give home back the unread input of a terminal or a shared pipe."""
-        if self.spec.kind == "tty":
+        if self.spec.is_terminal:
             with contextlib.suppress(OSError, termios.error):  # it was hung up with the end of its session
                 post(TerminalInputUnread(self.spec.relay, len(self.take_unread((), self.body_fd))))
         elif self.spec.is_lent and (left := read_back(self.body_fd)):
@@ -125,20 +125,20 @@ class GuestRelay:
             return b""
         self.set_peeked(b"")
         waiting = self.sink.unwritten()
-        if self.spec.kind == "unix":
+        if self.spec.is_socket:
             in_kernel = self._peek_socket(pids)
             self.withheld = in_kernel + waiting if self.spec.socket_type == socket.SOCK_DGRAM else waiting
             return in_kernel + waiting
-        if self.spec.kind != "tty" and self.sink.fd < 0:
+        if not self.spec.is_terminal and self.sink.fd < 0:
             self._reopen_pipe(self.sink, pids)
         if self.sink.fd >= 0:
-            self.withheld = (take_input(slave) if self.spec.kind == "tty" else read_back(self.sink.fd)) + waiting
+            self.withheld = (take_input(slave) if self.spec.is_terminal else read_back(self.sink.fd)) + waiting
             if not self.withheld:
                 self.sink.end_again()
         return self.withheld
 
     def _is_at(self, entry: Descriptor) -> bool:
-        if self.spec.kind == "fifo":
+        if self.spec.is_fifo:
             return entry.kind == "fifo" and entry.inode == self.inode
         return entry.target == self.identity
 

@@ -36,7 +36,7 @@ class GuestRelays:
     @property
     def inherited(self) -> dict[str, int]:
         """The descriptors that the body inherits through CRIU: its end of each pipe and socket, by CRIU's key."""
-        return {relay.spec.key: relay.body_fd for relay in self.by_number.values() if relay.spec.kind != "tty"}
+        return {relay.spec.key: relay.body_fd for relay in self.by_number.values() if not relay.spec.is_terminal}
 
     def keys(self, host_pids: Mapping[int, int]) -> dict[int, str]:
         """The name of each relay in a dump made now (see RelaySpec), by relay number.
@@ -44,7 +44,7 @@ class GuestRelays:
         A FIFO that no process of the tree has open is left out.
         """
         keys = {number: relay.identity for number, relay in self.by_number.items() if relay.identity}
-        fifos = {relay.inode: number for number, relay in self.by_number.items() if relay.spec.kind == "fifo"}
+        fifos = {relay.inode: number for number, relay in self.by_number.items() if relay.spec.is_fifo}
         for pid, host_pid in host_pids.items() if fifos else ():
             for entry in read_descriptors(host_pid):
                 if entry.kind == "fifo" and entry.inode in fifos:
@@ -56,7 +56,7 @@ class GuestRelays:
         fifos = {file.inode: file.link for file in files if file.kind == "pipe"}
         links: dict[int, str] = {}
         for number, relay in self.by_number.items():
-            if relay.spec.kind == "tty":
+            if relay.spec.is_terminal:
                 links[number] = os.readlink(f"/proc/self/fd/{self.slave}")
             elif relay.identity:
                 links[number] = relay.identity
@@ -70,10 +70,10 @@ class GuestRelays:
         Closes the shim's copies of those descriptors, unless `return_shared_input` needs them.
         """
         for relay in self.by_number.values():
-            if relay.spec.kind != "tty" and not relay.spec.is_lent and relay.body_fd >= 0:
+            if not relay.spec.is_terminal and not relay.spec.is_lent and relay.body_fd >= 0:
                 os.close(relay.body_fd)
                 relay.body_fd = -1
-            if relay.spec.kind == "unix" and relay.source is not None:
+            if relay.spec.is_socket and relay.source is not None:
                 relay.source.resume()  # no earlier: home takes any output to mean that the body runs
             if relay.sink is not None:
                 relay.sink.charge_requeued()
@@ -102,11 +102,11 @@ class GuestRelays:
                 self.by_number[number].set_peeked(data)
             case EndOfInput(relay=number):
                 relay = self.by_number.get(number)
-                if relay is not None and relay.sink is not None and relay.spec.kind != "tty":
+                if relay is not None and relay.sink is not None and not relay.spec.is_terminal:
                     relay.sink.end()
             case Broken(relay=number):
                 relay = self.by_number.get(number)
-                if relay is not None and relay.source is not None and relay.spec.kind != "tty":
+                if relay is not None and relay.source is not None and not relay.spec.is_terminal:
                     relay.source.hang_up()
 
     def drain_output(self) -> None:

@@ -89,7 +89,7 @@ class HomeRelay:
         self._readers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_WRONLY}
         self._writers = {pid for pid, flags in others if flags & os.O_ACCMODE != os.O_RDONLY}
         # Data left in a FIFO belongs to the next process that opens it.
-        self.is_shared = waits and (bool(self._readers) or descriptor.kind == "fifo")
+        self.is_shared = waits and (bool(self._readers) or self.is_fifo)
         if self.inward and not (self.is_shared or self._readers or self.packets):
             self._copied = b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1])[:_AHEAD_BYTES]
 
@@ -194,7 +194,7 @@ class HomeRelay:
     @property
     def key(self) -> str:
         """The name of the relayed file in the CRIU images dumped at home (see RelaySpec)."""
-        if self.descriptor.kind != "fifo":
+        if not self.is_fifo:
             return self.descriptor.key
         return next((f"{holder}/{numbers[0]}" for holder, numbers in self.numbers.items()), "")
 
@@ -207,6 +207,11 @@ class HomeRelay:
     def is_socket(self) -> bool:
         """Whether it is a unix socket."""
         return self.descriptor.kind == "unix"
+
+    @property
+    def is_fifo(self) -> bool:
+        """Whether it is a named pipe."""
+        return self.descriptor.kind == "fifo"
 
     @property
     def is_waiting(self) -> bool:

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable, Container
 
 from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fd_kinds import DescriptorKind
 from migrated.probe.pipe_peers import OtherEnds
 from migrated.probe.tree import Survey
 from migrated.relay.ends import Post
@@ -59,7 +60,7 @@ class HomeRelays:
             holders = {holder: fds for holder, fds in numbers.items() if fds}
             self.relays.append(HomeRelay(number, descriptor, copy_descriptor(pid, descriptor.fd), holders))
 
-    def of(self, *kinds: str) -> list[HomeRelay]:
+    def of(self, *kinds: DescriptorKind) -> list[HomeRelay]:
         """The relays of these kinds of descriptor that are still open."""
         return [relay for relay in self.relays if relay.descriptor.kind in kinds and relay.fd >= 0]
 
@@ -77,7 +78,7 @@ class HomeRelays:
         return [
             relay.spec((keys or {}).get(relay.number, relay.key), (unread or {}).get(relay.number, b""))
             for relay in self.relays
-            if (keys is None or relay.number in keys or relay.descriptor.kind not in ("fifo", "unix"))
+            if (keys is None or relay.number in keys or not (relay.is_fifo or relay.is_socket))
             and (relay.fd >= 0 or not relay.is_socket)
         ]
 
@@ -189,7 +190,7 @@ class HomeRelays:
         for relay in [one for one in self.relays if one.number not in taken]:
             is_new = relay.descriptor.fd < 0 and not relay.is_waiting
             for end in (relay.source, relay.sink):
-                if end is not None and (is_new or relay.descriptor.kind == "fifo"):
+                if end is not None and (is_new or relay.is_fifo):
                     end.close()
             if is_new:
                 self.release(relay)

@@ -3,8 +3,16 @@
 from __future__ import annotations
 
 import socket
+from typing import TYPE_CHECKING, Literal
 
 import msgspec
+
+from migrated.probe.fd_kinds import DescriptorKind
+
+if TYPE_CHECKING:
+    RelayKind = DescriptorKind | Literal["semaphore"]
+else:  # any word decodes, so that a host can name the kind of a later release when it refuses the process
+    RelayKind = str
 
 FIRST_NEW, LAST_NEW = 1 << 32, 1 << 62
 """The range of random numbers for relays created while the body is away.  Random, because both shims create them."""
@@ -31,7 +39,7 @@ class RelaySpec(msgspec.Struct):
 
     relay: int
     key: str
-    kind: str
+    kind: RelayKind
     inward: bool
     outward: bool
     packets: bool = False
@@ -47,6 +55,21 @@ class RelaySpec(msgspec.Struct):
     paths: tuple[bytes, bytes] = (b"", b"")
     abstract: tuple[bytes, bytes] = (b"", b"")
     is_accepted: bool = False
+
+    @property
+    def is_terminal(self) -> bool:
+        """Whether it is a terminal."""
+        return self.kind == "tty"
+
+    @property
+    def is_socket(self) -> bool:
+        """Whether it is a unix socket."""
+        return self.kind == "unix"
+
+    @property
+    def is_fifo(self) -> bool:
+        """Whether it is a named pipe."""
+        return self.kind == "fifo"
 
     @property
     def is_addressed(self) -> bool:

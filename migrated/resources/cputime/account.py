@@ -11,12 +11,12 @@ import os
 import struct
 from typing import Final
 
-from migrated.core.cpu_time import Account, Times
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import WORD
 from migrated.probe.maps import read_layout
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.hooks import ACCOUNT_BYTES, find_account, install_hooks
+from migrated.resources.cputime.times import Account, Times
 
 _log = logging.getLogger(__name__)
 _HEADER: Final = struct.Struct("=4Q6q")

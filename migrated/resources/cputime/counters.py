@@ -13,12 +13,12 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from migrated.core.cpu_time import NO_TIME, Account, CpuUsage, Times
 from migrated.core.errors import ProcessGone
 from migrated.probe.maps import read_stat, read_threads
 from migrated.probe.status import ProcessVanished, descendants, read_schedstat
 from migrated.probe.timed_waits import innermost_tid
 from migrated.resources.cputime.account import read_account
+from migrated.resources.cputime.times import NO_TIME, Account, CpuUsage, Times
 
 _TICK_NS: Final = 10**9 // os.sysconf("SC_CLK_TCK")
 _STATE, _PARENT, _FAULTS_OF_CHILDREN, _OWN, _CHILDREN = 0, 1, 8, slice(11, 13), slice(13, 15)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from migrated.core.cpu_time import Account, Times
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.account import write_account
 from migrated.resources.cputime.counters import accounts_for, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
+from migrated.resources.cputime.times import Account, Times
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded
 

@@ -13,7 +13,6 @@ import logging
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from migrated.core.cpu_time import NO_TIME, Account, CpuUsage, Times
 from migrated.deputy.process_lock import ProcessLock
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.maps import read_status
@@ -22,6 +21,7 @@ from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
 from migrated.resources.cputime.counters import accounts_for, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
+from migrated.resources.cputime.times import NO_TIME, Account, CpuUsage, Times
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide

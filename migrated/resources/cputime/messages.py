@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from migrated.core.cpu_time import NO_TIME, CpuUsage, Times
+from migrated.resources.cputime.times import NO_TIME, CpuUsage, Times
 from migrated.wire.messages import BodyEnded, Captured, Dumped, Prepare, Section
 
 

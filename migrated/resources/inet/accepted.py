@@ -11,8 +11,8 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from migrated.core.addresses import BoundSocket
 from migrated.core.ip_packets import Address
+from migrated.resources.inet.addresses import BoundSocket
 from migrated.resources.inet.proxy_namespace import ProxyNamespace, normalize_address
 from migrated.resources.inet.splice import reset_on_close
 

@@ -15,10 +15,10 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from migrated.core.addresses import BoundSocket
 from migrated.core.ip_packets import TCP, UDP, Address, Packet, datagram, parse, unreachable
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
+from migrated.resources.inet.addresses import BoundSocket
 from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.proxy_namespace import family_of, normalize_address
 from migrated.resources.inet.user_sockets import (

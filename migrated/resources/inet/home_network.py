@@ -16,7 +16,6 @@ import socket
 from dataclasses import dataclass, field
 from functools import partial
 
-from migrated.core.addresses import BoundSocket, UnacceptedConnection
 from migrated.core.ip_packets import (
     TCP,
     UDP,
@@ -32,6 +31,7 @@ from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.socket_state import CLOSED, LISTENING, REFUSED, OpenSocket
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.inet.accepted import IncomingConnection, IncomingConnections
+from migrated.resources.inet.addresses import BoundSocket, UnacceptedConnection
 from migrated.resources.inet.bound_ports import BoundPorts
 from migrated.resources.inet.closed_connections import ClosedConnections
 from migrated.resources.inet.inherited import InheritedSocket

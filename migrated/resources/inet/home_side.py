@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from migrated.core.addresses import Addresses
 from migrated.linux.ipv6 import has_ipv6
 from migrated.ptrace.freezer import Freezer
+from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.inherited import take_sockets
 from migrated.resources.inet.messages import (

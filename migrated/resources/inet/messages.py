@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from migrated.core.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.core.ip_packets import Address
 from migrated.probe.socket_state import OpenSocket
+from migrated.resources.inet.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.resources.inet.socket_states import SocketState
 from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare, Section
 

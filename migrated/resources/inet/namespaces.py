@@ -15,16 +15,16 @@ from pathlib import Path
 
 import msgspec
 
-from migrated.core.addresses import Addresses
 from migrated.linux import syscalls
 from migrated.linux.ipv6 import has_ipv6
+from migrated.linux.netlink import attributes, dump
 from migrated.linux.netns import inside, open_current
 from migrated.probe.inet_diag import open_diag
-from migrated.probe.sockstat import SocketCounts
-from migrated.probe.unix_diag import attributes, dump
+from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.loopback import Loopback
 from migrated.resources.inet.multicast import MulticastGroups
 from migrated.resources.inet.rtnetlink import LOCAL_TABLE, MAIN_TABLE, Rtnetlink
+from migrated.resources.inet.sockstat import SocketCounts
 from omprotocol.timeouts import scaled
 
 _INTERFACES_MAX = 16

@@ -13,7 +13,7 @@ import struct
 from collections.abc import Mapping
 from typing import Final
 
-from migrated.probe.unix_diag import messages
+from migrated.linux.netlink import messages
 from omprotocol.timeouts import scaled
 
 MAIN_TABLE: Final = 254

@@ -12,11 +12,11 @@ import select
 import socket
 from collections.abc import Iterable, Iterator
 
-from migrated.core.addresses import UnacceptedConnection
 from migrated.core.ip_packets import TCP, UDP, datagram
 from migrated.linux.poll import readable
 from migrated.linux.queues import unread_bytes
 from migrated.probe.socket_state import CLOSED, polled, sockets_of, tcp_state, was_connected
+from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.proxy_namespace import TCP_REPAIR, normalize_address
 from migrated.resources.inet.user_sockets import destination_host, set_pktinfo
 

@@ -15,7 +15,6 @@ from migrated.core.file_locks import NONE, POSIX, READ, FileLock
 from migrated.deputy.file_locks import change_lock, read_file_locks
 from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
-from migrated.images.file_locks import has_file_locks, with_file_locks
 from migrated.images.open_files import DumpedFile, opened_files
 from migrated.images.seccomp import NAME as OWN_FILTERS
 from migrated.inplace.shared_descriptions import with_first_holder
@@ -23,6 +22,7 @@ from migrated.resources.interface.errors import Pinned
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Images, Move
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
 from migrated.resources.locks.messages import LocksAtHome
 from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded, Prepare

@@ -16,7 +16,6 @@ import sys
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 
-from migrated.images.fifo import copied_bytes
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
@@ -24,6 +23,7 @@ from migrated.probe.tree import Survey
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.reopen import resize
+from migrated.resources.pipes.fifo_images import copied_bytes
 from migrated.resources.pipes.messages import InternalPipe
 
 End = tuple[str, int]

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from migrated.linux import syscalls
-from migrated.probe.sockstat import SocketCounts
 from migrated.probe.status import children
 from migrated.probe.thread_activity import Activity
+from migrated.resources.inet.sockstat import SocketCounts
 from omlab.node import wait_for
 from omprotocol.rhythm import BEAT_S, next_beat, next_beat_s
 from tests.io.migrated.survey.test_check import program

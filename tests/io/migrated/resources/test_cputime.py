@@ -10,7 +10,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from migrated.core.cpu_time import Account, Times
 from migrated.probe.maps import read_layout
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
@@ -18,6 +17,7 @@ from migrated.resources.cputime.counters import tree_usage
 from migrated.resources.cputime.home_side import HomeCpuTime
 from migrated.resources.cputime.hooks import find_account
 from migrated.resources.cputime.messages import TotalTime
+from migrated.resources.cputime.times import Account, Times
 from migrated.wire.messages import BodyEnded
 
 pytestmark = pytest.mark.root

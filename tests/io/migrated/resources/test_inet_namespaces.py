@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from migrated.core.addresses import Addresses
 from migrated.linux import syscalls
 from migrated.linux.ipv6 import WITHOUT_IPV6, has_ipv6
+from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.loopback import redirect_commands
 from migrated.resources.inet.namespaces import configure_body_network, create_proxy_namespace, home_addresses
 from migrated.resources.inet.rtnetlink import Rtnetlink

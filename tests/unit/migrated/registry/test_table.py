@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from migrated.core.cpu_time import Times
 from migrated.registry.table import RESOURCES
 from migrated.resources.cputime.messages import TotalTime
+from migrated.resources.cputime.times import Times
 from migrated.resources.sysv.messages import SemaphoreUndo
 from migrated.wire.framing import message_types, pack, sections_of, unpack
 from migrated.wire.messages import BadMessage, BodyEnded, Prepare, Sectioned

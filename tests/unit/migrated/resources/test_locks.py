@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from migrated.core.file_locks import FLOCK, OPEN_FILE, POSIX, TO_THE_END, WRITE, FileLock, from_kernel, to_kernel
 from migrated.core.lock_ranges import Ranges, with_range, without_range
-from migrated.images.file_locks import has_file_locks, with_file_locks
 from migrated.images.image import decode
 from migrated.inplace.fd_diff import loses_lock
 from migrated.ptrace.process_state import OpenFile
+from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
 
 SPAN = st.tuples(st.integers(0, 40), st.integers(0, 10))
 
