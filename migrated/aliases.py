@@ -249,6 +249,10 @@ NAMES: dict[str, dict[str, str]] = {
         "refusal": "reset_for",
     },
     "core.processor": {"Feature": "CpuFeature"},
+    "core.refusals": {
+        "NAME_CHANGED": "core.reasons.released.NAME_CHANGED",
+        "NOT_MOUNTED": "core.reasons.released.NOT_MOUNTED",
+    },
     "cputime.counters": {"used_by": "tree_usage"},
     "cputime.hooks": {"hook": "install_hooks"},
     "criu.clocks": {"go_on": "advance_clocks"},
@@ -256,7 +260,11 @@ NAMES: dict[str, dict[str, str]] = {
     "criu.continuing": {"take_continues": "take_pending_sigcont"},
     "criu.early_terminal": {"take_with_session": "patch_setsid"},
     "criu.end_statuses": {"call_instead": "mark_high_statuses", "status_of_caller": "marked_status"},
-    "criu.error": {"NAME_CHANGED": "core.refusals.NAME_CHANGED", "PASSING_FAILURES": "TRANSIENT_FAILURES"},
+    "criu.error": {
+        "NAME_CHANGED": "core.reasons.released.NAME_CHANGED",
+        "PASSING_FAILURES": "core.reasons.released.TRANSIENT_FAILURES",
+        "TRANSIENT_FAILURES": "core.reasons.released.TRANSIENT_FAILURES",
+    },
     "criu.ghost_names": {"number_ghosts": "randomize_ghost_ids", "shelter_ghosts": "relocate_ghosts"},
     "criu.giving_up": {"heard_out": "channels_kept_open"},
     "criu.images": {

@@ -14,6 +14,7 @@ import stat
 from pathlib import Path
 
 from omprotocol.errors import EXIT_REFUSED, MosixError
+from omprotocol.reason import Reason
 
 KEY_BYTES = 32
 KEY_MODE = 0o400
@@ -109,4 +110,5 @@ def _check_parents(path: Path) -> None:
 
 def _refused(path: Path, why: str, cure: str = "") -> MosixError:
     advice = f" Cure: {cure}" if cure else ""
-    return MosixError("bad-key", f"The cluster key {path} is refused: {why}.{advice}", EXIT_REFUSED)
+    error = MosixError("bad-key", f"The cluster key {path} is refused: {why}.{advice}", EXIT_REFUSED)
+    return error.because(Reason(why, "bad-key", advice=cure))

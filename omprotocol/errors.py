@@ -7,6 +7,9 @@ that ends with it. Never add fields that cannot be written as JSON.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Self
+
+from omprotocol.reason import Reason, as_utf8
 
 EXIT_OK = 0
 EXIT_FAILED = 1
@@ -21,7 +24,7 @@ _REASONS_MAX = 64
 class MosixError(Exception):
     """An error for the user: `code` (stable, kebab-case), `message` (one sentence) and `exit_status` (0-255).
 
-    For a refused move, `reasons` holds the keywords of the `cantmove` file.
+    `reasons`: why a move was refused or has failed, as the `cantmove` file shows it.  `causes` gives them as values.
     """
 
     reasons: Sequence[str] = ()
@@ -35,11 +38,23 @@ class MosixError(Exception):
     def __str__(self) -> str:
         return self.message
 
+    @property
+    def causes(self) -> list[Reason]:
+        """Those of `reasons` that are values.  An earlier release sends none."""
+        return [reason for reason in self.reasons if isinstance(reason, Reason)]
+
+    def because(self, *reasons: Reason) -> Self:
+        """Set `reasons`, and return the error."""
+        self.reasons = reasons
+        return self
+
     def to_wire(self) -> dict[str, object]:
         """Return the `error` object of the control and peer protocols."""
-        fields: dict[str, object] = {"code": self.code, "message": _as_utf8(self.message), "exit": self.exit_status}
+        fields: dict[str, object] = {"code": self.code, "message": as_utf8(self.message), "exit": self.exit_status}
         if self.reasons:
-            fields["reasons"] = [_as_utf8(reason) for reason in self.reasons[:_REASONS_MAX]]
+            fields["reasons"] = [as_utf8(reason) for reason in self.reasons[:_REASONS_MAX]]
+        if self.causes:
+            fields["causes"] = [cause.to_wire() for cause in self.causes[:_REASONS_MAX]]
         return fields
 
     @staticmethod
@@ -52,7 +67,9 @@ class MosixError(Exception):
             message if isinstance(message, str) else "The other side failed without saying why.",
             status if isinstance(status, int) and 0 < status < 256 else EXIT_FAILED,
         )
-        if isinstance(reasons := fields.get("reasons"), list):
+        if isinstance(causes := fields.get("causes"), list):
+            received.reasons = [Reason.from_wire(cause) for cause in causes]
+        elif isinstance(reasons := fields.get("reasons"), list):
             received.reasons = [reason for reason in reasons if isinstance(reason, str)]
         return received
 
@@ -72,8 +89,3 @@ def unknown_node(node: int) -> MosixError:
         "key or its packets do not arrive: run 'mosctl doctor'."
     )
     return MosixError("no-such-node", message, EXIT_NOT_FOUND)
-
-
-def _as_utf8(text: str) -> str:
-    """Escape file names that are not UTF-8, which neither JSON nor msgpack can carry."""
-    return text.encode("utf-8", "backslashreplace").decode("utf-8")

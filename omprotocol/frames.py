@@ -8,12 +8,13 @@ from typing import Any
 import msgspec
 
 from omprotocol.errors import MosixError
+from omprotocol.reason import as_text
 
 FRAME_LIMIT_BYTES = 1 << 20
 """Longest frame taken from a peer unless the caller says otherwise; requests and answers are far below."""
 
 _LENGTH_BYTES = 4
-_encode = msgspec.msgpack.Encoder().encode
+_encode = msgspec.msgpack.Encoder(enc_hook=as_text).encode
 _decode = msgspec.msgpack.Decoder(dict[str, Any]).decode
 
 

@@ -22,10 +22,15 @@ from omprotocol.errors import (
     PeerUnreachable,
 )
 from omprotocol.frames import FRAME_LIMIT_BYTES, encode_frame, read_frame
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 PROTOCOL_VERSION = 1
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
+
+OTHER_NODE, OTHER_KEY = Reason("is another node", "other-node"), Reason("has another cluster key", "other-key")
+"""The causes of the error "peer-stranger"."""
+_HOSTNAME_MISMATCH = 62  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH
 
 
 async def call(
@@ -56,8 +61,9 @@ async def call(
             "peer-timeout", f"{where} did not answer '{verb}' within {timeout_s:g} s.", EXIT_TIMEOUT
         ) from None
     except ssl.SSLCertVerificationError as error:
-        why = "is another node" if "ostname" in error.verify_message else "has another cluster key"
-        raise PeerRefused("peer-stranger", f"The machine at the address of {where} {why}.", EXIT_REFUSED) from None
+        cause = OTHER_NODE if error.verify_code == _HOSTNAME_MISMATCH else OTHER_KEY
+        text = f"The machine at the address of {where} {cause}."
+        raise PeerRefused("peer-stranger", text, EXIT_REFUSED).because(cause) from None
     except ssl.SSLError as error:
         raise PeerRefused("peer-refused", f"{where} refused the connection: {error.reason}.", EXIT_REFUSED) from None
     except OSError as error:

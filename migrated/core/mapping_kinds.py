@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.reasons.staying import Why
+from omprotocol.reason import NO_REASON, Reason
 
 AIO_RING, IO_URING = "/[aio] (deleted)", "anon_inode:[io_uring]"
 WRITE_PROTECTED: Final = "uw"
@@ -17,12 +19,12 @@ WRITE_PROTECTED: Final = "uw"
 
 _ANONYMOUS: Final = frozenset({"", "[heap]", "[stack]"})
 _SHARED_MEMORY: Final = ("/memfd:", "/SYSV")
-_HUGE_PAGES: Final = "it has reserved huge pages (hugetlb) mapped"
-_USERFAULTFD: Final = "it has memory that a userfaultfd manages"
+_HUGE_PAGES: Final = Why.HUGE_PAGES()
+_USERFAULTFD: Final = Why.USERFAULTFD()
 _REFUSED_NAMES: Final = {
-    AIO_RING: "it uses Linux AIO",
-    IO_URING: "it has an io_uring mapped",
-    "/secretmem (deleted)": "it has secret memory (memfd_secret)",
+    AIO_RING: Why.LINUX_AIO(),
+    IO_URING: Why.IO_URING_MAPPED(),
+    "/secretmem (deleted)": Why.SECRET_MEMORY(),
     "/anon_hugepage (deleted)": _HUGE_PAGES,
 }
 _MOVABLE_FLAGS: Final = frozenset(
@@ -35,16 +37,16 @@ _MOVABLE_FLAGS: Final = frozenset(
 )
 _REFUSED_FLAGS: Final = {
     "ht": _HUGE_PAGES,
-    "ss": "it has a shadow stack",
-    "sl": "it has sealed memory (mseal)",
-    "lf": "it has memory that is locked on fault",
-    "sf": "it has persistent memory mapped (MAP_SYNC)",
+    "ss": Why.SHADOW_STACK(),
+    "sl": Why.SEALED_MEMORY(),
+    "lf": Why.LOCKED_ON_FAULT(),
+    "sf": Why.PERSISTENT_MEMORY(),
     **dict.fromkeys(("um", "ui", WRITE_PROTECTED), _USERFAULTFD),
-    **dict.fromkeys(("io", "pf", "mm"), "mmap_dev"),
+    **dict.fromkeys(("io", "pf", "mm"), Why.MAPPED_DEVICE()),
 }
 
 
-def name_reason(name: str, *, is_mounted: bool) -> str:
+def name_reason(name: str, *, is_mounted: bool) -> Reason:
     """Why a mapping with this name in /proc/PID/maps cannot move; empty if it can.  Not for the kernel's own.
 
     `is_mounted`: whether its file system is.  That matters only if `may_be_pseudo_file`.
@@ -53,8 +55,8 @@ def name_reason(name: str, *, is_mounted: bool) -> str:
         return _REFUSED_NAMES[name]
     is_file = name.startswith("/") and (is_mounted or not may_be_pseudo_file(name))
     if is_file or name in _ANONYMOUS or name.startswith("[anon:"):
-        return ""
-    return f"it has a mapping of an unknown kind, {name.removesuffix(DELETED)}"
+        return NO_REASON
+    return Why.UNKNOWN_MAPPING(name=name.removesuffix(DELETED))
 
 
 def may_be_pseudo_file(name: str) -> bool:
@@ -63,13 +65,13 @@ def may_be_pseudo_file(name: str) -> bool:
     return looks_so and not name.startswith(_SHARED_MEMORY)
 
 
-def flag_reason(flags: Iterable[str], protection_key: int) -> str:
+def flag_reason(flags: Iterable[str], protection_key: int) -> Reason:
     """Why a mapping with these VmFlags cannot move; empty if it can.  Not for the kernel's own."""
     present = set(flags)
     if others := present - _MOVABLE_FLAGS:
         known = (reason for flag, reason in _REFUSED_FLAGS.items() if flag in others)
-        return next(known, f"it has a mapping with an unknown flag, {min(others)}")
+        return next(known, Why.UNKNOWN_MAPPING_FLAG(flag=min(others)))
     # The kernel implements execute-only memory by a key of its own, on every node.
     if protection_key and present & {"rd", "wr", "ex"} != {"ex"}:
-        return "it uses memory protection keys"
-    return ""
+        return Why.PROTECTION_KEYS()
+    return NO_REASON

@@ -12,11 +12,13 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from omprotocol.reason import as_text
+
 _Record = TypeVar("_Record")
 _MARK: Final = b"\xc1"
 _BINARY_TYPES: Final = (bytes, bytearray, memoryview)
 _NAME_CODEC: Final = "utf-8", "surrogateescape"
-_encode: Final = msgspec.msgpack.Encoder().encode
+_encode: Final = msgspec.msgpack.Encoder(enc_hook=as_text).encode
 
 
 def encode(record: object) -> bytes:
@@ -24,7 +26,7 @@ def encode(record: object) -> bytes:
     try:
         return _encode(record)
     except UnicodeEncodeError:
-        plain = msgspec.to_builtins(record, builtin_types=_BINARY_TYPES)
+        plain = msgspec.to_builtins(record, builtin_types=_BINARY_TYPES, enc_hook=as_text)
         return _MARK + _encode(_map_strings(plain, lambda text: text.encode(*_NAME_CODEC).decode("latin-1")))
 
 

@@ -6,6 +6,8 @@ import enum
 import errno
 from typing import Final, NamedTuple
 
+from migrated.core.reasons.staying import Why
+
 
 class Cause(enum.StrEnum):
     """The cause of a recall.  The values are part of the shim protocol."""
@@ -64,5 +66,5 @@ RULES: Final = {
     Cause.DESCRIPTOR: Rule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
     Cause.RELAYED_DESCRIPTOR: Rule("it was about to pass on a relayed descriptor", 0, False, needs_place=True),
 }
-RUNS_32_BIT: Final = "it runs a 32-bit program"
+RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""

@@ -1,69 +1,64 @@
-"""The wording of the reasons why a process cannot move, and advice for each.  Pure.
+"""Puts reasons against a move together for a message: those of a child, several in one line, and the advice.  Pure.
 
-The survey gives some reasons as the keywords of openMosix's `cantmove` file (`monkey`, `clone_vm`).  That file and JSON
-output keep the keywords; messages use the sentences here.
+The functions also take a reason as plain text, as the releases gave it.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+
+from migrated.core.reasons.released import from_text
+from migrated.core.reasons.staying import LASTING
+from omprotocol.reason import NO_REASON, Reason
 
 _SHOWN = 4
-NOT_MOUNTED = "is a POSIX message queue, or was opened in another mount namespace"
-"""A reason that follows the words "descriptor N"."""
 
-_OF_A_CHILD = re.compile(r"its child process ([0-9]+): ")
-_PLAIN = {
-    "monkey": "it shares memory with a process outside its own tree",
-    "mmap_dev": "it has the memory of a device mapped",
-    "direct_io": "it has a device open",
-    "clone_vm": "it is in a vfork, with a child that still runs in its parent's memory",
-    "rt_sched": "it has a real-time scheduling policy",
-    "system": "it is init, a kernel thread, or closed even to root",
-    "zombie": "it has ended",
-}
-_START_THERE = "Such a process cannot move; to use another node, start it there."
-_ADVICE = (
-    ("^root may not access", "It can move if root may search the directories on that path and read its programs."),
-    ("^it shares the ", "Try the parent of all processes under that limit."),
-    ("monkey|shares POSIX semaphores", "Processes that share memory can only move together: try their common parent."),
-    ("since a fork", "Memory stays shared only between a parent and its children that move together."),
-    ("io_uring", "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring."),
-    ("mmap_dev|direct_io", "It can move once it has closed the device."),
-    ("clone_vm|is making a connection|is about to|on its way|not received yet", "Try again in a moment."),
-    ("rt_sched", "It can move with a normal policy: chrt --other --pid 0 {pid}."),
-    ("traced by", "Detach the debugger or tracer first."),
-    ("^(system|zombie)$", ""),
-    ("which stays|that others|with its parent|group that stays", "Try the parent of all processes involved."),
-    ("nearly all of", "Raise its limit with prlimit --pid {pid} --nofile."),
-    ("^descriptor ", "It can move once it has closed that descriptor."),
-    ("namespace|seccomp|32-bit|personality|changed root|address space", _START_THERE),
-    ("Linux AIO|hugetlb|shadow stack|sealed|secret memory|protection keys|userfaultfd|an unknown", _START_THERE),
-)
-NAME_CHANGED = "was renamed or replaced just then"
+
+def of_child(pid: int, reason: Reason, lead: str = "its child process") -> Reason:
+    """The reason of the descendant `pid`, as a reason of the tree's root."""
+    prefix, details = f"{lead} {pid}: ", {**reason.details, "child": pid}
+    return Reason(prefix + reason, reason.code, details, prefix + reason.sentence, reason.advice)
+
+
+def distinct(reasons: Iterable[Reason]) -> list[Reason]:
+    """Each reason once.  Of those that share a keyword, the one that is hardest to remove stays."""
+    kept: dict[str, Reason] = {}
+    for reason in reasons:
+        if reason not in kept or reason.code in LASTING:
+            kept[reason] = reason
+    return list(kept.values())
+
+
+def decisive(reasons: Sequence[Reason]) -> Reason:
+    """The reason whose advice is given.  Advice about another would be in vain while a lasting one remains."""
+    return next((reason for reason in reasons if reason.code in LASTING), reasons[0])
+
+
+def listed(reasons: Sequence[str]) -> Reason:
+    """The first few reasons in one line, with the decisive one's code: a thousand sockets can give a thousand."""
+    if not reasons:
+        return NO_REASON
+    typed, more = [_typed(reason) for reason in reasons], len(reasons) - _SHOWN
+    text = ", ".join([*(one.sentence for one in typed[:_SHOWN]), *([f"and {more} more"] if more > 0 else [])])
+    first = decisive(typed)
+    return Reason(text, first.code, first.details, advice=first.advice)
 
 
 def split(reason: str) -> tuple[int | None, str]:
     """Split a reason into the PID of the descendant it concerns (None for the root) and the reason itself."""
-    child = _OF_A_CHILD.match(reason)
-    return (int(child[1]), reason[child.end() :]) if child else (None, reason)
+    child = _typed(reason).details.get("child")
+    return (child, reason.partition(": ")[2]) if isinstance(child, int) else (None, reason)
 
 
 def plain(reason: str) -> str:
-    """Replace an openMosix keyword by its sentence; other reasons are returned unchanged."""
-    word = split(reason)[1]
-    return reason.removesuffix(word) + _PLAIN.get(word, word)
-
-
-def listed(reasons: Sequence[str]) -> str:
-    """Join the reasons into one line, showing only the first few: a thousand sockets can give a thousand reasons."""
-    more = len(reasons) - _SHOWN
-    return ", ".join([*map(plain, reasons[:_SHOWN]), *([f"and {more} more"] if more > 0 else [])])
+    """The reason's sentence, also if it has a keyword of openMosix."""
+    return str(_typed(reason).sentence)
 
 
 def advice(pid: int, reason: str) -> str:
     """What the owner of process `pid` can do about the reason, as one sentence; empty when there is nothing."""
-    child, word = split(reason)
-    found = (text for pattern, text in _ADVICE if re.search(pattern, word))
-    return next(found, "Try again when that has changed.").format(pid=child or pid)
+    return _typed(reason, pid).advice
+
+
+def _typed(reason: str, pid: int = 0) -> Reason:
+    return reason if isinstance(reason, Reason) else from_text(reason, pid)

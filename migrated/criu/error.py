@@ -9,26 +9,20 @@ import errno as errno_names
 import os
 import re
 
-from migrated.core.refusals import NAME_CHANGED, NOT_MOUNTED
+from migrated.core.reasons.staying import Why
 from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.reason import NO_REASON, Reason
 
 LOG_TAIL_LINES = 12
 _LOG_TAIL_BYTES = 256 * 1024
 
 
-WANTS_TERMINAL = "a job was stopped because it wants its terminal in the background"
-TRANSIENT_FAILURES = (
-    "Dangling connection",
-    "in-flight socket",
-    "task interruption",
-    "with specified index",
-    "si_code=",
-    NAME_CHANGED,
-)
-"""Substrings of error messages, also from other nodes, that mark a failure as transient.
+WANTS_TERMINAL = Why.WANTS_TERMINAL()
+_TRANSIENT = ("Dangling connection", "in-flight socket", "task interruption", "with specified index", "si_code=")
+"""Parts of the log's lines that mark a failure as transient.
 
-CRIU cannot dump the state that the process was in just then, another process took a terminal number or a name first,
-or a SIGCONT arrived at that moment.
+CRIU cannot dump the state that the process was in just then, another process took a terminal number first, or a
+SIGCONT arrived at that moment.
 """
 
 
@@ -51,14 +45,14 @@ def failure(what: str, function: str, ret: int, number: int, log_tail: list[str]
     if log_tail:
         reason = plain_reason(log_tail)
     elif number:
-        reason = os.strerror(number)
+        reason = Why.CRIU_ERROR(line=os.strerror(number))
     else:
-        reason = f"{function} returned {errno_names.errorcode.get(-ret, str(ret))}"
-    return CriuError(function, ret, number, log_tail, f"CRIU could not {what}: {reason}")
+        reason = Why.CRIU_ERROR(line=f"{function} returned {errno_names.errorcode.get(-ret, str(ret))}")
+    return CriuError(function, ret, number, log_tail, f"CRIU could not {what}: {reason}").because(reason)
 
 
-def plain_reason(log_tail: list[str]) -> str:
-    """Explain a failure to the user, from the error lines of CRIU's log; "" if there are none.
+def plain_reason(log_tail: list[str]) -> Reason:
+    """The cause of a failure, from the error lines of CRIU's log; empty if there are none.
 
     A known error is reworded.  Otherwise the result is the first line, without its time and source position.
     """
@@ -66,12 +60,15 @@ def plain_reason(log_tail: list[str]) -> str:
         return WANTS_TERMINAL
     for line in log_tail:
         if ghost := re.search(r"Can't dump ghost file (.*) of (\d+) size", line):
-            return f"it uses {ghost[1]}, which is deleted and with {int(ghost[2]) >> 20} MB too large to be copied"
+            return Why.DELETED_TOO_LARGE(path=ghost[1], size_mib=int(ghost[2]) >> 20)
         if unknown := re.search(r"Can't lookup mount=\d+ for fd=(\d+)", line):
-            return f"descriptor {unknown[1]} {NOT_MOUNTED}"
+            return Why.NOT_MOUNTED(fd=int(unknown[1]))
         if "Unaccessible path opened" in line:  # CRIU's lookup has refreshed the host's cached name
-            return f"one of its files {NAME_CHANGED}"
-    return re.sub(r"^(\([\d.]+\)\s+)?(\d+: )?Error \([^)]*\): ", "", log_tail[0]) if log_tail else ""
+            return Why.NAME_CHANGED()
+    if not log_tail:
+        return NO_REASON
+    first = re.sub(r"^(\([\d.]+\)\s+)?(\d+: )?Error \([^)]*\): ", "", log_tail[0])
+    return Why.CRIU_TRANSIENT(line=first) if any(part in first for part in _TRANSIENT) else Why.CRIU_ERROR(line=first)
 
 
 def log_tail(log_path: str) -> list[str]:

@@ -44,6 +44,7 @@ from migrated.survey.check import survey
 from migrated.survey.retry import has_ended_for
 from migrated.wire.fault_points import fault_point
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -132,7 +133,7 @@ class MigrationService:
             return self._moves.get((pid, read_facts(pid).start_ticks), 0)
         return 0
 
-    def reasons(self, pid: int) -> list[str]:
+    def reasons(self, pid: int) -> list[Reason]:
         """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
         if self._root_of(pid) in self._away:
             return []

@@ -128,7 +128,7 @@ class GuestCapture:
                 for address, data in snapshot.shared_pages(told) if order.secret else snapshot.pages(told):
                     await link.send(Pages(address=address, data=bytes(data), pid=snapshot.state.pid))
         except OSError as error:
-            await link.send(Failed(f"its memory could not be sent ({error})"))
+            await link.send(Failed.by(error, f"its memory could not be sent ({error})"))
         else:
             await link.send(end)
 

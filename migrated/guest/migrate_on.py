@@ -14,11 +14,13 @@ import socket
 from pathlib import Path
 from typing import Any
 
+from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.image import read_images
+from migrated.jail.events import failure_of
 from migrated.jail.jail import Jail
 from migrated.linux.fork_child import fork_child
 from migrated.linux.procfs import file_position
@@ -86,8 +88,8 @@ class OnwardMove:
         if why := listed(flag_reasons(jail.pids())):
             raise Stays(why)
         for kind in guest.kinds:
-            if why := kind.reason_to_stay():
-                raise Stays(why)
+            if reason := kind.reason_to_stay():
+                raise Stays(reason)
         answer = Dumped(keys={}, unread={}, offsets={})
         departure = Departure(guest.pids(), answer)
         await guest.detach(departure)
@@ -161,7 +163,7 @@ class OnwardMove:
             while (event := await self._events.get()).get("name", self._images.name) != self._images.name:
                 pass
         if event["ev"] != "dumped":
-            raise MosixError("dump-failed", str(event.get("message")))
+            raise failure_of(event, "dump-failed")
 
     async def _freeze(self, body: int) -> list[Wait]:
         """Like `freeze_settled`, but also avoid transient states and the obstacles that the resource kinds report.
@@ -184,7 +186,7 @@ class OnwardMove:
                 return waits
             thaw_and_resume(tree_pids, self._jail, waits)
             await until_settled(self._guest.is_unsettled, tree_pids)
-        raise Stays(obstacles[0] if obstacles else "its connections do not settle")
+        raise Stays(obstacles[0] if obstacles else Why.CONNECTIONS_UNSETTLED())
 
     def undo(self) -> None:
         """Prepare the body to resume on this host when it is thawed."""
@@ -222,13 +224,13 @@ async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]
 def _why_not_now(tree_pids: list[int], body: int) -> str:
     """Why these processes cannot move at this moment; empty if they can."""
     if any(map(waits_in_vfork, tree_pids)):
-        return "a child of it has not yet begun its own program"
+        return Why.CHILD_IN_VFORK()
     left = set(tree_pids) - {body, *descendants(body)}
     names = set()
     for pid in left:
         with contextlib.suppress(OSError):  # it has ended
             names.add(read_comm(pid).decode(errors="replace").strip())
-    return f"it has started {', '.join(sorted(names))} in the background, which cannot come along" if names else ""
+    return Why.ORPHANS(names=", ".join(sorted(names))) if names else ""
 
 
 async def freeze_jail(jail: Jail, calls: GuestCalls) -> None:

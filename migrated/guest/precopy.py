@@ -84,6 +84,7 @@ class GuestPrecopy:
                 await precopy.run(stream, report)
         except (MosixError, OSError) as error:
             pid, node = self._guest.spec.pid, self._guest.spec.node
-            link.post(Failed(f"The memory of process {pid} could not be copied ({error}); it stays on node {node}."))
+            why = f"The memory of process {pid} could not be copied ({error}); it stays on node {node}."
+            link.post(Failed.by(error, why))
         else:
             link.post(precopy.status)

@@ -156,7 +156,7 @@ class GuestShim:
                 complete_proxy(pid)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             why = f"Node {self._spec.node} could not restore process {self._spec.pid}: {str(error) or TOO_SLOW}"
-            await self._link.send(Failed(why=why))
+            await self._link.send(Failed.by(error, why))
             await until_hung_up(self._link, _CLOSE_TIMEOUT_S)
             return False
         return await self._wait_and_go(arrival, decision)
@@ -415,7 +415,7 @@ class GuestShim:
         else:
             _log.error("guest.not_moved", exc_info=error, extra={"pid": self._spec.pid})
         self._release()
-        await self._link.send(Failed(why=f"{what}: {error}"))
+        await self._link.send(Failed.by(error, f"{what}: {error}"))
 
     def _release(self) -> None:
         self._calls.accept()

@@ -40,8 +40,9 @@ _Answer = TypeVar("_Answer", bound=Message)
 class GuestFailed(MosixError):
     """The host could not carry out an order; the body is as it was before."""
 
-    def __init__(self, why: str) -> None:
-        super().__init__("guest-failed", why)
+    def __init__(self, failed: Failed) -> None:
+        super().__init__("guest-failed", failed.why)
+        self.reasons = failed.reasons
 
 
 class HomeDispatcher:
@@ -55,7 +56,7 @@ class HomeDispatcher:
         self.lost = asyncio.Event()
         self.why_lost = ""
         self.has_body_ended = False
-        self._why_failed = ""
+        self._failed: Failed | None = None
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
@@ -114,7 +115,7 @@ class HomeDispatcher:
                 if isinstance(message, kind):
                     return message
                 if isinstance(message, Failed):
-                    raise GuestFailed(message.why)
+                    raise GuestFailed(message)
 
     async def next_answer(self, timeout_s: float) -> Message:
         """Wait for any answer.  Raises GuestFailed, LinkLost, TimeoutError."""
@@ -124,7 +125,7 @@ class HomeDispatcher:
             self._answers.put_nowait(None)
             raise LinkLost(self.why_lost)
         if isinstance(message, Failed):
-            raise GuestFailed(message.why)
+            raise GuestFailed(message)
         return message
 
     @contextlib.contextmanager
@@ -133,8 +134,8 @@ class HomeDispatcher:
         try:
             yield
         except (MosixError, OSError) as error:
-            if self._why_failed:
-                raise GuestFailed(self._why_failed) from error
+            if self._failed is not None:
+                raise GuestFailed(self._failed) from error
             raise
 
     async def resume_guest(self) -> None:
@@ -167,7 +168,7 @@ class HomeDispatcher:
     async def _take(self, message: Message) -> None:
         if not self._call_handlers(message) and not self._resuming:
             if isinstance(message, Failed):
-                self._why_failed = message.why
+                self._failed = message
             await self._answers.put(message)
 
     def _handle(self, message: Message) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from migrated.core.reasons.staying import Why
 from migrated.home.tree_locks import TreeLocks
 from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.relatives import is_exiting
@@ -18,7 +19,7 @@ from omprotocol.timeouts import scaled
 
 FREEZE_TIMEOUT_S = scaled(5.0)
 _FREEZE_TRIES = 100
-_ENDING = "one of its processes is about to end"
+_ENDING = Why.ENDING()
 
 
 async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[Wait]:

@@ -16,6 +16,7 @@ import msgspec
 
 from migrated.core.commit_states import State
 from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
@@ -66,7 +67,7 @@ async def migrate_back(
             raise NotInPlace(home.pid, reasons)
         restore = planned
         if not (await home.relays.written(OUTPUT_TIMEOUT_S) or home.relays.widen()):
-            raise NotInPlace(home.pid, ["a reader of its output does not read"])
+            raise NotInPlace(home.pid, [WhyNotBack.OUTPUT_UNREAD()])
         await progress({"phase": "copy"})
         await home.at("home-captured")
         new_children.send(home.remote_children.last_signals(), os.getpgid(home.pid))
@@ -85,7 +86,7 @@ async def migrate_back(
                 "timeout", f"The guest's node took too long; process {home.pid} goes on there.", 5
             ) from None
         if isinstance(failure, InPlaceRestoreFailed):  # it can still come home as a local guest
-            raise NotInPlace(home.pid, [failure.why]) from failure
+            raise NotInPlace(home.pid, [WhyNotBack.RESTORE_FAILED(error=failure.why)]) from failure
         raise
     finally:
         for side in sides:
@@ -137,9 +138,9 @@ def _give_all_deputies(
     born = forked_on_host(home, back)
     reasons = [reason for side in sides for reason in side.reasons()]
     if born and new_children is None:
-        reasons.insert(0, f"{len(born)} of its child processes were born away")
+        reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
     if back.states[0].forked.would_multiply:
-        reasons.append("its processes share memory since their fork, of which each would get a copy")
+        reasons.append(WhyNotBack.FORKED_MEMORY_AWAY())
     if reasons:
         raise NotInPlace(home.pid, reasons)
     if new_children is not None:
@@ -150,7 +151,7 @@ def _decoded(pid: int, raw: bytes) -> BodyState:
     try:
         return decode_state(raw)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise NotInPlace(pid, [f"its state is unreadable ({error})"]) from None
+        raise NotInPlace(pid, [WhyNotBack.UNREADABLE_STATE(error=str(error))]) from None
 
 
 async def _stay_away(

@@ -21,8 +21,7 @@ import msgspec
 
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
-from migrated.core.recall import RUNS_32_BIT
-from migrated.criu.error import TRANSIENT_FAILURES
+from migrated.core.reasons.staying import Why, is_transient
 from migrated.home.dispatch import GuestFailed, HomeDispatcher
 from migrated.home.migrate_back import migrate_back
 from migrated.home.migrate_on import migrate_on, prepare_onward
@@ -35,7 +34,6 @@ from migrated.home.state import Destination, HomeState, HostSession, MoveReport
 from migrated.home.supervise import Supervisor
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.linux.clock import now
-from migrated.relay.descriptor_channel import SHARES_PASSED_FILE
 from migrated.resources.interface.errors import NotInPlace, Pinned
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.timeouts import scaled
@@ -49,6 +47,8 @@ PINNED_TRIES = 30
 DUMP_TRIES, DUMP_PAUSE_S = 4, 0.02
 REJOIN_TRIES, REJOIN_PAUSE_S = 5, 0.1
 RECALL_PAUSE_S = 0.5
+_BY_CRIU_ONLY = Why.STARTED_32_BIT, Why.SHARES_PASSED_FILE
+"""Why a host may be unable to capture a process for a restore in place, although it can dump it."""
 _REQUEST_BYTES = 65536
 _CLOSE_TIMEOUT_S = scaled(5.0)
 _Move = Callable[[], Awaitable[dict[str, Any]]]
@@ -232,7 +232,7 @@ class HomeShim:
         """Run `move`, and retry if CRIU fails on a transient state, such as a half-made connection within the tree."""
 
         async def may_retry(error: MosixError) -> bool:
-            return any(part in error.message for part in TRANSIENT_FAILURES) and await asyncio.sleep(DUMP_PAUSE_S, True)
+            return is_transient(error) and await asyncio.sleep(DUMP_PAUSE_S, True)
 
         return await _retry(move, DUMP_TRIES, may_retry)
 
@@ -301,9 +301,8 @@ class HomeShim:
                 report = await migrate_back(home, dispatcher, memory, progress, with_new_children=with_new_children)
             except BaseException as error:
                 self._start_supervisor()
-                for reason in (RUNS_32_BIT, SHARES_PASSED_FILE):
-                    if isinstance(error, GuestFailed) and error.message.endswith(reason):
-                        raise NotInPlace(home.pid, [reason]) from error
+                if isinstance(error, GuestFailed) and any(why.is_among(error.causes) for why in _BY_CRIU_ONLY):
+                    raise NotInPlace(home.pid, error.causes) from error
                 raise
         return _as_dict(rounds.add_to(report))
 

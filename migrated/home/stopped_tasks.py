@@ -17,6 +17,7 @@ from migrated.linux.syscalls import queue_signal, user_siginfo
 from migrated.probe.status import state_of
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.seize import release_all, seize_all
+from omprotocol.reason import Reason
 
 _SI_QUEUE = -1
 
@@ -26,7 +27,7 @@ def stopped_of(home: HomeState) -> list[int]:
     return [one.facts.pid for one in home.tree.all_processes if one.facts.state == "T"]
 
 
-def stop_reasons(stopped: Iterable[int]) -> list[str]:
+def stop_reasons(stopped: Iterable[int]) -> list[Reason]:
     """Reasons not to dump these stopped, unfrozen processes: one was stopped by SIGTTIN or SIGTTOU.
 
     Attaches to each briefly, because only a tracer sees the stop signal.

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from migrated.core.reasons.staying import Why
 from migrated.deputy.process_lock import ProcessLock, ProcessLocked
 from migrated.resources.interface.errors import CannotMove
 
@@ -27,7 +28,7 @@ class TreeLocks:
             try:
                 self._held[pid] = ProcessLock.take(self._away_dir / str(pid), pid, timeout_s)
             except ProcessLocked:
-                raise CannotMove(self._root, [f"its child {pid} is away itself or on its way"]) from None
+                raise CannotMove(self._root, [Why.CHILD_AWAY(member=pid)]) from None
 
     def hand_over(self, pid: int) -> ProcessLock:
         """The lock of a descendant, which the caller must release.  It must be held."""

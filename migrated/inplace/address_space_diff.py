@@ -11,7 +11,9 @@ from collections import Counter
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.probe.maps import Mapping
+from omprotocol.reason import Reason
 
 
 class Unmap(msgspec.Struct, frozen=True):
@@ -85,22 +87,22 @@ def layout_steps(present: list[Mapping], wanted: list[Mapping]) -> list[Step]:
     return _merged(steps)
 
 
-def layout_reasons(present: list[Mapping], wanted: list[Mapping]) -> list[str]:
+def layout_reasons(present: list[Mapping], wanted: list[Mapping]) -> list[Reason]:
     """Return the reasons why the layout `wanted` cannot be restored in place; empty if it can."""
     reasons = []
     ours = {(m.name, m.start, m.end) for m in present if m.is_special}
     theirs = {(m.name, m.start, m.end) for m in wanted if m.is_special}
     if ours != theirs:
-        reasons.append("its kernel mappings (vdso) lie elsewhere")
+        reasons.append(WhyNotBack.VDSO_MOVED())
     if any(m.is_shared and not m.is_shared_anonymous and is_memory_shared(m) for m in wanted):
-        reasons.append("shared memory")
+        reasons.append(WhyNotBack.NEW_SHARED_MEMORY())
     for step in layout_steps(present, wanted):
         if isinstance(step, Map) and step.path.endswith(DELETED):
-            reasons.append(f"it mapped {step.path} while away")
+            reasons.append(WhyNotBack.NEW_MAPPING(path=step.path))
     return reasons
 
 
-def sharing_reasons(layouts: list[tuple[list[Mapping], list[Mapping]]]) -> list[str]:
+def sharing_reasons(layouts: list[tuple[list[Mapping], list[Mapping]]]) -> list[Reason]:
     """Return the reasons why memory shared within a process tree cannot be shared again at home; empty if it can.
 
     `layouts`: the present and wanted mappings of each process. A shared mapping at its old address reuses the old
@@ -115,10 +117,10 @@ def sharing_reasons(layouts: list[tuple[list[Mapping], list[Mapping]]]) -> list[
                 continue
             own = places.get((mapping.start, mapping.end, mapping.offset))
             if own is None and counts[mapping.inode] > 1:
-                return ["memory shared while away"]
+                return [WhyNotBack.NEWLY_SHARED()]
             if own is not None and partners.setdefault(mapping.inode, own) != own:
-                return ["memory shared otherwise while away"]
-    return [] if len(set(partners.values())) == len(partners) else ["memory shared otherwise while away"]
+                return [WhyNotBack.SHARED_OTHERWISE()]
+    return [] if len(set(partners.values())) == len(partners) else [WhyNotBack.SHARED_OTHERWISE()]
 
 
 def is_memory_shared(mapping: Mapping) -> bool:

@@ -13,10 +13,12 @@ from collections.abc import Collection, Iterator
 from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.maps import Mapping
 from migrated.probe.same_files import is_below
 from migrated.ptrace.process_state import BodyState, OpenFile
+from omprotocol.reason import Reason
 
 Version = tuple[int, int]
 
@@ -53,11 +55,11 @@ def follow_upgrades(pid: int, state: BodyState, mappings: list[Mapping], files: 
             state.dfsa_files[file.link] = version
 
 
-def upgrade_reasons(pid: int, state: BodyState) -> list[str]:
+def upgrade_reasons(pid: int, state: BodyState) -> list[Reason]:
     """Why the deputy `pid` cannot open the body's files by their paths; empty if it can."""
     paths = {path for path, _ in _links(pid, state.mappings, state.files) if not path.endswith(DELETED)}
     return [
-        f"{path} is another file at home"
+        WhyNotBack.OTHER_FILE(path=path)
         for path in sorted(paths & state.dfsa_files.keys())
         if not _is_version(f"/proc/{pid}/root{path}", state.dfsa_files[path])
     ]

@@ -12,8 +12,10 @@ import msgspec
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.file_locks import POSIX, FileLock
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.event_fd_diff import can_make, can_set, is_far_below
 from migrated.ptrace.process_state import OpenFile
+from omprotocol.reason import Reason
 
 _AS_OPENED = os.O_ACCMODE | os.O_PATH | os.O_SYNC
 """The flags that cannot be changed after open(2)."""
@@ -36,7 +38,7 @@ class DescriptorPlan(msgspec.Struct):
     opens: list[OpenFile]
     twins: list[tuple[int, int]]
     seeks: list[OpenFile]
-    reasons: list[str]
+    reasons: list[Reason]
     events: list[OpenFile] = msgspec.field(default_factory=list)
     marks: list[int] = msgspec.field(default_factory=list)
 
@@ -130,7 +132,7 @@ def _plan_file(plan: DescriptorPlan, at_home: dict[int, OpenFile], entry: OpenFi
         or entry.is_parted
     ):
         if entry.link.endswith(DELETED):
-            plan.reasons.append(f"it opened {entry.link} while away")
+            plan.reasons.append(WhyNotBack.OPENED_FILE(path=entry.link))
         plan.opens.append(entry)
         return None
     if entry.kind in SEEKABLE_KINDS and own.offset != entry.offset:
@@ -158,7 +160,7 @@ def _plan_event_fd(plan: DescriptorPlan, own: OpenFile | None, entry: OpenFile, 
     if can_make(entry, body):
         plan.opens.append(entry)
     else:
-        plan.reasons.append(f"its {entry.link} was made or changed while away (descriptor {entry.fd})")
+        plan.reasons.append(WhyNotBack.CHANGED_DESCRIPTOR(kind=entry.link, fd=entry.fd))
     return None
 
 
@@ -171,7 +173,7 @@ def _plan_relay(
     if own is not None and same is not None and same.link == own.link and _mode(same) == _mode(entry):
         own = same  # the two ends of a pipe have one link
     if own is None or own.kind != entry.kind:
-        plan.reasons.append(f"it opened a {entry.kind} while away (descriptor {entry.fd})")
+        plan.reasons.append(WhyNotBack.OPENED_DESCRIPTOR(kind=entry.kind, fd=entry.fd))
         return None
     if own.fd != entry.fd and (at_home.get(entry.fd) is None or at_home[entry.fd].twin != own.twin):
         plan.copies.append((own.fd, entry.fd))

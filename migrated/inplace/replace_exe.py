@@ -14,6 +14,7 @@ import signal
 import struct
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.create import Deputy
 from migrated.linux.cached_stat import stat_cached
@@ -21,6 +22,7 @@ from migrated.probe.maps import Mapping, read_stat
 from migrated.probe.status import read_auxv
 from migrated.ptrace.process_state import BodyState, Program
 from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
+from omprotocol.reason import Reason
 
 _BOUNDS = (23, 24, 42, 43, 44, 25, 45, 46, 47, 48)
 """Indexes in the result of `read_stat`: code, data, start of heap and stack, arguments, environment."""
@@ -53,16 +55,16 @@ def is_other_program(deputy: Deputy, program: Program) -> bool:
     return bounds != program.bounds or read_auxv(deputy.pid) != program.vector
 
 
-def program_reasons(pid: int, program: Program) -> list[str]:
+def program_reasons(pid: int, program: Program) -> list[Reason]:
     """Return the reasons why the deputy `pid` cannot become `program`; empty if it can."""
     if program.path.endswith(DELETED):
-        return [f"it has begun {program.path} while away"]
+        return [WhyNotBack.OTHER_PROGRAM(path=program.path)]
     for name, version in program.versions.items():
         try:
             if _version(f"/proc/{pid}/root{name}") != version:
-                return [f"{name} is another file at home"]
+                return [WhyNotBack.OTHER_FILE(path=name)]
         except OSError as error:
-            return [f"{name} is not to be had at home ({error.strerror})"]
+            return [WhyNotBack.MISSING_FILE(path=name, error=str(error.strerror))]
     return []
 
 

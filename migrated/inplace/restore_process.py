@@ -22,6 +22,7 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.file_locks import FLOCK, POSIX
 from migrated.core.page_runs import Run
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.deputy.blob import CODE
 from migrated.deputy.channel import unread_signals
@@ -63,6 +64,7 @@ from migrated.ptrace.tty_ioctls import set_foreground
 from migrated.ptrace.vdso import read_vdso
 from migrated.ptrace.write_memory import write_memory
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 
 _MAP_FIXED, _MAP_ANONYMOUS, _MAP_SHARED, _MAP_PRIVATE = 0x10, 0x20, 1, 2
 _PROT_WRITE = 2
@@ -117,7 +119,7 @@ class InPlaceRestore:
         self.replaced: list[Run] = []
         """The ranges that `begin` has unmapped or mapped anew."""
 
-    def plan(self) -> list[str]:
+    def plan(self) -> list[Reason]:
         """Return the reasons, for the user, why the restore is impossible; empty if it is possible.
 
         Does not change the process. Raises ProcessGone.
@@ -131,53 +133,53 @@ class InPlaceRestore:
         self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
         reasons = list(self._descriptors.reasons)
         reasons += self._plan_locks(home, self._descriptors)
-        reasons += [f"it uses descriptor {e.fd}" for e in state.files if e.fd in deputy.own_fds]
+        reasons += [WhyNotBack.DEPUTY_DESCRIPTOR(fd=e.fd) for e in state.files if e.fd in deputy.own_fds]
         if state.cwd.endswith(DELETED) and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
-            reasons.append("it stands in a directory that it has removed while away")
+            reasons.append(WhyNotBack.REMOVED_DIRECTORY())
         reasons += upgrade_reasons(self.pid, state)
         reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
         reasons += self._plan_vdso()
         reasons += layout_reasons(*self.layouts())
         if without(self._layout.mappings, *deputy.own_ranges) != self._layout.mappings:
-            reasons.append("its memory lies where the deputy is")
+            reasons.append(WhyNotBack.OVERLAPS_DEPUTY())
         with Path(f"/proc/{self.pid}/mem").open("rb", buffering=0) as memory:
             memory.seek(deputy.code)
             if memory.read(len(CODE)) != CODE:
-                reasons.append("it is no deputy")
+                reasons.append(WhyNotBack.NO_DEPUTY())
         here = set(read_threads(self.pid))
         reasons += [
-            f"thread id {thread.tid} is taken at home"
+            WhyNotBack.THREAD_ID_TAKEN(tid=thread.tid)
             for thread in state.threads
             if thread.tid not in here and os.path.exists(f"/proc/{thread.tid}")
         ]
         if state.filters > FILTERS_OF_A_JAIL:
-            reasons.append("it has restricted its system calls")
-        reasons += state.confined
+            reasons.append(WhyNotBack.RESTRICTED_CALLS())
+        reasons += [WhyNotBack.CONFINED(how=how) for how in state.confined]
         if state.threads[0].tid != self.pid:
-            reasons.append("its process id differs")
+            reasons.append(WhyNotBack.OTHER_PID())
         return reasons
 
-    def _plan_locks(self, home: list[OpenFile], plan: DescriptorPlan) -> list[str]:
+    def _plan_locks(self, home: list[OpenFile], plan: DescriptorPlan) -> list[Reason]:
         """Keep the deputy's locks.  A record lock ends when any descriptor of its file is closed, even a temporary."""
         locks = list(read_file_locks(self.pid))
         if loses_lock(home, self._state.files, locks):
-            return ["it has closed a file at home that it has locked"]
+            return [WhyNotBack.CLOSED_LOCKED_FILE()]
         numbers = {lock.fd for lock in locks if lock.kind == POSIX}
         paths = {entry.link for entry in home if entry.fd in numbers}
         by_access = sorted(home, key=lambda entry: entry.flags & os.O_ACCMODE == os.O_RDWR)
         self._locked_at_home = {
             one.link: one.fd for one in by_access if one.link in paths and one.fd not in plan.replaced
         }
-        return ["it has opened a file again that it had locked"] if any(one.link in paths for one in plan.opens) else []
+        return [WhyNotBack.REOPENED_LOCKED_FILE()] if any(one.link in paths for one in plan.opens) else []
 
-    def _plan_vdso(self) -> list[str]:
+    def _plan_vdso(self) -> list[Reason]:
         state, present = self._state, self._present_mappings()
         if not state.vdso:
-            return [] if state.vdso_digest == vdso_digest_of(self.pid, present) else ["the other node's kernel differs"]
+            return [] if state.vdso_digest == vdso_digest_of(self.pid, present) else [WhyNotBack.OTHER_KERNEL()]
         try:
             self._layout = home_layout(state.mappings, state.vdso, present, read_vdso(self.pid, present))
         except OSError as error:
-            return [str(error.strerror)]
+            return [WhyNotBack.RESTORE_FAILED(error=str(error.strerror))]
         return []
 
     def new_event_fds(self) -> list[tuple[int, str]]:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 
 from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import ALL_SIGNALS, Call
 from migrated.probe.maps import read_threads
 from migrated.ptrace.tracee import Tracee
@@ -46,7 +47,7 @@ def _create(pid: int, tid: int, tracees: list[Tracee], prepare: Callable[[Tracee
         # Another task took the ID first: end this thread and retry.
         _end(thread)
         _wait_until(pid, len(tracees))
-    raise InPlaceRestoreFailed(pid, f"thread id {tid} is taken at home")  # by a thread, a group or a session
+    raise InPlaceRestoreFailed(pid, WhyNotBack.THREAD_ID_TAKEN(tid=tid))  # by a thread, a group or a session
 
 
 @contextlib.contextmanager

@@ -16,6 +16,8 @@ from functools import partial
 
 from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
 from migrated.core.page_runs import Run, union
+from migrated.core.reasons.returning import WhyNotBack
+from migrated.core.refusals import of_child
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
@@ -27,6 +29,7 @@ from migrated.probe.maps import read_stat
 from migrated.probe.status import state_of
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _EXIT_TIMEOUT_S = scaled(10.0)
@@ -58,21 +61,20 @@ class TreeRestore:
         self._ended = dict(ended)
         self._root = next(iter(refills))
 
-    def plan(self) -> list[str]:
+    def plan(self) -> list[Reason]:
         """Return the reasons, for the user, why the restore is impossible; empty if it is possible.
 
         Does not change the processes. Raises ProcessGone.
         """
         reasons = []
         for pid, process in self._restores.items():
-            prefix = "" if pid == self._root else f"child process {pid}: "
-            reasons += [prefix + reason for reason in process.plan()]
+            reasons += [one if pid == self._root else of_child(pid, one, "child process") for one in process.plan()]
         self._regrouped = changed_groups(self._kin, [*self._restores, *self._ending()])
         reasons += parent_reasons(self._kin, self._restores, self._ended)
         reasons += [reason for pid in self._regrouped for reason in session_reasons(pid, self._kin[pid])]
         makes = Counter(entry for process in self._restores.values() for entry in process.new_event_fds())
         if any(count > 1 for count in makes.values()):
-            reasons.append("some of them may share a descriptor for events that was made while away")
+            reasons.append(WhyNotBack.SHARED_EVENTS())
         return reasons + sharing_reasons([process.layouts() for process in self._restores.values()])
 
     def _ending(self) -> list[int]:

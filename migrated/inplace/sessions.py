@@ -11,11 +11,13 @@ import os
 from collections.abc import Container, Iterable, Mapping
 
 from migrated.core.errors import ProcessGone
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import Call
 from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.status import EXIT_SIGNAL, is_stop_told
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
+from omprotocol.reason import Reason
 
 _PARENT, _TERMINAL = 1, 4
 
@@ -52,24 +54,24 @@ def changed_groups(kin: Mapping[int, ProcessRelations], pids: Iterable[int]) -> 
     return sorted(changed, key=lambda pid: kin[pid].group != pid)
 
 
-def session_reasons(pid: int, body: ProcessRelations) -> list[str]:
+def session_reasons(pid: int, body: ProcessRelations) -> list[Reason]:
     """Return the reasons why the deputy `pid` cannot join its body's session; empty if it can.
 
     Raises ProcessLookupError.
     """
     if body.session == os.getsid(pid) or (body.session == pid and not body.has_terminal):
         return []
-    return [f"process {pid} is in a session that was begun while away"]
+    return [WhyNotBack.NEW_SESSION(member=pid)]
 
 
-def parent_reasons(kin: Mapping[int, ProcessRelations], pids: Iterable[int], ending: Container[int]) -> list[str]:
+def parent_reasons(kin: Mapping[int, ProcessRelations], pids: Iterable[int], ending: Container[int]) -> list[Reason]:
     """Return a reason for each deputy in `pids` whose parent differs from its body's.
 
     A deputy whose parent is in `ending` is exempt: it is reparented when that parent exits. Raises ProcessGone.
     """
     parents = {pid: int(read_stat(pid)[_PARENT]) for pid in pids if kin[pid].parent in kin}
     return [
-        f"process {pid} was adopted while away"
+        WhyNotBack.ADOPTED(member=pid)
         for pid, parent in parents.items()
         if parent != kin[pid].parent and parent not in ending
     ]

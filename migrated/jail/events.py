@@ -9,8 +9,15 @@ from typing import Any
 
 from migrated.jail.jail import Jail
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 
 _DUMP_EVENTS = ("dumped", "dump-failed")
+
+
+def failure_of(event: dict[str, Any], code: str) -> MosixError:
+    """The error `code` for an event that reports a failure, with its causes."""
+    causes = map(Reason.from_wire, event.get("causes", ()))
+    return MosixError(code, str(event.get("message") or event["ev"])).because(*causes)
 
 
 class JailEvents:
@@ -40,7 +47,7 @@ class JailEvents:
         async with asyncio.timeout(timeout_s):
             event = await self.next()
         if event["ev"] != wanted:
-            raise MosixError("restore-failed", str(event.get("message") or event["ev"]))
+            raise failure_of(event, "restore-failed")
         return event
 
     def close(self) -> None:

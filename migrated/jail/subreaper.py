@@ -17,6 +17,7 @@ import socket
 import traceback
 from typing import Any
 
+from migrated.core.reasons.staying import Why
 from migrated.criu.dump import DumpRequest, RunningDump, start_dump
 from migrated.criu.error import CriuError, log_tail, plain_reason
 from migrated.criu.locate import CriuInstallation
@@ -246,7 +247,8 @@ class Subreaper:
             self._send_event("refused")
         else:
             log = log_tail(os.path.join(self.images_dir, LOG_FILE))
-            self._send_event("restore-failed", log=log, message=plain_reason(log) or str(message.get("function", "")))
+            cause = plain_reason(log) or Why.CRIU_ERROR(line=str(message.get("function", "")))
+            self._send_event("restore-failed", log=log, message=cause.sentence, causes=[cause.to_wire()])
 
     def _reap(self) -> None:
         while True:
@@ -334,7 +336,8 @@ class Subreaper:
         try:
             outcome = running.collect()
         except CriuError as error:
-            self._send_event("dump-failed", name=name, message=error.message, log=error.log_tail)
+            causes = [cause.to_wire() for cause in error.causes]
+            self._send_event("dump-failed", name=name, message=error.message, log=error.log_tail, causes=causes)
         except Exception as error:  # no error may end the subreaper, which would kill the guest
             traceback.print_exc()
             self._send_event("dump-failed", name=name, message=f"{type(error).__name__}: {error}", log=[])

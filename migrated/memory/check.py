@@ -14,19 +14,21 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import ProcessGone
 from migrated.core.mapping_kinds import WRITE_PROTECTED, flag_reason, may_be_pseudo_file, name_reason
 from migrated.core.page_runs import Run, within
+from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import read_mounts
 from migrated.memory.sharing import multiplying_reason
 from migrated.probe.maps import SPECIAL, MapsLine, maps_any_of, maps_lines, read_vm_flags
 from migrated.probe.relatives import is_outside
 from migrated.probe.status import ProcessVanished
 from migrated.probe.tree import Survey
+from omprotocol.reason import NO_REASON, Reason
 
 _QUICK_BYTES: Final = 512 << 20
 Tracked = Callable[[int], Sequence[Run]]
 """PID -> the ranges whose writes the present move tracks."""
 
 
-def mapping_reasons(pid: int, pids: set[int]) -> list[str]:
+def mapping_reasons(pid: int, pids: set[int]) -> list[Reason]:
     """Return the refusal reasons, as `cantmove` names them, for the mappings of `pid`.  Raises ProcessVanished.
 
     `pids` holds the PIDs of its process tree.
@@ -47,15 +49,15 @@ def mapping_reasons(pid: int, pids: set[int]) -> list[str]:
             own_memory.add((line.device, line.inode))
         elif name.startswith("/dev/") and not name.startswith("/dev/shm/") and name != "/dev/zero (deleted)":
             if name not in ("/dev/zero", "/dev/null"):
-                reasons.append("mmap_dev")
+                reasons.append(Why.MAPPED_DEVICE())
         elif shared and name.startswith(("/memfd:", "/dev/zero")):
-            reasons.append("monkey")
+            reasons.append(Why.SHARED_MEMORY())
     if own_memory and _mapped_elsewhere(pids, own_memory):
-        reasons.append("monkey")
+        reasons.append(Why.SHARED_MEMORY())
     return reasons
 
 
-def flag_reasons(pids: Iterable[int], tracked: Tracked | None = None) -> list[str]:
+def flag_reasons(pids: Iterable[int], tracked: Tracked | None = None) -> list[Reason]:
     """The refusal reasons for the kinds, flags and protection keys of these processes' mappings, at home or on a host.
 
     Without `tracked`, all tracking of writes counts as that of a move.
@@ -71,21 +73,21 @@ def flag_reasons(pids: Iterable[int], tracked: Tracked | None = None) -> list[st
     return list(dict.fromkeys(filter(None, reasons)))
 
 
-def page_table_reasons(pids: Collection[int], tracked: Tracked | None = None) -> list[str]:
+def page_table_reasons(pids: Collection[int], tracked: Tracked | None = None) -> list[Reason]:
     """The refusal reasons that only the page tables of a tree show.  See `flag_reasons` for `tracked`."""
     return flag_reasons(pids, tracked) or list(filter(None, [multiplying_reason(pids)]))
 
 
-def quick_page_table_reasons(tree: Survey) -> list[str]:
+def quick_page_table_reasons(tree: Survey) -> list[Reason]:
     """Like `page_table_reasons`, for surveys that are frequent.  A large tree is only checked when it is to move."""
     facts = [one.facts for one in tree.all_processes]
     is_quick = sum(one.rss_bytes for one in facts) <= _QUICK_BYTES
     return page_table_reasons([one.pid for one in facts]) if is_quick else []
 
 
-def _kind_reason(pid: int, line: MapsLine) -> str:
+def _kind_reason(pid: int, line: MapsLine) -> Reason:
     if line.name in SPECIAL:
-        return ""
+        return NO_REASON
     return name_reason(line.name, is_mounted=not may_be_pseudo_file(line.name) or _is_mounted(pid, line.device))
 
 

@@ -13,14 +13,15 @@ from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, size_of, union, within, without
+from migrated.core.reasons.staying import Why
 from migrated.memory.pages import common_runs, extents, own_runs
 from migrated.probe.maps import read_layout, read_memory_totals, read_status
 from migrated.probe.status import ProcessVanished, parent_of
+from omprotocol.reason import NO_REASON, Reason
 
 _TOLERATED_BYTES: Final = 64 << 20
 """More than a pool worker inherits of an interpreter and its usual libraries."""
 _TOLERATED_SHARE: Final = 0.25
-_REASON: Final = "it shares memory since a fork, and a move would make {} MiB of copies"
 
 
 class Sharing(NamedTuple):
@@ -55,7 +56,7 @@ def find_sharing(pages: Mapping[int, Sequence[Run]]) -> Sharing:
     return found
 
 
-def multiplying_reason(pids: Collection[int]) -> str:
+def multiplying_reason(pids: Collection[int]) -> Reason:
     """A refusal reason if a copy of this tree would take much more memory than the tree does; otherwise "".
 
     Walks the page tables of a large tree, which may be running.
@@ -65,10 +66,10 @@ def multiplying_reason(pids: Collection[int]) -> str:
             added_bytes = _excess_bytes(pids)
         except (ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):
             if len(living := [pid for pid in pids if _anonymous_bytes(pid)]) == len(pids):
-                return ""  # one has just started another program
+                return NO_REASON  # one has just started another program
             pids = living
         else:
-            return _REASON.format(added_bytes >> 20) if added_bytes else ""
+            return Why.FORKED_MEMORY(copies_mib=added_bytes >> 20) if added_bytes else NO_REASON
 
 
 def _excess_bytes(pids: Collection[int]) -> int:

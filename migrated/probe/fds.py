@@ -14,10 +14,12 @@ from collections.abc import Iterable
 
 import msgspec
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines, fields_of, read_mount_ids
 from migrated.probe.fd_kinds import DescriptorKind, kind_of
 from migrated.probe.status import ProcessVanished, read_rlimits
+from omprotocol.reason import NO_REASON, Reason
 
 _OTHER_END = 1 << 30  # pipe inodes are sequential, so no other pipe of the tree is 2**30 away
 _ACCESS_MASK = os.O_ACCMODE
@@ -92,13 +94,13 @@ def descriptor_limit(pid: int) -> int:
     return limits[resource.RLIMIT_NOFILE][0]
 
 
-def descriptor_limit_reason(pid: int) -> str:
+def descriptor_limit_reason(pid: int) -> Reason:
     """A refusal reason if the process has too few free descriptors for CRIU and the deputy; otherwise ""."""
     with contextlib.suppress(OSError):
         limit = descriptor_limit(pid)
         if limit - sum(int(name) < limit for name in os.listdir(f"/proc/{pid}/fd")) < _SPARE:
-            return f"it uses nearly all of the {limit} descriptors that it may have"
-    return ""
+            return Why.DESCRIPTOR_LIMIT(limit=limit, pid=pid)
+    return NO_REASON
 
 
 def socket_links(pid: int) -> dict[str, int]:

@@ -15,25 +15,27 @@ import stat
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.socket_state import copy_socket
+from omprotocol.reason import NO_REASON, Reason
 
-IN_FLIGHT: Final = "a descriptor that was sent to one of its sockets is not received yet"
+IN_FLIGHT: Final = Why.DESCRIPTOR_IN_FLIGHT()
 _DESCRIPTORS_MAX: Final = 253
 """SCM_MAX_FD."""
 
 
-def in_flight_reason(pids: Iterable[int]) -> str:
+def in_flight_reason(pids: Iterable[int]) -> Reason:
     """A refusal reason if these processes have a descriptor in flight that cannot move; otherwise ""."""
     for pid in pids:
         for fd, count in sockets_with_descriptors(pid).items():
             with contextlib.suppress(ProcessLookupError), peeked(pid, fd) as links:
                 if len(links) != count or not all(map(_is_named_file, links)):
                     return IN_FLIGHT
-    return ""
+    return NO_REASON
 
 
 def sockets_with_descriptors(pid: int) -> dict[int, int]:

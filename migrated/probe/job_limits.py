@@ -11,9 +11,11 @@ import contextlib
 import os
 from collections.abc import Collection, Iterator
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.cgroup_limits import JobLimits, swap_bytes
 from migrated.linux.cgroups import Group, groups_of, read_words, subgroups, with_controller
 from migrated.probe.status import ProcessVanished, parent_of
+from omprotocol.reason import Reason
 
 _UNLIMITED_BYTES = 1 << 62  # version 1 shows no limit as a number near 2**63
 
@@ -23,20 +25,20 @@ def limits_of(pid: int) -> JobLimits:
     return _limits(_groups(pid), groups_of())
 
 
-def limit_reasons(pids: Collection[int], head: int) -> list[str]:
+def limit_reasons(pids: Collection[int], head: int) -> list[Reason]:
     """Why a tree's limits could not be kept on another node.  Raises ProcessVanished if its root, `head`, has ended."""
     own, groups = groups_of(), _groups(head)
     limits = _limits(groups, own).deliberate
     for pid in pids:
         try:
             if pid != head and (theirs := _groups(pid)) != groups and _limits(theirs, own).deliberate != limits:
-                return [f"its child process {pid} has other cgroup limits"]
+                return [Why.CHILD_WITH_OTHER_LIMITS(member=pid)]
         except ProcessVanished:
             continue
     for controller, what, limit_in in (("memory", "memory limit", _memory), ("cpu", "CPU quota", _cpu)):
         for path in _path(groups, own, controller):
             if _is_one_job(path) and limit_in(path) is not None and (other := _other_process(path, pids, head)):
-                return [f"it shares the {what} of {os.path.basename(path)} with process {other}"]
+                return [Why.SHARED_LIMIT(limit=what, group=os.path.basename(path), other=other)]
     return []
 
 

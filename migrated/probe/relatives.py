@@ -7,6 +7,7 @@ import os
 import signal
 from collections.abc import Collection, Container
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.libc import libc
 from migrated.probe.status import (
     EXIT_SIGNAL,
@@ -19,8 +20,9 @@ from migrated.probe.status import (
     stat_fields,
     state_of,
 )
+from omprotocol.reason import NO_REASON, Reason
 
-IN_VFORK = "clone_vm"
+IN_VFORK = Why.IN_VFORK()
 """openMosix's keyword for a shared address space.  Here it means that a vforked child has not yet called execve."""
 PROXY_CHILD_NAME = "om-children"
 """The name of the proxy child, which represents a deputy's children that were forked on the host."""
@@ -34,7 +36,7 @@ _WAITING = ([61], [130], [247])
 """The system calls of a process whose only thread is in wait4, rt_sigsuspend or waitid."""
 
 
-def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[str]:
+def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[Reason]:
     """Why `root` and its living descendants cannot leave home together; empty if they can."""
     reasons = []
     tree = {root.pid, *(one.pid for one in members)}
@@ -42,9 +44,9 @@ def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[str]
     staying = _groups_with_outsiders({one.pgid for one in members} - tree - {root.pgid, root.sid}, tree)
     for one in members:
         if (one.uids, one.gids, one.groups) != (root.uids, root.gids, root.groups):
-            reasons.append(f"its child process {one.pid} belongs to another user")
+            reasons.append(Why.CHILD_OF_OTHER_USER(member=one.pid))
         if one.sid not in (tree | {root.sid}) or one.pgid in staying:
-            reasons.append(f"its child process {one.pid} is in a group that stays")
+            reasons.append(Why.CHILD_IN_OTHER_GROUP(member=one.pid))
         if one.ppid in parents and in_vfork(one.ppid, one.pid):
             reasons.append(IN_VFORK)
         elif reason := exit_signal_reason(one.pid):
@@ -52,15 +54,15 @@ def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[str]
     return reasons
 
 
-def exit_signal_reason(child: int) -> str:
+def exit_signal_reason(child: int) -> Reason:
     """A refusal reason if the child's exit signal is not SIGCHLD, as its copy's would be; otherwise ""."""
     with contextlib.suppress(ProcessVanished):
         if int(stat_fields(child)[EXIT_SIGNAL]) != signal.SIGCHLD:
-            return "a child of it was cloned to end without SIGCHLD"
-    return ""
+            return Why.CHILD_EXIT_SIGNAL()
+    return NO_REASON
 
 
-def thread_reason(pid: int) -> str:
+def thread_reason(pid: int) -> Reason:
     """A refusal reason if a thread has unshared its descriptor table or working directory; otherwise "".
 
     The threads of a restored copy would share both.
@@ -69,14 +71,14 @@ def thread_reason(pid: int) -> str:
         for tid in set(map(int, os.listdir(f"/proc/{pid}/task"))) - {pid}:
             for kind, what in _TABLES.items():
                 if libc.syscall(_SYS_KCMP, pid, tid, kind, 0, 0) > 0 and _is_alive(tid) and _is_alive(pid):
-                    return f"one of its threads has a {what} of its own"
-    return ""
+                    return Why.THREAD_APART(what=what)
+    return NO_REASON
 
 
-def sharing_reasons(facts: ProcessStatus) -> list[str]:
+def sharing_reasons(facts: ProcessStatus) -> list[Reason]:
     """Refusal reasons for a descriptor table or cwd that is shared with the parent, or not shared by all threads."""
     shared = [what for kind, what in _TABLES.items() if libc.syscall(_SYS_KCMP, facts.pid, facts.ppid, kind, 0, 0) == 0]
-    reasons = [f"it has one {what} with its parent" for what in shared]
+    reasons = [Why.SHARED_WITH_PARENT(what=what) for what in shared]
     return [*reasons, reason] if facts.threads > 1 and (reason := thread_reason(facts.pid)) else reasons
 
 

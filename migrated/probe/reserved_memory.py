@@ -10,8 +10,10 @@ import contextlib
 from collections.abc import Iterable
 from typing import Final
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.maps import maps_lines
 from migrated.probe.status import ProcessVanished, read_facts
+from omprotocol.reason import NO_REASON, Reason
 
 DUMP_LIMIT_BYTES: Final = 128 << 30
 """With more reserved space than this, a dump would keep a process frozen for more than a few seconds."""
@@ -19,7 +21,7 @@ PAGEMAP_LIMIT_BYTES: Final = 1 << 40
 """The corresponding limit for reading all of /proc/PID/pagemap."""
 
 
-def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) -> str:
+def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) -> Reason:
     """A refusal reason if these processes together reserve too much address space; otherwise ""."""
     processes = []
     for pid in pids:
@@ -28,11 +30,11 @@ def reserved_reason(pids: Iterable[int], limit_bytes: int = DUMP_LIMIT_BYTES) ->
     used_bytes = sum(facts.rss_bytes for facts in processes)
     allowed_bytes = limit_bytes + 2 * used_bytes
     if sum(facts.size_bytes for facts in processes) <= allowed_bytes:
-        return ""
+        return NO_REASON
     reserved_bytes = sum(_dumped_bytes(facts.pid) for facts in processes)
     if reserved_bytes <= allowed_bytes:
-        return ""
-    return f"it reserves {reserved_bytes >> 30} GiB of address space, far more than it uses"
+        return NO_REASON
+    return Why.RESERVED_MEMORY(reserved_gib=reserved_bytes >> 30)
 
 
 def _dumped_bytes(pid: int) -> int:

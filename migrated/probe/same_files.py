@@ -17,7 +17,7 @@ import msgspec
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import without_device
-from migrated.core.refusals import NAME_CHANGED
+from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.paths import read_own_links
@@ -151,7 +151,8 @@ def _has_path(file: OpenedFile) -> bool:
 
 def _mismatch_error(original: OpenedFile) -> MosixError:
     path = os.fsdecode(original.path.removesuffix(_DELETED))
-    return MosixError("name-changed", f"its copy got another file for {path}, which {NAME_CHANGED}")
+    reason = Why.COPY_GOT_OTHER_FILE(path=path)
+    return MosixError("name-changed", reason.sentence).because(reason)
 
 
 def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:

@@ -16,15 +16,17 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from migrated.core.ip_packets import TCP, UDP
+from migrated.core.reasons.staying import Why
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import socket_links
+from omprotocol.reason import Reason
 
 CONNECTING, CLOSED, LISTENING = 2, 7, 10
 """States of a TCP socket (include/net/tcp_states.h)."""
 REFUSED = 64
 """Our own state number for a TCP socket whose connection was refused and whose error has not been read yet."""
-CONNECT_IN_PROGRESS = "is making a connection"
-ABOUT_TO_LISTEN = "is about to listen at a unix socket"
+CONNECT_IN_PROGRESS = Why.CONNECTING()
+ABOUT_TO_LISTEN = Why.ABOUT_TO_LISTEN()
 """Refusal reasons for transient states."""
 _NO_ADDRESS = ("", 0)
 _ACKNOWLEDGED_AT, _DATA_SEGMENTS_AT = 120, 152
@@ -152,19 +154,19 @@ def _has_queued(sock: socket.socket, queue: int) -> bool:
         return False  # a listening socket has no such queue
 
 
-def unix_reasons(pid: int, fd: int) -> list[str]:
+def unix_reasons(pid: int, fd: int) -> list[Reason]:
     """Why a process with this connected unix socket cannot move."""
     try:
         with copy_socket(pid, fd) as sock:
             passes_credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED)
     except PermissionError:
-        return ["socket"]
+        return [Why.UNREADABLE_SOCKET()]
     except OSError:
         return []  # closed meanwhile
-    return [f"descriptor {fd} is a socket that tells who has sent something"] if passes_credentials else []
+    return [Why.PASSES_CREDENTIALS(fd=fd)] if passes_credentials else []
 
 
-def socket_reasons(pid: int, fd: int) -> list[str]:
+def socket_reasons(pid: int, fd: int) -> list[Reason]:
     """Why a process with this socket cannot move."""
     try:
         with copy_socket(pid, fd) as sock:
@@ -172,9 +174,9 @@ def socket_reasons(pid: int, fd: int) -> list[str]:
             if found is None and sock.family == socket.AF_UNIX and sock.type != socket.SOCK_DGRAM:
                 return [ABOUT_TO_LISTEN]
             if found is None or found.protocol == NETLINK:  # on a host it would reach the jail's namespace
-                return [f"descriptor {fd} is a {kind_of(sock)}"]
+                return [Why.UNSUPPORTED_SOCKET(fd=fd, kind=kind_of(sock))]
     except PermissionError:
-        return ["socket"]
+        return [Why.UNREADABLE_SOCKET()]
     except OSError:
         return []  # closed meanwhile
     return [CONNECT_IN_PROGRESS] if found.state == CONNECTING else []

@@ -19,11 +19,13 @@ from pathlib import Path
 
 import msgspec
 
+from migrated.core.reasons.staying import Why
 from migrated.linux import syscalls
 from migrated.linux.libc import libc
 from migrated.probe.maps import maps_lines
 from migrated.probe.relatives import has_forked, is_outside
 from migrated.probe.status import ProcessStatus, ProcessVanished, layout_of, read_facts
+from omprotocol.reason import Reason
 
 KINDS = {"shm": "shmid", "sem": "semid", "msg": "msqid"}
 """The tables of proc_sysvipc(5), and the name of the id column in each."""
@@ -41,7 +43,7 @@ class IpcIds(msgspec.Struct, frozen=True):
 
     certain: list[int] = []
     likely: list[int] = []
-    reasons: list[str] = []
+    reasons: list[Reason] = []
 
     @property
     def all(self) -> list[int]:
@@ -79,9 +81,9 @@ def _own(
         if not is_likely and not living & (members | relatives.keys()):
             continue
         if row["key"]:
-            found.reasons.append(f"{what} with a key")
+            found.reasons.append(Why.KEYED_IPC(what=what))
         elif relatives or any(is_outside(pid, members) for pid in living):
-            found.reasons.append(f"{what} shared with others")
+            found.reasons.append(Why.SHARED_IPC(what=what))
         else:
             (found.likely if is_likely else found.certain).append(row[name])
     return found
@@ -111,13 +113,15 @@ def attached_segments(pids: Iterable[int]) -> Counter[int]:
     return found
 
 
-def shared_memory_reasons(pids: Collection[int]) -> list[str]:
+def shared_memory_reasons(pids: Collection[int]) -> list[Reason]:
     """Refusal reasons for a tree's shared memory; empty unless a segment has a key or is attached outside the tree."""
     own = attached_segments(pids)
     shared = [row for row in _table("shm") if row["shmid"] in own] if own else []
     # Further attachments may be those of new children.  The survey of the frozen tree then decides.
     has_others = any(row["nattch"] > own[row["shmid"]] for row in shared) and not has_forked(pids)
-    return ["monkey"] if has_others or any(row["key"] for row in shared) else []
+    if any(row["key"] for row in shared):
+        return [Why.KEYED_MEMORY()]
+    return [Why.SHARED_MEMORY()] if has_others else []
 
 
 def has_objects(pid: int | None = None) -> bool:

@@ -9,6 +9,7 @@ import msgspec
 
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessStatus
+from omprotocol.reason import Reason
 
 PIPES: Final = ("pipe", "fifo")
 
@@ -21,7 +22,7 @@ class Survey(msgspec.Struct, frozen=True):
 
     facts: ProcessStatus
     descriptors: list[Descriptor]
-    reasons: list[str]
+    reasons: list[Reason]
     members: list[Survey] = []
     zombies: list[int] = []
 

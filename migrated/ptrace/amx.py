@@ -10,6 +10,7 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
+from migrated.core.reasons.staying import Why
 from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.linux.cpuid import this_processor
 from migrated.ptrace.scratch import scratch_in
@@ -18,7 +19,7 @@ from migrated.ptrace.tracee import Tracee
 
 TILE_DATA: Final = 18
 """Number of the XSAVE component that holds the AMX tile registers."""
-USES_AMX: Final = "it has enabled the processor's AMX tiles"
+USES_AMX: Final = Why.AMX()
 _GET_XCOMP_PERM: Final = 0x1022
 
 

@@ -12,10 +12,12 @@ import socket
 from collections.abc import Iterable, Sequence
 from typing import Final, Self
 
+from migrated.core.reasons.staying import Why
+
 Ancillary = list[tuple[int, int, bytes]]
 RIGHTS_BYTES: Final = socket.CMSG_SPACE(4 * 253) + socket.CMSG_SPACE(12)
 """Room for the most descriptors of one message (SCM_MAX_FD), and for credentials."""
-SHARES_PASSED_FILE: Final = "a descriptor that it has sent or received is in flight, or another process has it too"
+SHARES_PASSED_FILE: Final = Why.SHARES_PASSED_FILE()
 """Why a local guest stays where it is."""
 _FLAGS: Final = socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
 

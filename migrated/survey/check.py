@@ -10,7 +10,8 @@ from __future__ import annotations
 import contextlib
 import os
 
-from migrated.core.refusals import NOT_MOUNTED
+from migrated.core.reasons.staying import Why
+from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
 from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
@@ -30,9 +31,10 @@ from migrated.probe.status import (
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
 from migrated.resources.interface.check import Check, Tables
+from omprotocol.reason import Reason
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
-_MAIN_THREAD_ENDED = "its main thread has ended"
+_MAIN_THREAD_ENDED = Why.MAIN_THREAD_ENDED()
 _REALTIME_POLICIES = {1, 2, 6}  # SCHED_FIFO, SCHED_RR, SCHED_DEADLINE
 # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT, READ_IMPLIES_EXEC
 _CARRIED_PERSONALITY = 0x0020000 | 0x0040000 | 0x0200000 | 0x0400000
@@ -53,11 +55,11 @@ def survey(pid: int) -> Survey:
     """
     facts = read_facts(pid)
     if facts.kernel_thread:
-        return Survey(facts=facts, descriptors=[], reasons=["system"])
+        return Survey(facts=facts, descriptors=[], reasons=[Why.SYSTEM()])
     if facts.state in "ZX":
-        return Survey(facts=facts, descriptors=[], reasons=[_MAIN_THREAD_ENDED if facts.threads > 1 else "zombie"])
+        return Survey(facts=facts, descriptors=[], reasons=[_MAIN_THREAD_ENDED if facts.threads > 1 else Why.ENDED()])
     if pid == 1:
-        return Survey(facts=facts, descriptors=[], reasons=["system"])
+        return Survey(facts=facts, descriptors=[], reasons=[Why.SYSTEM()])
     members, zombies = _relatives(pid)
     tables = {pid: read_descriptors(pid)}
     for member in members:
@@ -74,14 +76,14 @@ def survey(pid: int) -> Survey:
     reasons = [*found[0].reasons, *tree_reasons(facts, members)]
     refused = next((one for one in found[1:] if one.reasons), None)
     if refused and not reasons:  # one descendant's reasons are enough for a one-line message
-        reasons = [f"its child process {refused.facts.pid}: {reason}" for reason in refused.reasons]
+        reasons = [of_child(refused.facts.pid, reason) for reason in refused.reasons]
     reasons += limit_reasons({*tables, *zombies}, pid)
     reasons += filter(None, [reserved_reason(tables)])
     reasons += [reason for check in checks for reason in check.tree_reasons(found)]
     return Survey(
         facts=facts,
         descriptors=tables[pid],
-        reasons=list(dict.fromkeys(reasons)),
+        reasons=distinct(reasons),
         members=found[1:],
         zombies=zombies,
     )
@@ -100,7 +102,7 @@ def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
     return living, ended
 
 
-def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> list[str]:
+def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> list[Reason]:
     if facts.state in "ZX":
         return [_MAIN_THREAD_ENDED]
     descriptors = tables[facts.pid]
@@ -115,30 +117,30 @@ def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> l
     ]
 
 
-def _class_reasons(facts: ProcessStatus) -> list[str]:
+def _class_reasons(facts: ProcessStatus) -> list[Reason]:
     reasons = []
     if facts.tracer_pid and facts.comm == PROXY_CHILD_NAME:
-        return [f"it only stands for children that are away with process {facts.ppid}"]
+        return [Why.PROXY_CHILD(parent=facts.ppid)]
     if facts.tracer_pid:
-        reasons.append(f"traced by process {facts.tracer_pid}")
+        reasons.append(Why.TRACED(tracer=facts.tracer_pid))
     if facts.policy in _REALTIME_POLICIES:
-        reasons.append("rt_sched")
+        reasons.append(Why.REAL_TIME(pid=facts.pid))
     if facts.seccomp:
-        reasons.append("seccomp filter")
+        reasons.append(Why.SECCOMP())
     return reasons
 
 
-def _namespace_reasons(pid: int) -> list[str]:
+def _namespace_reasons(pid: int) -> list[Reason]:
     try:
         own, theirs = namespaces("self"), namespaces(pid)
     except PermissionError:
-        return ["system"]  # not even root may inspect it
+        return [Why.SYSTEM()]  # not even root may inspect it
     foreign = [_NAMESPACE_WORDS[name] for name in own if own[name] != theirs[name]]
-    reasons = [f"in another {' and '.join(foreign)} namespace"] if foreign else []
+    reasons = [Why.NAMESPACE(namespaces=" and ".join(foreign))] if foreign else []
     return reasons + _root_reasons(pid)
 
 
-def _root_reasons(pid: int) -> list[str]:
+def _root_reasons(pid: int) -> list[Reason]:
     """Reasons to refuse a process with a changed root directory.
 
     The jail provides devices and kernel file systems only under its own root.  Where /proc is missing, CRIU makes the
@@ -151,18 +153,18 @@ def _root_reasons(pid: int) -> list[str]:
     except OSError as gone:
         raise ProcessVanished(pid) from gone
     if has_more or os.path.exists(f"/proc/{pid}/root/dev/null"):
-        return ["changed root directory, with devices or file systems in it"]
-    return [] if syscalls.has_capability(syscalls.CAP_SYS_ADMIN, pid) else ["changed root directory"]
+        return [Why.CHANGED_ROOT_WITH_MOUNTS()]
+    return [] if syscalls.has_capability(syscalls.CAP_SYS_ADMIN, pid) else [Why.CHANGED_ROOT()]
 
 
-def _execution_reasons(pid: int) -> list[str]:
+def _execution_reasons(pid: int) -> list[Reason]:
     """Reasons to refuse an instruction set or personality that CRIU cannot dump or restore."""
     reasons = []
     try:
         if is_32_bit(pid):
-            reasons.append("32-bit program")
+            reasons.append(Why.PROGRAM_32_BIT())
         if (personality := personality_of(pid)) & ~_CARRIED_PERSONALITY:
-            reasons.append(f"personality {personality:#x}")
+            reasons.append(Why.PERSONALITY(personality=personality))
     except FileNotFoundError as gone:
         raise ProcessVanished(pid) from gone
     except OSError:
@@ -170,18 +172,18 @@ def _execution_reasons(pid: int) -> list[str]:
     return reasons
 
 
-def _descriptor_reasons(facts: ProcessStatus, descriptors: list[Descriptor], checks: list[Check]) -> list[str]:
+def _descriptor_reasons(facts: ProcessStatus, descriptors: list[Descriptor], checks: list[Check]) -> list[Reason]:
     reasons = [reason] if (reason := descriptor_limit_reason(facts.pid)) else []
     known_mounts = mount_ids(facts.pid) | mount_ids(os.getpid())  # a chrooted process sees only some mounts
     for entry in descriptors:
         reasons += _one_descriptor(facts.pid, entry, checks)
         if entry.kind in _BY_PATH and entry.mount_id not in known_mounts and not entry.target.startswith("/memfd:"):
-            reasons.append(f"descriptor {entry.fd} {NOT_MOUNTED}")
+            reasons.append(Why.NOT_MOUNTED(fd=entry.fd))
     return reasons
 
 
-def _one_descriptor(pid: int, entry: Descriptor, checks: list[Check]) -> list[str]:
+def _one_descriptor(pid: int, entry: Descriptor, checks: list[Check]) -> list[Reason]:
     for check in checks:
         if (reasons := check.descriptor_reasons(pid, entry)) is not None:
             return reasons
-    return ["direct_io"] if entry.kind == "device" else []
+    return [Why.DEVICE()] if entry.kind == "device" else []

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.fds_in_flight import IN_FLIGHT, in_flight_reason
 from migrated.probe.socket_state import ABOUT_TO_LISTEN, CONNECT_IN_PROGRESS
 from migrated.probe.status import ProcessVanished, stat_fields
@@ -15,6 +16,7 @@ from migrated.probe.tree import Survey
 from migrated.survey.check import survey
 from migrated.survey.root_access import denied_reasons, served_paths
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _TRIES = 20
@@ -46,7 +48,7 @@ async def survey_with_retries(pid: int) -> Survey:
     return msgspec.structs.replace(found, reasons=await _in_flight_reasons(found) or await _root_reasons(found))
 
 
-async def _in_flight_reasons(found: Survey) -> list[str]:
+async def _in_flight_reasons(found: Survey) -> list[Reason]:
     for _ in range(_TRIES):
         if not in_flight_reason(one.facts.pid for one in found.all_processes):
             return []
@@ -54,13 +56,13 @@ async def _in_flight_reasons(found: Survey) -> list[str]:
     return [IN_FLIGHT]
 
 
-async def _root_reasons(found: Survey) -> list[str]:
+async def _root_reasons(found: Survey) -> list[Reason]:
     if not (paths := served_paths(found)):
         return []
     try:
         return await asyncio.wait_for(asyncio.to_thread(denied_reasons, paths), _SERVER_S)
     except TimeoutError:
-        return ["the server of one of its files does not answer"]
+        return [Why.SERVER_SILENT()]
 
 
 async def until_settled(is_unsettled: Callable[[Sequence[int]], bool], tree_pids: Sequence[int]) -> None:

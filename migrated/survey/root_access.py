@@ -12,9 +12,11 @@ from collections.abc import Iterator
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import mount_point
+from migrated.core.reasons.staying import Why
 from migrated.probe.maps import maps_lines
 from migrated.probe.mounts import kinds_of_mounts
 from migrated.probe.tree import Survey
+from omprotocol.reason import Reason
 
 _SERVED_ELSEWHERE = ("nfs", "fuse", "cifs", "smb3", "ceph", "lustre", "gpfs", "beegfs", "afs", "9p")
 """Name prefixes of the file system types on which a server, not this kernel, decides what root may do."""
@@ -35,7 +37,7 @@ def served_paths(found: Survey) -> dict[str, tuple[str, bool]]:
     return paths
 
 
-def denied_reasons(paths: dict[str, tuple[str, bool]]) -> list[str]:
+def denied_reasons(paths: dict[str, tuple[str, bool]]) -> list[Reason]:
     """The reason against a move if root is denied one of `served_paths`.  Blocks."""
     for path, (kind, is_read) in paths.items():
         try:
@@ -44,7 +46,7 @@ def denied_reasons(paths: dict[str, tuple[str, bool]]) -> list[str]:
                 os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC))
         except PermissionError:
             why = "NFS with root_squash" if kind.startswith("nfs") else f"a {kind} file system"
-            return [f"root may not access {path} ({why})"]
+            return [Why.ROOT_DENIED(path=path, file_system=why)]
         except OSError:
             continue  # removed or renamed, which the dump can deal with or reports itself
     return []

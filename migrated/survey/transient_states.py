@@ -7,6 +7,7 @@ import os
 import signal
 from collections.abc import Collection, Iterable
 
+from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.procfs import status_field
@@ -24,6 +25,7 @@ from migrated.probe.status import (
     syscalls_of_threads,
 )
 from migrated.registry.table import RESOURCES
+from omprotocol.reason import NO_REASON, Reason
 
 COMPARING_TRIES = 10
 """How often a tree is briefly thawed because of `may_compare_files`.  For some programs that is always true."""
@@ -39,7 +41,7 @@ _FAULTS = sum(
 )
 
 
-def transient_reason(pids: Iterable[int]) -> str:
+def transient_reason(pids: Iterable[int]) -> Reason:
     """The transient state that prevents a dump now; empty if there is none.  `pids` includes the zombies."""
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
@@ -52,10 +54,10 @@ def transient_reason(pids: Iterable[int]) -> str:
                 return CONNECT_IN_PROGRESS
             if reason := in_flight_reason([pid]):
                 return reason
-    return ""
+    return NO_REASON
 
 
-def zombie_status_reason(pids: Iterable[int]) -> str:
+def zombie_status_reason(pids: Iterable[int]) -> Reason:
     """Like `transient_reason`, for a tree with its own seccomp filters: finds a zombie with an exit status above 127.
 
     CRIU's system calls are not intercepted when it restores such a tree, so that status could not be restored (see
@@ -65,11 +67,11 @@ def zombie_status_reason(pids: Iterable[int]) -> str:
         with contextlib.suppress(ProcessVanished, IndexError):
             fields = stat_fields(pid)
             if fields[0] == "Z" and (status := int(fields[EXIT_CODE]) >> 8) > _STATUS_MAX:
-                return f"nobody has asked yet with which status ({status}) its child process {pid} has ended"
-    return ""
+                return Why.UNREAPED_STATUS(status=status, member=pid)
+    return NO_REASON
 
 
-def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
+def acquired_reason(pids: Collection[int], own_session: int | None) -> Reason:
     """A reason to stay that the tree has acquired on its host and that would have kept it at home; empty if none.
 
     `own_session` is the root's session ID.  Pass None if the tree must move even though processes of other sessions
@@ -80,15 +82,15 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> str:
         with contextlib.suppress(ProcessVanished):
             facts = read_facts(pid)
             if facts.tracer_pid:
-                return f"{facts.comm} is traced"
+                return Why.TRACED_AWAY(name=facts.comm)
             if facts.state == "Z" and facts.threads > 1:
-                return f"the main thread of {facts.comm} has ended"
+                return Why.NAMED_MAIN_THREAD_ENDED(name=facts.comm)
             if reason := thread_reason(pid):
                 return reason
             if own_session is not None and facts.tty_device and facts.sid not in (pid, own_session):
-                return "holds the terminal of a session"
+                return Why.SESSION_TERMINAL()
             if own_session is not None and _has_own_filter(pid):
-                return "seccomp filter"
+                return Why.SECCOMP()
             if reason := descriptor_limit_reason(pid) or listed(
                 [why for one in checks for why in one.acquired_reasons(pid)]
             ):
@@ -117,7 +119,7 @@ def may_compare_files(pids: Iterable[int]) -> bool:
     return False
 
 
-def _fault_under_way(pid: int) -> str:
+def _fault_under_way(pid: int) -> Reason:
     """A reason to wait if a thread has a fault signal pending, as is common with garbage collectors.
 
     CRIU cannot inject system calls into the thread until the signal is delivered.
@@ -126,5 +128,5 @@ def _fault_under_way(pid: int) -> str:
         for tid in os.listdir(f"/proc/{pid}/task"):
             with contextlib.suppress(OSError):
                 if int(status_field(f"{pid}/task/{tid}", "SigPnd"), 16) & _FAULTS:
-                    return f"its thread {tid} is about to handle a fault"
-    return ""
+                    return Why.FAULT_PENDING(tid=tid)
+    return NO_REASON

@@ -15,9 +15,11 @@ from typing import Any, ClassVar, TypeVar, cast
 import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.core.reasons.released import causes_of
 from migrated.probe.sched_attributes import Attributes, SchedulerSettings
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 
 REMOTE_CHILDREN = -1
 """As the `pid` of a Signal: every process of the root's process group that was forked on the host."""
@@ -144,9 +146,22 @@ class Finish(Message, tag="Finish"):
 
 
 class Failed(Message, tag="Failed"):
-    """From the host: home's request has failed, and the body is as it was before."""
+    """From the host: home's request has failed, and the body is as it was before.
+
+    `causes`: see `Reason.to_wire`; None from a host of release 0.2.0.
+    """
 
     why: str
+    causes: list[dict[str, Any]] | None = None
+
+    @classmethod
+    def by(cls, error: BaseException, why: str) -> Failed:
+        """The message `why` with the causes of `error`."""
+        return cls(why, [cause.to_wire() for cause in error.causes] if isinstance(error, MosixError) else [])
+
+    @property
+    def reasons(self) -> list[Reason]:
+        return causes_of(self.why) if self.causes is None else [Reason.from_wire(cause) for cause in self.causes]
 
 
 class LeaseRequest(Message, tag="LeaseAsked"):

@@ -15,6 +15,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from migrated.core.reasons.staying import Why
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.rules_file import load_rules, save_rules
@@ -149,7 +150,7 @@ class ProcessSettings:
             except MosixError:
                 row["cantmove"] = []
             except OSError:
-                row["cantmove"] = ["system"]  # not even root may inspect it
+                row["cantmove"] = [Why.SYSTEM()]  # not even root may inspect it
 
     async def run(self) -> None:
         """Update and store the rules table periodically, until cancelled. Idle while the table is empty."""

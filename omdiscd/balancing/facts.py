@@ -13,7 +13,7 @@ from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from balancer.runs import TOO_SHORT, is_held_for_system_time
 from migrated.core.hints import Hints
-from migrated.core.refusals import advice, listed, plain
+from migrated.core.refusals import listed, plain
 from migrated.probe.status import ProcessVanished, children, layout_of, read_facts
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
@@ -153,7 +153,7 @@ class ProcessFactsOfHere:
         entry = Sampler().look_at(pid, now) if guest is None else None
         found, cure = [], ""
         if guest is None and (reasons := self._migration.cantmove(pid)):
-            found, cure = [listed(reasons)], advice(pid, reasons[0])
+            found, cure = [str(line := listed(reasons))], line.advice
         elif failure := self._failed.veto(pid, now):
             found = [failure]
         rules = self._rules(pid) if guest is None else _rules_from_hints(guest.hints)

@@ -10,7 +10,9 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Final
 
-from migrated.criu.error import TRANSIENT_FAILURES
+from migrated.core.reasons.released import causes_of
+from migrated.core.reasons.staying import TRANSIENT
+from omprotocol.reason import Reason
 
 LONGEST_PAUSE_S: Final = 3600.0
 _TRIES: Final = {"criu-failed": 1, "dump-failed": 1, "guest-failed": 2, "timeout": 2, "internal": 2}
@@ -40,7 +42,8 @@ class FailedMoves:
         count = self._known[pid].count if pid in self._known else 0
         tries = _TRIES.get(code) if program is not None else None
         pause_s = self._pause_s
-        if tries is not None and not any(part in reason for part in TRANSIENT_FAILURES):
+        causes = [reason] if isinstance(reason, Reason) else causes_of(reason)
+        if tries is not None and not any(cause.code in TRANSIENT for cause in causes):
             count += 1
             if count >= tries:
                 pause_s = min(pause_s * 2 ** min(count, 16), LONGEST_PAUSE_S) if is_guest else math.inf

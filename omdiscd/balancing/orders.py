@@ -36,6 +36,7 @@ from omdiscd.balancing.shim_time import ShimTime
 from omdiscd.cluster.node import ThisNode
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -126,7 +127,8 @@ class Orders:
                 report = dict(await self._migration.move(pid, command.node, _no_progress, hints))
         except (MosixError, OSError, TimeoutError) as error:
             reason = str(error) or type(error).__name__
-            self._facts.refused(pid, reason, time.monotonic(), error.code if isinstance(error, MosixError) else "")
+            code, causes = (error.code, error.causes) if isinstance(error, MosixError) else ("", [])
+            self._facts.refused(pid, Reason(reason, causes[0].code) if causes else reason, time.monotonic(), code)
         log.info("balancer.move", extra={"pid": pid, "node": command.node, "why": command.why, "failed": reason})
         self._feed(
             MoveEnded(

@@ -21,6 +21,7 @@ import msgspec
 from omdiscd.control.credentials import caller_of
 from omdiscd.control.registry import Caller, Registry
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.reason import as_text
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -48,7 +49,7 @@ class Request(msgspec.Struct):
 
 
 _decode = msgspec.json.Decoder(Request).decode
-_encode = msgspec.json.Encoder().encode
+_encode = msgspec.json.Encoder(enc_hook=as_text).encode
 
 
 class ControlServer:

@@ -23,7 +23,7 @@ async def check_absent(own: ThisNode, node: int, address: str) -> Finding:
     try:
         await peer.call(address, network.peer_port, own.identity, node, "ping", timeout_s=CONNECT_S)
     except MosixError as error:
-        if error.code == "peer-stranger" and "cluster key" in error.message:
+        if any(cause.code == peer.OTHER_KEY.code for cause in error.causes):
             return Finding("key", "failed", f"it has another cluster key; {_JOIN}")
         if error.code == "peer-stranger":
             return Finding("member", "failed", "it has another node number by now; use the same map on all nodes")

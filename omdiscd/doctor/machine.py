@@ -73,7 +73,7 @@ def _key(paths: Paths) -> Finding:
     except MosixError as error:
         if error.code == "no-key":
             return Finding("key", "failed", f"{path} is missing; run `mosctl join`, or `mosctl key init`")
-        cure = "" if "Cure:" in error.message else " Cure: remove it, then run `mosctl join`"
+        cure = "" if any(cause.advice for cause in error.causes) else " Cure: remove it, then run `mosctl join`"
         return Finding("key", "failed", error.message + cure)
 
 

@@ -308,7 +308,8 @@ class Migration:
 
     async def _cantmove(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_process_or_deputy(args.get("pid"))
-        return {"pid": facts.pid, "reasons": list(self.cantmove(facts.pid))}
+        reasons = self.service.reasons(facts.pid)
+        return {"pid": facts.pid, "reasons": reasons, "causes": [reason.to_wire() for reason in reasons]}
 
     async def _list_away(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
         return {"away": [msgspec.to_builtins(entry) for entry in self.service.away()]}
@@ -329,7 +330,7 @@ class Migration:
         """Handle a host's request to move its guest. Only the current host of the process may ask."""
         facts = find_process(args.get("pid"))
         if self._current(facts.pid) != peer.node:
-            raise MosixError("permission", f"Process {facts.pid} is not on node {peer.node}.", 255)
+            raise MosixError("permission", f"Permission denied. Process {facts.pid} is not on node {peer.node}.", 255)
         try:
             hints = msgspec.convert(args.get("hints", {}), Hints)
         except msgspec.ValidationError as error:

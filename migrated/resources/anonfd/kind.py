@@ -5,18 +5,20 @@ from __future__ import annotations
 import contextlib
 import os
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import fdinfo_lines, fields_of
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessVanished, children, parent_of, read_facts
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
+from omprotocol.reason import Reason
 
 _EVENTFD, _PIDFD = "[eventfd]", "[pidfd]"
 _MOVABLE = frozenset({_EVENTFD, "[eventpoll]", "[timerfd]", "[signalfd]", "inotify"})
 _ENDED = -1
 
 
-def anonymous_reasons(pid: int, fd: int, target: str, pids: set[int]) -> list[str]:
+def anonymous_reasons(pid: int, fd: int, target: str, pids: set[int]) -> list[Reason]:
     """Why descriptor `fd` of `pid`, whose /proc link reads `target`, cannot be recreated on another node.
 
     `pids` holds the PIDs of the moving process tree.
@@ -25,13 +27,13 @@ def anonymous_reasons(pid: int, fd: int, target: str, pids: set[int]) -> list[st
     if name == _PIDFD:
         other = int(_fields(pid, fd).get("Pid", _ENDED))
         outside = other != _ENDED and other not in pids and not _is_ended_child(other, pids)
-        return [f"descriptor {fd} is the pidfd of process {other}, which stays"] if outside else []
+        return [Why.PIDFD_OF_OTHER(fd=fd, other=other)] if outside else []
     if name == _EVENTFD and (other := _other_holder(pid, _fields(pid, fd), pids)):
-        return [f"descriptor {fd} is an eventfd that process {other}, which stays, has as well"]
+        return [Why.SHARED_EVENTFD(fd=fd, other=other)]
     return [] if name in _MOVABLE else [_unsupported(fd, name)]
 
 
-def unsupported_descriptors(pid: int) -> list[str]:
+def unsupported_descriptors(pid: int) -> list[Reason]:
     """Reasons to refuse those anonymous descriptors of the guest process `pid` whose type cannot be recreated.
 
     Unlike `anonymous_reasons`, this does not check for sharing: the tree is alone in its jail.
@@ -46,8 +48,9 @@ def unsupported_descriptors(pid: int) -> list[str]:
     return reasons
 
 
-def _unsupported(fd: int, name: str) -> str:
-    return f"descriptor {fd} is {name.strip('[]')}"
+def _unsupported(fd: int, name: str) -> Reason:
+    kind = name.strip("[]")
+    return Why.IO_URING(fd=fd) if kind == "io_uring" else Why.UNSUPPORTED_DESCRIPTOR(fd=fd, kind=kind)
 
 
 def _is_ended_child(pid: int, pids: set[int]) -> bool:
@@ -86,10 +89,10 @@ def _fields(pid: int, fd: int) -> dict[str, str]:
 class AnonymousCheck(Check):
     """CRIU and the in-place restorer rebuild these descriptors themselves, so this kind only refuses."""
 
-    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         return anonymous_reasons(pid, entry.fd, entry.target, self.pids) if entry.kind == "anon" else None
 
-    def acquired_reasons(self, pid: int) -> list[str]:
+    def acquired_reasons(self, pid: int) -> list[Reason]:
         return unsupported_descriptors(pid)
 
 

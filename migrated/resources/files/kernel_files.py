@@ -13,6 +13,7 @@ import select
 from collections.abc import Iterable, Iterator
 
 from migrated.core.fuse_root import KERNEL_DIRECTORY
+from migrated.core.reasons.staying import Why
 from migrated.images.open_files import opened_files, regular_files, with_path
 from migrated.linux.procfs import innermost_id
 from migrated.linux.syscalls import copy_descriptor
@@ -27,6 +28,7 @@ from migrated.resources.interface.check import Tables
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import Images
 from migrated.wire.relay_spec import LAST_NEW, RelaySpec
+from omprotocol.reason import Reason
 
 _ALIASES = f"/{KERNEL_DIRECTORY}/"
 _FIRST_PAUSE_S = 2.0
@@ -39,15 +41,15 @@ def is_alias(path: str) -> bool:
     return path.startswith(_ALIASES)
 
 
-def kernel_file_reasons(pid: int, entry: Descriptor, file_system: str) -> list[str]:
+def kernel_file_reasons(pid: int, entry: Descriptor, file_system: str) -> list[Reason]:
     """Why a descriptor on a kernel file system cannot be served.  `file_system` is empty for one that never is."""
     if not file_system or entry.kind != "file" or entry.flags & os.O_PATH:
-        return [f"descriptor {entry.fd} is {entry.target}, which another node cannot use"]
+        return [Why.KERNEL_FILE(fd=entry.fd, path=entry.target)]
     if entry.access != os.O_RDONLY:
-        return [f"descriptor {entry.fd} is {entry.target}, open for writing"]
+        return [Why.KERNEL_FILE_WRITTEN(fd=entry.fd, path=entry.target)]
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # closed meanwhile
         if any(descriptor_locks(pid, entry.fd)):
-            return [f"descriptor {entry.fd} is {entry.target}, which it has locked"]
+            return [Why.KERNEL_FILE_LOCKED(fd=entry.fd, path=entry.target)]
     return []
 
 
@@ -148,7 +150,7 @@ class KernelFiles:
             if is_same_open_file((pid, number), (os.getpid(), fd)):
                 return index
         if len(self._fds) == FILES_MAX:
-            raise CannotMove(self._pid, [f"it has more than {FILES_MAX} files of /sys open"])
+            raise CannotMove(self._pid, [Why.MANY_KERNEL_FILES(limit=FILES_MAX)])
         self._fds.append(self._shared.add(copy_descriptor(pid, number)).fd)
         return len(self._fds) - 1
 

@@ -6,6 +6,7 @@ import os
 from functools import cached_property
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.other_holders import is_held_elsewhere
@@ -16,6 +17,7 @@ from migrated.resources.files.kernel_files import kernel_file_reasons
 from migrated.resources.files.memfd import PREFIX
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
+from omprotocol.reason import Reason
 
 
 class FilesCheck(Check):
@@ -23,29 +25,31 @@ class FilesCheck(Check):
     def _kernel_file_systems(self) -> dict[int, str]:
         return kernel_file_systems()
 
-    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         """Judge files of the kernel: those of sysfs and cgroups, and of debugfs and the others below /sys."""
         if entry.kind not in ("file", "deleted", "directory") or os.major(entry.device):  # on a disk
             return None
         file_system = self._kernel_file_systems.get(entry.device, "")
         return kernel_file_reasons(pid, entry, file_system) if file_system or entry.target.startswith("/sys/") else None
 
-    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         everything = [entry for one in tree for entry in one.descriptors]
         return [*self._memfd_reasons(everything), *_former_name_reasons(everything)]
 
-    def _memfd_reasons(self, everything: list[Descriptor]) -> list[str]:
+    def _memfd_reasons(self, everything: list[Descriptor]) -> list[Reason]:
         """Refuse a tree that shares a memfd with a process outside it, because a memfd moves as a copy."""
         memfds = {entry.target: (entry.device, entry.inode) for entry in everything if entry.target.startswith(PREFIX)}
-        return ["monkey"] if memfds and is_held_elsewhere(self.pids, set(memfds), set(memfds.values())) else []
+        return (
+            [Why.SHARED_MEMORY()] if memfds and is_held_elsewhere(self.pids, set(memfds), set(memfds.values())) else []
+        )
 
 
-def _former_name_reasons(everything: list[Descriptor]) -> list[str]:
+def _former_name_reasons(everything: list[Descriptor]) -> list[Reason]:
     """Refuse a deleted file that is open under two of its former names: a guest finds it at home under only one."""
     names: dict[tuple[int, int], str] = {}
     for entry in everything:
         if entry.kind == "deleted" and names.setdefault((entry.device, entry.inode), entry.target) != entry.target:
-            return [f"it has the deleted file {entry.target.removesuffix(DELETED)} open under two names"]
+            return [Why.DELETED_TWICE_NAMED(path=entry.target.removesuffix(DELETED))]
     return []
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.core.refusals import NAME_CHANGED
+from migrated.core.reasons.staying import Why
 from migrated.images.ghost_files import ghost_inodes
 from migrated.images.open_files import regular_files
 from migrated.mfs.server.open_fd_access import served_files
@@ -56,8 +56,8 @@ def check_names(pid: int, changed: Names, images: dict[str, bytes]) -> None:
         paths, copied = {one.path for one in regular_files(images).values()}, ghost_inodes(images)
         for inode, path in sorted(changed):
             if path not in paths and inode not in copied:
-                text = f"Process {pid} goes on where it is: its file {path.removesuffix(DELETED)} {NAME_CHANGED}."
-                raise MosixError("name-changed", text, 255)
+                reason = Why.FILE_RENAMED(path=path.removesuffix(DELETED))
+                raise MosixError("name-changed", f"Process {pid} goes on where it is: {reason}.", 255).because(reason)
 
 
 def update_paths(pid: int, server: int, states: Sequence[BodyState]) -> None:

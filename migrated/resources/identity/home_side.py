@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from migrated.core.devices import Identities, KnownDevices
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.mounts import devices_of_mounts, known_devices
 from migrated.resources.identity.call_hooks import update_table
@@ -14,8 +15,9 @@ from migrated.resources.identity.messages import SeenDevices
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import Prepare
+from omprotocol.reason import Reason
 
-_REMEMBERS_DEVICES: Final = "it remembers the device numbers that its files had on its host"
+_REMEMBERS_DEVICES: Final = WhyNotBack.HOST_DEVICE_NUMBERS()
 """Possible only after a stay with a guest shim that knows no tags."""
 
 
@@ -32,7 +34,7 @@ class HomeIdentity(HomeSide):
 
 
 class _Returning(ReturnSide):
-    def reasons(self) -> list[str]:
+    def reasons(self) -> list[Reason]:
         devices = self.back.captured.section(SeenDevices).devices
         return [_REMEMBERS_DEVICES] if devices is not None and devices.instead else []
 

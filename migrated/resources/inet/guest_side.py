@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Collection, Iterable
 from contextlib import AbstractContextManager
 
+from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
 from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
 from migrated.linux.socket_options import read_options
@@ -29,6 +30,7 @@ from migrated.resources.inet.socket_states import apply_socket_states, socket_st
 from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.wire.messages import BodyEnded, Message
+from omprotocol.reason import Reason
 
 
 class GuestInet(GuestSide):
@@ -82,7 +84,7 @@ class GuestInet(GuestSide):
     def reason_to_stay(self) -> str:
         return next(iter(self._uncarried(self.guest.jail.pids())), "")
 
-    def _uncarried(self, pids: Iterable[int]) -> list[str]:
+    def _uncarried(self, pids: Iterable[int]) -> list[Reason]:
         """Why a local guest's sockets cannot move.  On a host, setting such an option causes a recall."""
         return [] if self.guest.spec.root == "mfs" else uncarried_reasons(pids)
 
@@ -91,7 +93,7 @@ class GuestInet(GuestSide):
         if self._network.has_unowned_self_connection or has_pending_self_connect(
             pids, self._network.diag_socket
         ):  # home cannot reopen those
-            return "it does not accept, or read, a connection that it has made with itself"
+            return Why.UNREAD_SELF_CONNECTION()
         return ""
 
     def is_unsettled(self, pids: Collection[int]) -> bool:

@@ -17,6 +17,7 @@ from migrated.resources.inet.refused_connects import refused_sockets
 from migrated.resources.inet.unread import unread_after_close
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
+from omprotocol.reason import Reason
 
 
 class InetCheck(Check):
@@ -26,7 +27,7 @@ class InetCheck(Check):
     def _listening(self) -> set[int]:
         return listening_sockets()
 
-    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         if entry.kind != "socket":
             return None
         # Inspecting a listener that is being closed would keep its port busy.

@@ -6,6 +6,7 @@ import os
 import socket
 
 from migrated.core.ip_packets import UDP
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.socket_state import REFUSED
 from migrated.ptrace.process_state import OpenFile
@@ -17,6 +18,7 @@ from migrated.resources.inet.refused_connects import provoke_refusal
 from migrated.resources.inet.user_sockets import resend_datagrams
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from omprotocol.reason import Reason
 
 
 class ReturningInet(ReturnSide):
@@ -28,8 +30,8 @@ class ReturningInet(ReturnSide):
         self._inherited: list[tuple[InheritedSocket, OpenFile]] = []
         self._opened_away: list[tuple[socket.socket, OpenFile]] = []
 
-    def reasons(self) -> list[str]:
-        return [f"{self._idle.calls} calls wait for it to accept them"] if self._idle.calls else []
+    def reasons(self) -> list[Reason]:
+        return [WhyNotBack.UNACCEPTED(count=self._idle.calls)] if self._idle.calls else []
 
     def match(self, process: ProcessReturn) -> None:
         pid = process.original.facts.pid

@@ -12,8 +12,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from migrated.core.inet_options import IP, IPV6, SETTABLE, SOCKET, TCP, UDP
+from migrated.core.reasons.staying import Why
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_state import copy_socket, has_peer, is_tcp_or_udp, kind_of
+from omprotocol.reason import Reason
 
 _VALUE_BYTES: Final = 256
 _LEVELS: Final = {
@@ -39,7 +41,7 @@ _FROM_THE_PEER: Final = ((IP, 32), (IPV6, 17))
 """IP_MULTICAST_IF and IPV6_MULTICAST_IF.  An accepted TCP socket has the interface of its client there."""
 
 
-def uncarried_reasons(pids: Iterable[int]) -> list[str]:
+def uncarried_reasons(pids: Iterable[int]) -> list[Reason]:
     """What the internet sockets of these stopped processes have that a move would lose.  Raises OSError.
 
     Not for running processes: a socket that one closes meanwhile would keep its port until it has been examined.
@@ -49,7 +51,7 @@ def uncarried_reasons(pids: Iterable[int]) -> list[str]:
     for pid, fd in holders.values():
         with copy_socket(pid, fd) as sock:
             if sock.family in (socket.AF_INET, socket.AF_INET6) and (why := _uncarried(sock)):
-                reasons.append(f"descriptor {fd} is a {why}")
+                reasons.append(Why.UNSUPPORTED_SOCKET(fd=fd, kind=why))
     return reasons
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
 from migrated.resources.inotify.overflow import queue_overflow
 from migrated.resources.inotify.watches import GuestWatches
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 
-WATCHES_AS_LOCAL_GUEST = "it uses inotify as a local guest, and would miss the events during a move"
+WATCHES_AS_LOCAL_GUEST = Why.WATCHES_AS_LOCAL_GUEST()
 
 
 class GuestInotify(GuestSide):

@@ -6,6 +6,7 @@ import os
 import socket
 from collections.abc import Collection, Iterable
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.clock import now
 from migrated.linux.procfs import fdinfo_lines
 from migrated.mfs.server.inotify_backlog import InotifyBacklog, ReplayState
@@ -19,6 +20,7 @@ from migrated.resources.interface.errors import CannotMove, Stays
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Move
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _RECALL_PAUSE_S = 2.0
@@ -38,7 +40,7 @@ class HomeInotify(HomeSide):
     def take(self, freezer: Freezer) -> None:
         pids = [one.facts.pid for one in self.home.tree.all_processes]
         if other := _other_holder(pids):  # the replay would take that process's events
-            raise CannotMove(self.home.pid, [f"it shares an inotify instance with process {other}, which stays"])
+            raise CannotMove(self.home.pid, [Why.SHARED_INOTIFY(other=other)])
         self.backlog = InotifyBacklog.take(pids)
 
     def open_session(self, session: Session) -> list[socket.socket]:
@@ -57,7 +59,7 @@ class HomeInotify(HomeSide):
         if (state := self._states.get(move.source)) is not None:
             state.is_stopped = True
             if (state.needs_recall or state.has_only_copy) and not move.target.is_local:
-                raise Stays("it has inotify events to read first")
+                raise Stays(Why.UNREAD_INOTIFY())
 
     def resume(self) -> None:
         if (state := self._states.get(self.home.session)) is not None:
@@ -96,7 +98,7 @@ class _Returning(ReturnSide):
         if state is not None:
             state.is_stopped = True
 
-    def reasons(self) -> list[str]:
+    def reasons(self) -> list[Reason]:
         watches = any(file.link == INOTIFY_LINK for state in self.back.states for file in state.files)
         return [WATCHES_AS_LOCAL_GUEST] if watches and self._state is None else []
 

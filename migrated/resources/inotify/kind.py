@@ -6,6 +6,7 @@ process is recalled and reads it at home.  Where neither is certain, it gets an 
 
 from __future__ import annotations
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
 from migrated.probe.inotify_marks import INOTIFY_LINK, watched_kinds
 from migrated.resources.inotify.guest_side import GuestInotify
@@ -14,6 +15,7 @@ from migrated.resources.inotify.home_side import (
 )
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
+from omprotocol.reason import Reason
 
 _READS = 0x1 | 0x10 | 0x20
 """IN_ACCESS, IN_CLOSE_NOWRITE and IN_OPEN.  Because of the caches, home's kernel and the host's each see only some."""
@@ -21,13 +23,13 @@ _ONESHOT = 0x8000_0000
 
 
 class InotifyCheck(Check):
-    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         if entry.target != INOTIFY_LINK:
             return None
         kinds = watched_kinds(pid, entry.fd)
         if kinds & _READS:
-            return [f"descriptor {entry.fd} watches for files being opened or read"]
-        return [f"descriptor {entry.fd} has an inotify watch that fires only once"] if kinds & _ONESHOT else []
+            return [Why.WATCHES_READS(fd=entry.fd)]
+        return [Why.WATCHES_ONCE(fd=entry.fd)] if kinds & _ONESHOT else []
 
 
 INOTIFY = Resource("inotify", InotifyCheck, HomeInotify, GuestInotify)

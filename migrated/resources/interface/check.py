@@ -5,6 +5,7 @@ from __future__ import annotations
 from migrated.probe.fds import Descriptor
 from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey
+from omprotocol.reason import Reason
 
 Tables = dict[int, list[Descriptor]]
 """The descriptors of a tree, by PID."""
@@ -20,18 +21,18 @@ class Check:
         """Return `tables` marked with what only the whole tree shows, such as that a socket's peer is outside it."""
         return tables
 
-    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         """Reasons to refuse this descriptor; None leaves it to the kinds that follow."""
         return None
 
-    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[str]:
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
         """Reasons to refuse one process."""
         return []
 
-    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         """Reasons to refuse the tree as a whole.  The root comes first."""
         return []
 
-    def acquired_reasons(self, pid: int) -> list[str]:
+    def acquired_reasons(self, pid: int) -> list[Reason]:
         """On a host: what this process has acquired there that would have kept it at home."""
         return []

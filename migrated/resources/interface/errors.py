@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import abc
 
-from migrated.core.refusals import listed
+from migrated.core.refusals import listed, plain
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 
 
 class CannotMove(MosixError):
     """The process has a reason to stay at home; it runs on."""
 
-    def __init__(self, pid: int, reasons: list[str]) -> None:
+    def __init__(self, pid: int, reasons: list[Reason]) -> None:
         super().__init__("unmovable", f"Process #{pid} is unmovable: {listed(reasons)}.", 255)
         self.reasons = reasons
 
@@ -20,13 +21,14 @@ class Stays(MosixError):
     """The guest has a reason to stay on its host; it runs on."""
 
     def __init__(self, why: str) -> None:
-        super().__init__("unmovable", why)
+        super().__init__("unmovable", plain(why))
+        self.reasons = [why] if isinstance(why, Reason) else []
 
 
 class NotInPlace(MosixError):
     """The body cannot be restored into its deputy.  It keeps running, and may still come home as a local guest."""
 
-    def __init__(self, pid: int, reasons: list[str]) -> None:
+    def __init__(self, pid: int, reasons: list[Reason]) -> None:
         text = f"Process #{pid} cannot come home in place: {listed(reasons)}. It goes on where it is."
         super().__init__("not-in-place", text, 255)
         self.reasons = reasons

@@ -13,6 +13,7 @@ from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.interface.check import Tables
 from migrated.resources.interface.home import Home, Session
 from migrated.wire.messages import Captured
+from omprotocol.reason import Reason
 
 
 @dataclass
@@ -60,7 +61,7 @@ class ReturnSide:
         self.home = home
         self.back = back
 
-    def reasons(self) -> list[str]:
+    def reasons(self) -> list[Reason]:
         """Why the tree cannot be restored in place.  Changes nothing."""
         return []
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from migrated.core.errors import ProcessGone
 from migrated.core.file_locks import NONE, POSIX, READ, FileLock
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.file_locks import change_lock, read_file_locks
 from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
@@ -26,6 +27,7 @@ from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
 from migrated.resources.locks.messages import LocksAtHome
 from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded, Prepare
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -183,8 +185,8 @@ class _Returning(ReturnSide):
             raise HoldsLock(side, back.source.node)
         self._taken = taken
 
-    def reasons(self) -> list[str]:
-        return ["it has locked a file behind its deputy"] if self._side.has_local_lock() else []
+    def reasons(self) -> list[Reason]:
+        return [WhyNotBack.LOCK_AS_LOCAL_GUEST()] if self._side.has_local_lock() else []
 
     def match(self, process: ProcessReturn) -> None:
         locks = (with_first_holder(one, process.inherited) for one in self._taken)

@@ -13,6 +13,7 @@ import time
 from collections.abc import Collection
 from typing import Final
 
+from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.linux.clock import now
 from migrated.probe.file_users import FileKey, has_other_user, is_below_mfs, mapped_files, open_files, opened_by
@@ -24,6 +25,7 @@ from migrated.resources.mappings.open_watch import OpenWatch, WatchedFile
 from migrated.resources.mappings.outside_writers import data_files, written_outside
 from migrated.wire.messages import BodyEnded, Message
 from migrated.wire.recall_messages import FreezePending, RecallWanted
+from omprotocol.reason import Reason
 
 _log = logging.getLogger(__name__)
 _CLOSING_S: Final = 0.03
@@ -33,7 +35,7 @@ _FREEZING_S: Final = 1.0
 _SWEEP_S: Final = 2.0
 _SEARCH_S, _SEARCH_SHARE = 1.0, 0.005
 """The shortest pause between two searches for writers, and the share of a processor that they may take."""
-BELOW_MFS: Final = "it has a file of another node mapped shared"
+BELOW_MFS: Final = Why.MAPPED_BELOW_MFS()
 """Each node has its own cache of /mfs, and nothing watches the other users there."""
 
 
@@ -43,7 +45,7 @@ class HomeMappings(HomeSide):
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self.watch: OpenWatch | None = None
-        self._unwatched: dict[FileKey, str] = {}
+        self._unwatched: dict[FileKey, Reason] = {}
         """The mapped files of a departing tree that cannot be watched, each with the reason."""
         self._departing: Session | None = None
         self._session: Session | None = None
@@ -58,7 +60,7 @@ class HomeMappings(HomeSide):
     async def before_freeze(self) -> None:
         pids = set(self.home.pids) | {one.facts.pid for one in self.home.tree.all_processes}
         if name := await asyncio.to_thread(lambda: written_outside(data_files(pids), pids)):
-            raise CannotMove(self.home.pid, [f"it reads {name}, which a process that stays has mapped writable"])
+            raise CannotMove(self.home.pid, [Why.MAPPED_BY_OTHER(path=name)])
 
     def edit_images(self, images: Images, move: Move) -> Images:
         """The tree is frozen.  If it has had home's own pages until now, note from here on who opens its files."""
@@ -70,7 +72,7 @@ class HomeMappings(HomeSide):
                 try:
                     self._watching().add(file, one.link, one.name, is_writable=one.is_writable)
                 except OSError as error:
-                    self._unwatched[file] = f"it has {one.name} mapped shared, which cannot be watched ({error})"
+                    self._unwatched[file] = Why.MAPPING_UNWATCHED(path=one.name, error=str(error))
         self._update_own()
         return images
 
@@ -86,7 +88,7 @@ class HomeMappings(HomeSide):
             self._watching().begin_waits(file)
             watched.is_checked = not _is_shared(file, watched, self.home.own_pids())
             if not watched.is_checked:
-                raise CannotMove(self.home.pid, ["monkey"])
+                raise CannotMove(self.home.pid, [Why.SHARED_MEMORY()])
 
     def taken_over(self, move: Move) -> None:
         self._departing, self._session = None, move.target

@@ -5,6 +5,7 @@ So a tree has such a mapping on a host only while no other process uses the file
 
 from __future__ import annotations
 
+from migrated.core.reasons.staying import Why
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
 from migrated.probe.file_users import has_other_user, is_below_mfs, mapped_files
@@ -12,18 +13,19 @@ from migrated.probe.tree import Survey
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.mappings.home_side import BELOW_MFS, HomeMappings
+from omprotocol.reason import Reason
 
 
 class MappingsCheck(Check):
-    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         """Semaphores are left to their own kind, which can keep them at home."""
         mapped = {file: one for file, one in mapped_files(self.pids).items() if not one.is_semaphore}
         if any(has_other_user(file, self.pids, only_writers=not one.is_writable) for file, one in mapped.items()):
-            return ["monkey"]
+            return [Why.SHARED_MEMORY()]
         if any(is_below_mfs(tree[0].facts.pid, device) for device, _ in mapped):
             return [BELOW_MFS]
         if mapped and not kernel_features.has(Feature.OPEN_PERMISSION):
-            return ["it has a file mapped shared, and this kernel has no fanotify permission events"]
+            return [Why.NO_FANOTIFY()]
         return []
 
 

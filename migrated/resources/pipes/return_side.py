@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
@@ -16,6 +17,7 @@ from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import End, RecreatedPipes, discard_contents, kept_pipes, resize_at
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.resources.pipes.unread_input import Feed
+from omprotocol.reason import Reason
 
 
 class ReturningPipes(ReturnSide):
@@ -34,10 +36,10 @@ class ReturningPipes(ReturnSide):
         self.feeds: list[Feed] = []
         self.is_finished = False
 
-    def reasons(self) -> list[str]:
+    def reasons(self) -> list[Reason]:
         unread = self.back.captured.unread
         if any(relay.is_lent and (relay.front or unread.get(relay.number)) for relay in self.home.relays.relays):
-            return ["it has not read what it was given of a pipe that others read, too"]
+            return [WhyNotBack.SHARED_INPUT_UNREAD()]
         return []
 
     def prepare(self, present: Tables) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from migrated.core.errors import ProcessGone
+from migrated.core.reasons.staying import Why
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, InterceptedCall, answer, answer_with
 from migrated.probe.blocked_reads import awaited_files
@@ -105,7 +106,7 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
     def reason_to_stay(self) -> str:
         """Such a tree is restored without the jail's filter, and its requests would reach nobody."""
         is_cut_off = self._is_used and restricted_ids(self.guest.jail.pids()) and self._substitutes()
-        return "it has installed a seccomp filter, and uses semaphores of its home node" if is_cut_off else ""
+        return Why.SEMAPHORE_SECCOMP() if is_cut_off else ""
 
     async def _forward(self, call: InterceptedCall, number: int, listener: int) -> None:
         operation = Operation(call.words[1])

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.reasons.staying import Why
 from migrated.core.x86 import Call
 from migrated.deputy.inject_fd import inject_descriptor
 from migrated.inplace.restore_tree import TreeRestore
@@ -43,9 +44,10 @@ from migrated.resources.semaphores.semaphore import Semaphore
 from migrated.resources.semaphores.substitutes import map_at, substitutes_of
 from migrated.wire.messages import Message, Prepare
 from migrated.wire.relay_spec import LAST_NEW, RelaySpec
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
-UNGUARDABLE: Final = "it shares POSIX semaphores, and a non-blocking or packet-mode pipe that others read too"
+UNGUARDABLE: Final = Why.SEMAPHORE_PIPE()
 _FREEZE_TIMEOUT_S: Final = scaled(5.0)
 _STALLED_S: Final = scaled(2.0)
 """How long a post waits for the readers of earlier output before the process is brought home."""
@@ -137,7 +139,7 @@ class HomeSemaphores(HomeSide):
         try:
             self.semaphores[number] = Semaphore(path, partial(self._ready, number))
         except ValueError:
-            raise CannotMove(self.home.pid, ["monkey"]) from None
+            raise CannotMove(self.home.pid, [Why.SHARED_MEMORY()]) from None
 
     def _hook(self, freezer: Freezer, pids: list[int]) -> None:
         tree = seize_tree(pids, freezer)
@@ -148,7 +150,8 @@ class HomeSemaphores(HomeSide):
             for pid in self._addresses.keys() & tree.keys():
                 hook_process(tree[pid], self._addresses[pid])
         except ValueError as error:
-            raise CannotMove(self.home.pid, [str(error)]) from error
+            reason = error.args[0] if isinstance(error.args[0], Reason) else Why.SEMAPHORE_REDIRECTION(error=str(error))
+            raise CannotMove(self.home.pid, [reason]) from error
         finally:
             try:
                 for tracee in threads:

@@ -11,6 +11,7 @@ import struct
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from migrated.core.reasons.staying import Why
 from migrated.core.x86 import PAGE_BYTES
 from migrated.probe.maps import Mapping, read_layout
 from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, map_pages, relative
@@ -20,7 +21,7 @@ from migrated.resources.semaphores.leave_library import Hazards, leave_library, 
 from migrated.resources.semaphores.library import find_functions, library_code
 from migrated.resources.semaphores.prologue import relocate
 
-NO_LIBRARY: Final = "it shares POSIX semaphores, and is not linked dynamically with glibc 2.34 or later"
+NO_LIBRARY: Final = Why.SEMAPHORE_LIBRARY()
 _MARK: Final = b"\x0f\x0bomSEM2"  # the digit is the version of the page
 _REWOUND: Final = {_MARK: forward.REWOUND_OFFSET, b"\x0f\x0bomSEM1": 0x59C}
 """Where `rewound` is in each version.  A process keeps the page that it got from an earlier release."""
@@ -87,7 +88,7 @@ def _plan(
         if any(len(found[name]) < JUMP_BYTES for name in _REPLACED):
             raise ValueError("a function is too short")
     except ValueError as error:
-        raise ValueError(f"it shares POSIX semaphores, and its C library cannot be redirected ({error})") from error
+        raise ValueError(Why.SEMAPHORE_REDIRECTION(error=str(error))) from error
     entries = {found[name].start: page + offset for name, offset in (_CONTINUED | _REPLACED).items()}
     patches = {at: relative(JUMP, at, target) for at, target in entries.items()}
     if room:

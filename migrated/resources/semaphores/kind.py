@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from migrated.core.errors import ProcessGone
+from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import Descriptor
 from migrated.probe.maps import MapsLine, read_layout
@@ -16,10 +17,11 @@ from migrated.resources.semaphores.home_side import HomeSemaphores
 from migrated.resources.semaphores.hooks import NO_LIBRARY
 from migrated.resources.semaphores.library import library_code
 from migrated.resources.semaphores.mappings import SEMAPHORE_BYTES, file_id, mapped_elsewhere, semaphores_of
+from omprotocol.reason import NO_REASON, Reason
 
 
 class SemaphoresCheck(Check):
-    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[str]:
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
         """Refuse a process that shares a semaphore and might reach it otherwise than through the hooks."""
         lines = semaphores_of(facts.pid)
         with contextlib.suppress(ProcessGone, FileNotFoundError, ProcessLookupError):  # it has ended, or closed one
@@ -27,17 +29,17 @@ class SemaphoresCheck(Check):
             reasons = {
                 file_id(line): reason
                 for line in lines
-                if (reason := _obstacle(facts.pid, line, descriptors) or ("" if has_library else NO_LIBRARY))
+                if (reason := _obstacle(facts.pid, line, descriptors) or (NO_REASON if has_library else NO_LIBRARY))
             }
             return [reasons[file] for file in mapped_elsewhere(self.pids, set(reasons), facts.ppid)] if reasons else []
         return []
 
 
-def _obstacle(pid: int, line: MapsLine, descriptors: list[Descriptor]) -> str:
+def _obstacle(pid: int, line: MapsLine, descriptors: list[Descriptor]) -> Reason:
     """sem_open(3) leaves no descriptor, and its file has one size.  Anything else is ordinary shared memory."""
     status = stat_cached(f"/proc/{pid}/map_files/{line.map_file}")
     is_open = any((entry.device, entry.inode) == (status.st_dev, status.st_ino) for entry in descriptors)
-    return "monkey" if is_open or status.st_size != SEMAPHORE_BYTES else ""
+    return Why.SHARED_MEMORY() if is_open or status.st_size != SEMAPHORE_BYTES else NO_REASON
 
 
 SEMAPHORES = Resource("semaphores", SemaphoresCheck, HomeSemaphores, GuestSemaphores)

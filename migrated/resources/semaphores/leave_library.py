@@ -12,13 +12,14 @@ import struct
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from migrated.core.reasons.staying import Why
 from migrated.core.x86 import ERESTART_RESTARTBLOCK, ERESTARTNOHAND, ERESTARTSYS, WORD, Registers
 from migrated.probe.maps import Mapping
 from migrated.probe.timed_waits import RESTARTED
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 
-IN_HANDLER: Final = "a signal handler has interrupted its call on a semaphore, which it is about to continue"
-IN_CALL: Final = "it is about to finish a call on a semaphore"
+IN_HANDLER: Final = Why.IN_SEMAPHORE_HANDLER()
+IN_CALL: Final = Why.IN_SEMAPHORE_CALL()
 _FUTEX, _FUTEX_COMMAND, _FUTEX_WAKE = 202, 0x7F, 1
 _INTERRUPTED: Final = [WORD + 1 - code for code in (errno.EINTR, ERESTARTSYS, ERESTARTNOHAND, ERESTART_RESTARTBLOCK)]
 _NO_VALUE: Final = 0xFFFF_FFFF

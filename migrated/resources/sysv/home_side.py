@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from contextlib import AbstractContextManager
 
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.criu.dump import DumpRequest
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
@@ -15,6 +16,7 @@ from migrated.resources.sysv.messages import ObjectsInUse, SemaphoreUndo
 from migrated.resources.sysv.objects import PrivateObjects
 from migrated.resources.sysv.sem_undo import read_undo
 from migrated.wire.messages import Prepare
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _FREEZE_TIMEOUT_S = scaled(10.0)
@@ -50,5 +52,5 @@ class HomeSystemV(HomeSide):
 
 
 class ReturningSystemV(ReturnSide):
-    def reasons(self) -> list[str]:
-        return ["System V objects"] if self.back.captured.section(ObjectsInUse).system_v else []
+    def reasons(self) -> list[Reason]:
+        return [WhyNotBack.NEW_IPC_OBJECTS()] if self.back.captured.section(ObjectsInUse).system_v else []

@@ -12,10 +12,11 @@ from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.sysv.guest_side import GuestSystemV
 from migrated.resources.sysv.home_side import HomeSystemV
+from omprotocol.reason import Reason
 
 
 class SystemVCheck(Check):
-    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         facts = [one.facts for one in tree]
         return [*shared_memory_reasons(self.pids), *own_semaphores(facts).reasons, *own_queues(facts).reasons]
 

@@ -12,6 +12,7 @@ import termios
 from functools import partial
 from signal import SIGWINCH
 
+from migrated.core.reasons.staying import Why
 from migrated.deputy.channel import ForwardedSignal
 from migrated.jail.devpts import INDEX_LIMIT
 from migrated.probe.fds import kernel_device
@@ -49,7 +50,7 @@ class HomeTerminal(HomeSide):
 
     async def before_freeze(self) -> None:
         if (reader := await asyncio.to_thread(reader_elsewhere, self.home.tree)) is not None:
-            raise CannotMove(self.home.pid, [f"process {reader} of another session reads its terminal"])
+            raise CannotMove(self.home.pid, [Why.OTHER_READER(other=reader)])
 
     def take(self, freezer: Freezer) -> None:
         relay, facts = self.home.relays.terminal, self.home.tree.facts

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor, kernel_device
 from migrated.probe.other_holders import identity, is_held_elsewhere
 from migrated.probe.status import ProcessStatus
@@ -10,26 +11,27 @@ from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.tty.guest_side import GuestTerminal
 from migrated.resources.tty.home_side import HomeTerminal
+from omprotocol.reason import Reason
 
 
 class TerminalsCheck(Check):
-    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[str]:
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
         """Refuse a session leader on a console: its controlling terminal on the host can only be a pseudo terminal."""
         leads = facts.sid == facts.pid and facts.tty_device != 0
         has_console = any(entry.kind == "tty" and not entry.target.startswith("/dev/pts/") for entry in descriptors)
-        return ["leads the session of a console"] if leads and has_console else []
+        return [Why.CONSOLE()] if leads and has_console else []
 
-    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         everything = [entry for one in tree for entry in one.descriptors]
         internal = internal_terminals(everything)
         slaves = {identity(f"/proc/{min(self.pids)}/root{path}") for path in internal}
         reasons = []
         if slaves and is_held_elsewhere(self.pids, internal, slaves):
-            reasons.append("holds a terminal that others use")
+            reasons.append(Why.SHARED_TERMINAL())
         if len({entry.key for entry in everything if entry.kind == "tty" and entry.target not in internal}) > 1:
-            reasons.append("more than one terminal")
+            reasons.append(Why.SEVERAL_TERMINALS())
         if any(_leads_session_on(one, internal) for one in tree):  # as script(1) makes one: a move may end it
-            reasons.append("holds the terminal of a session")
+            reasons.append(Why.SESSION_TERMINAL())
         return reasons
 
 

@@ -11,12 +11,14 @@ from pathlib import PurePath
 
 import msgspec
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.queues import unsent_bytes
 from migrated.probe.fds import Descriptor, socket_links
 from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.probe.other_holders import descriptors_elsewhere
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
+from omprotocol.reason import Reason
 
 
 def known_sockets(descriptors: list[Descriptor]) -> dict[int, UnixSocket]:
@@ -53,7 +55,7 @@ def with_external_sockets(table: list[Descriptor], known: dict[int, UnixSocket],
     ]
 
 
-def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> list[str]:
+def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) -> list[Reason]:
     """Reasons to refuse named datagram sockets.
 
     A relayed datagram identifies its sender by name only, so names must be unique in the tree.  And a connected socket
@@ -62,12 +64,12 @@ def name_reasons(descriptors: list[Descriptor], known: dict[int, UnixSocket]) ->
     own = {entry.inode for entry in descriptors if entry.kind == "unix"}
     named = [known[inode] for inode in own if inode in known and _is_named(known[inode])]
     if any(one.peer in own for one in named):
-        return ["has a datagram socket with a name that is connected to one of its own"]
+        return [Why.DATAGRAM_SELF_CONNECTION()]
     names = Counter(one.name for one in named)
-    return ["has two datagram sockets of the same name"] if any(count > 1 for count in names.values()) else []
+    return [Why.DATAGRAM_NAME_TWICE()] if any(count > 1 for count in names.values()) else []
 
 
-def lost_name_reasons(pid: int) -> list[str]:
+def lost_name_reasons(pid: int) -> list[Reason]:
     """Reasons to refuse sockets with a relative name that CRIU cannot resolve.
 
     CRIU needs the path of the socket's file to end with that name.  It does not if the file was renamed, or bound
@@ -81,11 +83,11 @@ def lost_name_reasons(pid: int) -> list[str]:
                 held.callback(os.close, file := fcntl.ioctl(sock, OPEN_FILE))
                 path = os.readlink(f"/proc/self/fd/{file}").removesuffix(" (deleted)")
                 if not path.endswith(f"/{PurePath(name)}"):
-                    return [f"descriptor {number} is a unix socket that was renamed, or bound by way of .. or a link"]
+                    return [Why.SOCKET_NAME_LOST(fd=number)]
     return []
 
 
-def sent_reasons(pid: int, entry: Descriptor, known: dict[int, UnixSocket]) -> list[str]:
+def sent_reasons(pid: int, entry: Descriptor, known: dict[int, UnixSocket]) -> list[Reason]:
     """A reason to refuse an external socket whose peer has not received the descriptors that were sent to it.
 
     No descriptor table shows them, so a pipe or a deleted file among them would be taken for internal.
@@ -97,7 +99,7 @@ def sent_reasons(pid: int, entry: Descriptor, known: dict[int, UnixSocket]) -> l
         peers = [peer] if peer else [one.inode for one in known.values() if one.listens and one.name == name]
         for _, (holder, fd) in descriptors_elsewhere(set(), {f"socket:[{inode}]" for inode in peers}):
             if fd in sockets_with_descriptors(holder):
-                return ["a descriptor that it has sent is not received yet"]
+                return [Why.SENT_DESCRIPTOR_IN_FLIGHT()]
     return []
 
 

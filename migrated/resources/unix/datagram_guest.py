@@ -18,6 +18,7 @@ from collections import OrderedDict
 from functools import partial
 from pathlib import Path
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.socket_state import find_socket
 from migrated.probe.unix_diag import OPEN_FILE
 from migrated.relay.datagram_ends import AddressedSink, address_of
@@ -128,10 +129,10 @@ class GuestDatagrams:
     def reason_to_stay(self) -> str:
         """Why the stopped body cannot move to another node; empty if it can.  Raises OSError."""
         if self.unknown & set(self._inodes):
-            return "it has a datagram socket with a name that it cannot have at home"
+            return Why.DATAGRAM_NAME_TAKEN()
         own = set(self._inodes.values())
         if self.connected() or (own and any(one.peer in own for one in self._sockets.known().values())):
-            return "it has connected a datagram socket that has a name, or one of its own with that"
+            return Why.DATAGRAM_CONNECTED()
         return ""
 
     def has_unread(self) -> bool:

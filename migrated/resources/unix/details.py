@@ -9,11 +9,13 @@ import socket
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_peek import PEEK_OFFSET
 from migrated.probe.socket_state import copy_socket
 from migrated.resources.unix.messages import Peer, SocketDetail
 from migrated.resources.unix.unreachable_names import UnreachableNames, can_bind
+from omprotocol.reason import Reason
 
 CREDENTIALS = struct.Struct("iII")
 """struct ucred."""
@@ -59,13 +61,13 @@ def connection_name(sock: socket.socket) -> bytes:
     return b"" if sock.type == socket.SOCK_DGRAM or _peer_name(sock) is None else os.fsencode(sock.getsockname())
 
 
-def relay_reasons(pid: int, fd: int) -> list[str]:
+def relay_reasons(pid: int, fd: int) -> list[Reason]:
     """Why this external socket cannot be relayed without a change that the process could see."""
     with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:  # closed meanwhile
         if sock.getsockopt(socket.SOL_SOCKET, PEEK_OFFSET) >= 0:
-            return [f"descriptor {fd} is a socket with SO_PEEK_OFF"]
+            return [Why.PEEK_OFFSET(fd=fd)]
         if sock.type == socket.SOCK_DGRAM and (_peer_name(sock) or b"").startswith(b"\0"):
-            return [f"descriptor {fd} is a datagram socket that is connected to an abstract name"]
+            return [Why.ABSTRACT_PEER(fd=fd)]
     return []
 
 

@@ -6,6 +6,7 @@ import contextlib
 import os
 import socket
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.socket_options import Option, read_options
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import bind_location, unix_sockets
@@ -98,7 +99,7 @@ class HomeUnix(HomeSide):
 
     def verify(self, move: Move) -> None:
         if any(isinstance(relay.sink, SocketSink) and relay.sink.has_descriptors for relay in self.home.relays.relays):
-            raise CannotMove(self.home.pid, ["a descriptor that it has sent is not received yet"])
+            raise CannotMove(self.home.pid, [Why.SENT_DESCRIPTOR_IN_FLIGHT()])
         if (offer := self._offers.get(move.target)) is not None and offer[0].receive() is not None:
             self._channels[move.target] = offer[0]
 

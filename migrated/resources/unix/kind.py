@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
 from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.socket_state import unix_reasons
@@ -20,6 +21,7 @@ from migrated.resources.unix.classify import (
 from migrated.resources.unix.details import has_abstract_name, relay_reasons
 from migrated.resources.unix.guest_side import GuestUnix
 from migrated.resources.unix.home_side import HomeUnix
+from omprotocol.reason import Reason
 
 
 class UnixCheck(Check):
@@ -38,21 +40,21 @@ class UnixCheck(Check):
         self._pairs = pairs - staying - {known[inode].peer for inode in staying}
         return {pid: with_external_sockets(table, known, self._pairs) for pid, table in tables.items()}
 
-    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[str] | None:
+    def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         if entry.kind == "unix":
             return unix_reasons(pid, entry.fd) + relay_reasons(pid, entry.fd) + sent_reasons(pid, entry, self._known)
         if entry.kind != "socket" or entry.inode not in self._pairs:
             return None
         is_abstract = has_abstract_name(pid, entry.fd)
-        return [f"descriptor {entry.fd} is connected to itself by an abstract name"] if is_abstract else []
+        return [Why.ABSTRACT_SELF_CONNECTION(fd=entry.fd)] if is_abstract else []
 
-    def tree_reasons(self, tree: list[Survey]) -> list[str]:
+    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         reasons = name_reasons([entry for one in tree for entry in one.descriptors], self._known)
         return reasons + [
             reason for one in (tree if self._known else ()) for reason in lost_name_reasons(one.facts.pid)
         ]
 
-    def acquired_reasons(self, pid: int) -> list[str]:
+    def acquired_reasons(self, pid: int) -> list[Reason]:
         return lost_name_reasons(pid)
 
 

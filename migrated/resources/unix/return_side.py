@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.socket_options import Option, set_options
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import socket_of
@@ -15,6 +16,7 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 from migrated.resources.unix.datagram_return import fits, put_back
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
+from omprotocol.reason import Reason
 
 
 class ReturningUnix(ReturnSide):
@@ -26,12 +28,12 @@ class ReturningUnix(ReturnSide):
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
 
-    def reasons(self) -> list[str]:
+    def reasons(self) -> list[Reason]:
         relays, unread = self.home.relays.relays, self.back.captured.unread
         full = sum(relay.is_socket and not fits(relay, unread.get(relay.number, b"")) for relay in relays)
-        reasons = [f"{full} of its unix sockets hold what it has not read"] if full else []
+        reasons = [WhyNotBack.SOCKETS_UNREAD(count=full)] if full else []
         waiting = sum(relay.is_waiting for relay in relays)
-        return [*reasons, f"{waiting} calls wait for it to accept them"] if waiting else reasons
+        return [*reasons, WhyNotBack.UNACCEPTED(count=waiting)] if waiting else reasons
 
     def prepare(self, present: Tables) -> None:
         sockets = self.back.captured.section(InternalSockets).own_sockets
@@ -43,7 +45,7 @@ class ReturningUnix(ReturnSide):
 
     def requeue(self) -> None:
         if not put_back(self.home.relays.relays, self.back.captured.unread, self.home.work_dir / "names"):
-            raise NotInPlace(self.home.pid, ["its unix sockets are sent more than they hold"])
+            raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
         # Last, because a relay cannot read a socket that has SO_PASSCRED or SO_PEEK_OFF.
         for link, options in self.back.captured.section(SocketOptions).options.items():
             if (relay := self._relays.get(link)) is not None and relay.fd >= 0:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from migrated.core.refusals import NAME_CHANGED
+from migrated.core.reasons.released import NAME_CHANGED
 from omdiscd.balancing.failed_moves import LONGEST_PAUSE_S, FailedMoves
 
 PAUSE_S, A_YEAR_S = 30.0, 3e7

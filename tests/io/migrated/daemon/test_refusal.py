@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from migrated.daemon.refusal import refusal
+from migrated.probe.status import descendants
 from migrated.survey.check import survey
 
 
@@ -33,8 +34,23 @@ def test_shared_memory_is_named_with_the_other_process(tmp_path: Path) -> None:
     assert error.message.startswith(
         f"Process #{pid} is unmovable: it shares the memory of {path} with process {os.getpid()} ("
     )
-    assert error.message.endswith("can only move together: try their common parent.")
+    assert [cause.code for cause in error.causes] in (["shared-within-tree"], ["shared-beyond-tree"])
     assert error.to_wire()["reasons"] == ["monkey"]
+
+
+def test_the_parent_is_advised_only_if_it_can_move() -> None:
+    pool = "kept = mmap.mmap(-1, 4096)\nif not os.fork():\n    sys.stdin.read()\n    os._exit(0)"
+    keyed = "import ctypes\nc = ctypes.CDLL(None)\nc.shmat(number := c.shmget(os.getpid(), 4096, 0o1600), None, 0)\n"
+    with running(pool) as parent:
+        (child,) = descendants(parent)
+        assert refusal(child, survey(child).reasons, 255).message.endswith(
+            f"`migrate {parent} NODE` moves them together."
+        )
+    with running(f"{keyed}{pool}\nimport atexit\natexit.register(c.shmctl, number, 0, None)") as parent:
+        for pid in (parent, *descendants(parent)):
+            error = refusal(pid, survey(pid).reasons, 255)
+            assert error.message.endswith("Such a process cannot move; to use another node, start it there.")
+            assert [(cause, cause.code) for cause in error.causes] == [("monkey", "keyed-memory")]
 
 
 @pytest.mark.fuse

@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
-from migrated.core.refusals import advice, listed
+import json
+import re
+
+import pytest
+
+from migrated.core.reasons.returning import WhyNotBack
+from migrated.core.reasons.staying import Why, is_transient
+from migrated.core.refusals import advice, distinct, listed, of_child
+from migrated.criu.error import failure
+from migrated.home.dispatch import GuestFailed
+from migrated.wire.messages import Failed
+from omprotocol.errors import MosixError
 
 
 def test_few_are_all_shown_and_many_are_counted() -> None:
@@ -19,3 +30,37 @@ def test_openmosix_keywords_become_sentences() -> None:
 def test_advice_names_the_process_that_has_the_reason() -> None:
     assert advice(5, "its child process 7: rt_sched").endswith("chrt --other --pid 0 7.")
     assert advice(5, "zombie") == ""
+
+
+def test_a_reason_keeps_its_code_details_and_advice_on_its_way_to_another_process() -> None:
+    reason = of_child(7, Why.REAL_TIME(pid=7))
+    sent = json.loads(json.dumps(MosixError("unmovable", "no").because(reason).to_wire()))
+    assert sent["reasons"] == ["its child process 7: rt_sched"]
+    (cause,) = MosixError.from_wire(sent).causes
+    assert (cause, cause.code, cause.details) == (reason, "real-time", {"pid": 7, "child": 7})
+    assert cause.sentence == "its child process 7: it has a real-time scheduling policy"
+    assert cause.advice.endswith("chrt --other --pid 0 7.")
+
+
+def test_no_parent_is_advised_for_memory_that_has_a_key() -> None:
+    """As of a PostgreSQL backend, which also shares anonymous memory with its parent."""
+    reasons = distinct([Why.SHARED_MEMORY(), Why.DEVICE(), Why.KEYED_MEMORY()])
+    assert reasons == ["monkey", "direct_io"]
+    assert (listed(reasons).code, listed(reasons).advice) == ("keyed-memory", Why.KEYED_MEMORY.advice)
+
+
+def test_codes_are_unique_and_advice_names_only_known_details() -> None:
+    codes = [why.code for why in (*Why, *WhyNotBack)]
+    assert len(set(codes)) == len(codes)
+    for why in Why:
+        fields = [set(re.findall(r"{(\w+)", text)) for text in (why.sentence, why.advice)]
+        assert fields[1] - fields[0] <= {"pid", "ancestor"}, why
+
+
+@pytest.mark.parametrize(
+    ("line", "transient"), [("Error (sk-unix.c:1): Dangling connection", True), ("Error (x.c:1): No way", False)]
+)
+def test_criu_s_log_decides_once_whether_a_failure_is_transient(line: str, transient: bool) -> None:
+    error = failure("dump process 7", "criu_dump", -1, 0, [line])
+    assert is_transient(GuestFailed(Failed.by(error, "other words"))) is transient
+    assert is_transient(GuestFailed(Failed(error.message))) is transient, "from a host of release 0.2.0"

@@ -1,0 +1,55 @@
+"""Why a body cannot be restored in place.  It can still come home as a local guest, so there is no advice."""
+
+from __future__ import annotations
+
+import enum
+
+from migrated.core.reasons.catalog import Catalog
+
+
+@enum.unique
+class WhyNotBack(Catalog):
+    """The reasons against a restore in place."""
+
+    # Its processes.
+    FORKED_AWAY = "{count} of its child processes were born away"
+    FORKED_MEMORY_AWAY = "its processes share memory since their fork, of which each would get a copy"
+    ADOPTED = "process {member} was adopted while away"
+    NEW_SESSION = "process {member} is in a session that was begun while away"
+    THREAD_ID_TAKEN = "thread id {tid} is taken at home"
+    OTHER_PID = "its process id differs"
+    NO_DEPUTY = "it is no deputy"
+    CONFINED = "{how}"
+    RESTRICTED_CALLS = "it has restricted its system calls"
+    UNREADABLE_STATE = "its state is unreadable ({error})"
+    RESTORE_FAILED = "{error}"
+
+    # Its program and memory.
+    OTHER_PROGRAM = "it has begun {path} while away"
+    OTHER_FILE = "{path} is another file at home"
+    MISSING_FILE = "{path} is not to be had at home ({error})"
+    OTHER_KERNEL = "the other node's kernel differs"
+    VDSO_MOVED = "its kernel mappings (vdso) lie elsewhere"
+    OVERLAPS_DEPUTY = "its memory lies where the deputy is"
+    NEW_SHARED_MEMORY = "shared memory"
+    NEW_MAPPING = "it mapped {path} while away"
+    NEWLY_SHARED = "memory shared while away"
+    SHARED_OTHERWISE = "memory shared otherwise while away"
+    NEW_IPC_OBJECTS = "System V objects"
+
+    # Its descriptors.
+    OPENED_FILE = "it opened {path} while away"
+    OPENED_DESCRIPTOR = "it opened a {kind} while away (descriptor {fd})"
+    CHANGED_DESCRIPTOR = "its {kind} was made or changed while away (descriptor {fd})"
+    SHARED_EVENTS = "some of them may share a descriptor for events that was made while away"
+    DEPUTY_DESCRIPTOR = "it uses descriptor {fd}"
+    REMOVED_DIRECTORY = "it stands in a directory that it has removed while away"
+    HOST_DEVICE_NUMBERS = "it remembers the device numbers that its files had on its host"
+    CLOSED_LOCKED_FILE = "it has closed a file at home that it has locked"
+    REOPENED_LOCKED_FILE = "it has opened a file again that it had locked"
+    LOCK_AS_LOCAL_GUEST = "it has locked a file behind its deputy"
+    OUTPUT_UNREAD = "a reader of its output does not read"
+    SHARED_INPUT_UNREAD = "it has not read what it was given of a pipe that others read, too"
+    SOCKETS_UNREAD = "{count} of its unix sockets hold what it has not read"
+    SOCKETS_OVERFULL = "its unix sockets are sent more than they hold"
+    UNACCEPTED = "{count} calls wait for it to accept them"
