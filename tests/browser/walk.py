@@ -13,6 +13,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.browser.tunnel import Tunnel
 from tests.browser.webdriver import ELEMENT, Browser, chromium
+from tests.support.clusters import own_cluster
 
 PORT = 8334
 WIDE, PHONE = (1280, 800), (390, 844)
@@ -91,7 +92,7 @@ class Walk:
 @contextlib.contextmanager
 def walk(name: str, pictures: Path | None = None) -> Iterator[Walk]:
     """Three nodes, the view of root on node 1, and a browser that has opened the printed address."""
-    with Cluster(3, name=name) as cluster, served(cluster.nodes[1], None, PORT) as address, chromium() as browser:
+    with own_cluster(3, name) as cluster, served(cluster.nodes[1], None, PORT) as address, chromium() as browser:
         made = Walk(cluster, browser, address.base, pictures)
         browser.size(*WIDE)
         made.open(address.path)

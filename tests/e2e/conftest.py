@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -12,6 +10,7 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
+from tests.support.clusters import wait_for_map
 from tests.support.shell_screen import Screen
 
 PROGRAMS = Path(__file__).parent / "programs"
@@ -32,13 +31,8 @@ def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
 @pytest.fixture
 def cluster(whole_run_cluster: Cluster) -> Cluster:
     """The cluster, once all nodes see each other: an earlier test may have restarted a daemon."""
-    for node in whole_run_cluster.nodes.values():
-        node.wait_for(partial(_knows_all, node), "three nodes in the map")
+    wait_for_map(whole_run_cluster)
     return whole_run_cluster
-
-
-def _knows_all(node: Node) -> bool:
-    return len(members(node)) == 3
 
 
 @pytest.fixture
@@ -51,13 +45,6 @@ def screen(home: Node) -> Iterator[Screen]:
     made = Screen(home, "om")
     yield made
     made.close()
-
-
-def members(node: Node) -> list[dict[str, object]]:
-    """The rows of the node's map."""
-    done = node.run(["showmap", "--json"], check=False)
-    rows: list[dict[str, object]] = json.loads(done.stdout)["data"]["entries"] if done.returncode == 0 else []
-    return rows
 
 
 def start(node: Node, *argv: str, user: str | None = None, stdin: str = PIPE, stdout: str = PIPE) -> NodeProcess:

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, members, migrate, start
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.clusters import own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 FIRST, SECOND = (sorted(os.sched_getaffinity(0)) * 2)[:2]
@@ -34,10 +34,9 @@ for line in iter(sys.stdin.readline, ""):
 @pytest.fixture(scope="module")
 def home(run_label: str) -> Iterator[Node]:
     """Node 1 has two processors, node 2 the first of them, node 3 the second."""
-    with Cluster(3, name=f"{run_label}-affinity", cores=[f"{FIRST},{SECOND}", str(FIRST), str(SECOND)]) as made:
+    with own_cluster(3, f"{run_label}-affinity", cores=[f"{FIRST},{SECOND}", str(FIRST), str(SECOND)]) as made:
         for node in made.nodes.values():
             node.run(["mosctl", "stay"])
-            node.wait_for(lambda node=node: len(members(node)) == 3, "the map")
         yield made.nodes[1]
 
 

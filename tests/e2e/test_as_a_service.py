@@ -11,7 +11,8 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, members, migrate, start
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.clusters import wait_for_map
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 START = """
@@ -50,10 +51,9 @@ def services(cluster: Cluster) -> Iterator[dict[Node, NodeProcess]]:
         node.start_daemon()
 
 
-def test_killing_the_whole_service_kills_no_job(services: dict[Node, NodeProcess]) -> None:
+def test_killing_the_whole_service_kills_no_job(cluster: Cluster, services: dict[Node, NodeProcess]) -> None:
     home, host = services
-    for node in services:
-        node.wait_for(lambda node=node: len(members(node)) == 3, "three nodes in the map")
+    wait_for_map(cluster)
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 2, "om")
         for node, daemon in services.items():
@@ -62,7 +62,7 @@ def test_killing_the_whole_service_kills_no_job(services: dict[Node, NodeProcess
         assert ask(process, "check") == "ok"
         for node in services:
             services[node] = _start_service(node)
-        home.wait_for(lambda: len(members(home)) == 3, "three nodes in the map")
+        wait_for_map(cluster)
         migrate(home, process, "home", "om")
         assert ask(process, "check") == "ok"
     groups = host.path_of("/sys/fs/cgroup")

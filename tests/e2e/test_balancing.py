@@ -17,7 +17,8 @@ from omlab.node import Node
 from omlab.process import NodeProcess
 from omprotocol.control import request
 from omprotocol.paths import Paths
-from tests.e2e.conftest import PYTHON, members
+from tests.e2e.conftest import PYTHON
+from tests.support.clusters import own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 NODES = 2
@@ -29,14 +30,8 @@ SPIN = "while True: pass"
 
 @pytest.fixture
 def small(run_label: str) -> Iterator[Cluster]:
-    with Cluster(NODES, name=f"{run_label}-balancing", quota_percent=QUOTA_PERCENT) as made:
-        for node in made.nodes.values():
-            _wait_for_map(node)
+    with own_cluster(NODES, f"{run_label}-balancing", quota_percent=QUOTA_PERCENT) as made:
         yield made
-
-
-def _wait_for_map(node: Node) -> None:
-    node.wait_for(lambda: len(members(node)) == NODES, "the map")
 
 
 def _nodes_of(home: Node, jobs: list[NodeProcess]) -> list[int]:

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from migrated.guest.main import CONNECT_TIMEOUT_S, NEVER_RAN
-from omlab.cluster import Cluster
 from omlab.process import PIPE
+from tests.support.clusters import own_cluster, start_daemons
 from tests.support.fault_lab import GRACE_S, LEASE_S, PYTHON, FaultLab, Mover, Program, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 @pytest.fixture(scope="module")
 def cluster_of_faults(run_label: str) -> Iterator[FaultLab]:
-    with Cluster(3, name=f"{run_label}-faults", start_daemon=False) as cluster:
+    with own_cluster(3, f"{run_label}-faults", start_daemon=False) as cluster:
         yield FaultLab(cluster, brief=(3,))
 
 
@@ -148,8 +148,7 @@ def test_a_daemon_killed_in_the_middle_of_a_move_is_not_needed_for_it(lab: Fault
             reached()
             lab.home.kill_daemon()
             lab.host.kill_daemon()
-            lab.home.start_daemon()
-            lab.host.start_daemon()
+            start_daemons(lab.home, lab.host)
         assert mover.result().returncode != 0
         lab.home.wait_for(lambda: program.node() == 2, "the process on node 2")
         program.goes_on()

@@ -12,6 +12,7 @@ import pytest
 
 from omlab.cluster import Cluster
 from omlab.node import Node
+from tests.support.clusters import own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ROOT = Path(__file__).resolve().parents[2]
@@ -69,13 +70,12 @@ def pattern(expected: list[str]) -> re.Pattern[str]:
 
 @pytest.fixture(scope="module")
 def nodes(run_label: str) -> Iterator[Cluster]:
-    with Cluster(3, name=f"{run_label}-howto") as made:
+    with own_cluster(3, f"{run_label}-howto") as made:
         for node in made.nodes.values():
             for script in ("openmosix", "omdiscd"):
                 installed = node.path_of(f"/etc/init.d/{script}")
                 installed.parent.mkdir(exist_ok=True)
                 shutil.copy(ROOT / "init.d" / script, installed)
-            node.wait_for(lambda node=node: node.run(["showmap"]).stdout.count("10.77.0.") == 3, "three nodes")
         yield made
 
 

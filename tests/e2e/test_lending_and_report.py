@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from omprotocol.control import request
 from omprotocol.paths import Paths
-from tests.e2e.conftest import members, migrate, start
+from tests.e2e.conftest import migrate, start
+from tests.support.clusters import configure, own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 SPIN = ("sh", "-c", "echo ready; while :; do :; done")
@@ -23,13 +23,13 @@ IDLE = "find /sys/fs/cgroup -path '*/openmosix-*/cpu.idle' -exec cat {} +"
 
 @pytest.fixture
 def pair(run_label: str) -> Iterator[tuple[Node, Node]]:
-    with Cluster(2, name=f"{run_label}-lend") as made:
+    with own_cluster(2, f"{run_label}-lend") as made:
         home, lent = made.nodes[1], made.nodes[2]
         home.run(["mosctl", "stay"])
         lent.run(["mosctl", "stay"])
-        lent.path_of("/etc/openmosix/openmosix.toml").write_text("[balancing]\nlend = true\nowner_quiet_s = 2\n")
+        configure(lent, "[balancing]\nlend = true\nowner_quiet_s = 2\n")
         ask(lent, "reload")
-        lent.wait_for(lambda: len(members(lent)) == 2 and ask(lent, "balancing.lending")["lent"], "the new setting")
+        lent.wait_for(lambda: ask(lent, "balancing.lending")["lent"], "the new setting")
         home.wait_for(lambda: home.run(["mosctl", "isup", "2"], check=False).stdout == "yes\n", "node 2")
         yield home, lent
 

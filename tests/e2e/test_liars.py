@@ -9,12 +9,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from omlab.cluster import Cluster
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
 from omprotocol.control import request
 from omprotocol.paths import Paths
-from tests.e2e.conftest import PYTHON, members
+from tests.e2e.conftest import PYTHON
+from tests.support.clusters import map_states, own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 SPIN = "while True: pass"
@@ -42,7 +42,7 @@ NONSENSE = "BalancerCore.load = lambda self: float('nan')"
 @pytest.fixture
 def home(run_label: str) -> Iterator[Node]:
     """Node 1 of three.  Node 2 is busy but always reports that it is idle; node 3 reports impossible values."""
-    with Cluster(3, name=f"{run_label}-liars", quota_percent=QUOTA_PERCENT, start_daemon=False) as made:
+    with own_cluster(3, f"{run_label}-liars", quota_percent=QUOTA_PERCENT, start_daemon=False) as made:
         made.nodes[1].start_daemon(wait=False)
         with ExitStack() as ends:
             for number, lie in ((2, ALWAYS_IDLE), (3, NONSENSE)):
@@ -50,7 +50,7 @@ def home(run_label: str) -> Iterator[Node]:
                 ends.enter_context(made.nodes[number].popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG))
             for _ in range(JOBS):
                 ends.callback(made.nodes[2].popen([PYTHON, "-c", SPIN], user="om").close)
-            made.nodes[1].wait_for(lambda: len(members(made.nodes[1])) == len(made.nodes), "the map")
+            made.nodes[1].wait_for(lambda: len(map_states(made.nodes[1])) == len(made.nodes), "the map")
             yield made.nodes[1]
 
 

@@ -12,10 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PROGRAMS, migrate, start
+from tests.support.clusters import configure, own_cluster
 from tests.support.fault_lab import PYTHON, FaultLab, Program, resetting
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -23,8 +23,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 @pytest.fixture(scope="module")
 def lab_of_outages(run_label: str) -> Iterator[FaultLab]:
-    with Cluster(2, name=f"{run_label}-outages", start_daemon=False) as cluster:
-        cluster.nodes[1].path_of("/etc/openmosix/openmosix.toml").write_text("[migration]\nlease_s = 2\n")
+    with own_cluster(2, f"{run_label}-outages", start_daemon=False) as cluster:
+        configure(cluster.nodes[1], "[migration]\nlease_s = 2\n")
         cluster.nodes[1].path_of("/tmp/traffic.py").write_bytes((PROGRAMS / "traffic.py").read_bytes())
         yield FaultLab(cluster)
 

@@ -8,8 +8,8 @@ from subprocess import TimeoutExpired
 import pytest
 
 from migrated.guest.root import CLOSING_TIMEOUT_S
-from omlab.cluster import Cluster
 from omlab.process import PIPE
+from tests.support.clusters import own_cluster
 from tests.support.fault_lab import FaultLab, Program, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 @pytest.fixture(scope="module")
 def lab_of_silence(run_label: str) -> Iterator[FaultLab]:
-    with Cluster(3, name=f"{run_label}-silent", start_daemon=False) as cluster:
+    with own_cluster(3, f"{run_label}-silent", start_daemon=False) as cluster:
         yield FaultLab(cluster, brief=(3,))
 
 

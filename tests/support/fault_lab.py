@@ -19,6 +19,7 @@ from subprocess import CompletedProcess
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
+from tests.support.clusters import start_daemons, wait_for_map
 
 PYTHON = "/usr/bin/python3"
 PROGRAM = Path(__file__).parents[1] / "e2e" / "programs" / "sequence.py"
@@ -78,7 +79,10 @@ class FaultLab:
         self.home, self.host = cluster.nodes[1], cluster.nodes[2]
         self._brief = brief
         for node in cluster.nodes.values():
-            self.prepare(node)
+            self._prepare(node)
+        start_daemons(*cluster.nodes.values())
+        for node in cluster.nodes.values():
+            node.run(["mosctl", "stay"])  # no automatic balancing: only the tests move processes
         self.wait_for_map()
 
     def at_home_on(self, number: int) -> "FaultLab":
@@ -87,20 +91,15 @@ class FaultLab:
         other.home = self.cluster.nodes[number]
         return other
 
-    def prepare(self, node: Node) -> None:
-        """Install the configuration and the test program on a node, then start its daemon."""
-        node.path_of("/etc/openmosix").mkdir(parents=True, exist_ok=True)
+    def _prepare(self, node: Node) -> None:
         if node.number in self._brief:
-            node.path_of("/etc/openmosix/openmosix.toml").write_text(_CONFIG)
+            with node.path_of("/etc/openmosix/openmosix.toml").open("a") as config:
+                config.write(_CONFIG)
         node.path_of("/tmp/sequence.py").write_bytes(PROGRAM.read_bytes())
-        node.start_daemon()
-        node.run(["mosctl", "stay"])  # no automatic balancing: only the tests move processes
 
     def wait_for_map(self) -> None:
         """Wait until every node sees all others as up."""
-        wanted = len(self.cluster.nodes)
-        for node in self.cluster.nodes.values():
-            node.wait_for(lambda node=node: _up(node) == wanted, f"{wanted} nodes in the map")
+        wait_for_map(self.cluster)
 
     def kill(self, node: Node, pid: int) -> None:
         """Send SIGKILL to a process in the node."""
@@ -343,12 +342,6 @@ class Mover:
         if self._done is None:
             raise AssertionError(f"migrate did not end: {self._failed}")
         return self._done
-
-
-def _up(node: Node) -> int:
-    done = node.run(["showmap", "--json"], check=False)
-    entries = json.loads(done.stdout)["data"]["entries"] if done.returncode == 0 else []
-    return sum(1 for entry in entries if entry["state"] in ("alive", "self"))
 
 
 def _list_directory(node: Node, path: str) -> list[Path]:

@@ -1,0 +1,55 @@
+"""Virtual clusters that serve one test or one file, and the view that a node has of its cluster."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omprotocol import control
+from omprotocol.paths import Paths
+
+_CONFIG = "/etc/openmosix/openmosix.toml"
+
+
+@contextlib.contextmanager
+def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: Any) -> Iterator[Cluster]:
+    """Like `Cluster`, but without DFSA.  With `start_daemon`, it waits until all nodes see each other.
+
+    The fingerprint of /usr costs each node seconds of CPU time, and would be ready only when the tests are over.
+    """
+    with Cluster(count, name=name, start_daemon=False, **options) as cluster:
+        for node in cluster.nodes.values():
+            configure(node)
+        if start_daemon:
+            start_daemons(*cluster.nodes.values())
+            wait_for_map(cluster)
+        yield cluster
+
+
+def configure(node: Node, settings: str = "") -> None:
+    """Write the openmosix.toml of a node of `own_cluster`.  `settings` must not have the section `mfs`."""
+    node.path_of(_CONFIG).write_text(f"[mfs]\nidentical = []\n{settings}")
+
+
+def start_daemons(*nodes: Node) -> None:
+    """Start the daemons side by side, and wait until they answer."""
+    for node in nodes:
+        node.start_daemon(wait=False)
+    for node in nodes:
+        node.wait_for_daemon()
+
+
+def map_states(node: Node) -> dict[int, str]:
+    """The state of each node in the map, as `showmap` has it.  Raises MosixError if the daemon does not answer."""
+    table = control.request("showmap", paths=Paths(run_dir=node.path_of("/run/openmosix")))
+    return {entry["node"]: entry["state"] for entry in table["entries"]}
+
+
+def wait_for_map(cluster: Cluster) -> None:
+    """Wait until every node sees all nodes as up."""
+    for node in cluster.nodes.values():
+        wanted = {number: "self" if number == node.number else "alive" for number in cluster.nodes}
+        node.wait_for(lambda node=node, wanted=wanted: map_states(node) == wanted, "all nodes in the map")
