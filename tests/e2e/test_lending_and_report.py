@@ -45,6 +45,9 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
         data: dict[str, Any] = json.loads(home.run(["mosctl", "report", "--json"], user="om").stdout)["data"]
         return data
 
+    def explanation(job: NodeProcess) -> str:
+        return str(ask(home, "explain", pid=job.pid)["text"][0])
+
     with ExitStack() as ends:
 
         def spin(node: Node) -> NodeProcess:
@@ -55,9 +58,8 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
 
         job = spin(home)
         migrate(home, job, 2)
-        first = ask(home, "explain", pid=job.pid)["text"][0]
-        assert first.startswith("It runs on node 2")
-        assert first.endswith(("is off (stay).", "moves only busy processes.")), first
+        assert explanation(job).startswith("It runs on node 2")
+        home.wait_for(lambda: explanation(job).endswith("is off (stay)."), "the end of its rest after the move")
         lent.wait_for(lambda: "1" in lent.run(["sh", "-c", IDLE], check=False).stdout.split(), "idle priority")
         home.wait_for(lambda: report()["total"]["cpu_s"] > 0, "CPU time on node 2")
         assert not ask(lent, "balancing.lending")["owner_active"]
