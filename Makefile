@@ -7,6 +7,8 @@ BIN := .venv/bin
 PREFIX ?= /usr/local
 DESTDIR ?=
 PYTEST_ARGS ?=
+WORKERS ?= 3
+PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup
 FAST_TESTS := tests/test_architecture.py tests/unit
 # Without cached bytecode, pytest and each command that a test starts compile their modules again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -26,10 +28,11 @@ lint: setup ## format, lint, types, import rules
 check: lint ## lint, and the fast tests
 	$(BIN)/pytest $(FAST_TESTS) $(PYTEST_ARGS)
 
-test: setup ## every test; as root none may be missing (set OPENMOSIX_CI=1 to insist)
+test: setup ## every test, WORKERS files at a time; as root none may be missing (set OPENMOSIX_CI=1 to insist)
 	@sh setup/browser.sh
 	@sh setup/conformance.sh
-	$(BIN)/pytest $(PYTEST_ARGS)
+	@$(BIN)/python -m compileall -q $(PACKAGES)  # the ordinary user of a virtual node cannot store bytecode
+	$(BIN)/pytest -n $(WORKERS) $(PYTEST_ARGS)
 
 browser: setup ## every page in a real Chromium, photographed into docs/screenshots (root)
 	@sh setup/browser.sh
