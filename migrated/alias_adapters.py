@@ -1,16 +1,27 @@
-"""Public names of release 0.1.0 whose successors take other arguments.  Only aliases.py refers to this module."""
+"""Public names of the releases whose successors take other arguments.  Only aliases.py refers to this module."""
 
 from __future__ import annotations
 
+import contextlib
+import json
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
 
 from migrated.jail.ancestors import AncestorChain
 from migrated.jail.spec import JailSpec
 from migrated.linux import cgroup_limits
 from migrated.linux.cgroups import write_file
 from migrated.survey import retry
+from migrated.wire.request_socket import lines_from_shim
+from omprotocol.errors import MosixError
+
+Progress = Callable[[dict[str, Any]], Awaitable[None]]
+Sequel = Awaitable[dict[str, Any]]
 
 
 class Chain(AncestorChain):
@@ -40,3 +51,38 @@ class GuestLimits(cgroup_limits.GuestLimits):
 async def until_settled(is_unsettled: Callable[[Sequence[int]], bool], family: Sequence[int]) -> None:
     """`retry.until_settled`, whose second argument has another name."""
     await retry.until_settled(is_unsettled, family)
+
+
+class ShimAnswer(msgspec.Struct):
+    """An `AnswerLine` with an untyped result."""
+
+    result: dict[str, Any] | None = None
+    error: Any = None
+    over: bool = False
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the process had already come home when the shim received the request."""
+        return self.result is None and MosixError.from_wire(self.error).code == "at-home"
+
+    def value(self) -> dict[str, Any]:
+        """Return the result, or raise the error as MosixError."""
+        if self.result is None:
+            raise MosixError.from_wire(self.error)
+        return self.result
+
+
+async def ask_shim(
+    work_dir: Path, request: dict[str, Any], progress: Progress | None, sequel: Sequel | None = None
+) -> ShimAnswer | None:
+    """`send_request` with untyped messages.  `sequel` is a second line, which only the shims of 0.1 and 0.2 read."""
+    parts = [request | {"has_sequel": sequel is not None}, *([] if sequel is None else [await sequel])]
+    sent = "".join(json.dumps(part) + "\n" for part in parts).encode()
+    async with contextlib.aclosing(lines_from_shim(work_dir, sent)) as lines:
+        async for line in lines:
+            answer = json.loads(line)
+            if "progress" not in answer:
+                return ShimAnswer(answer.get("result"), answer.get("error"), bool(answer.get("over")))
+            if progress is not None:
+                await progress(answer["progress"])
+    return None

@@ -18,8 +18,7 @@ from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import find_criu
 from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout
-from migrated.resources.cputime import hooks
-from migrated.resources.identity.call_sites import search_own_library
+from migrated.registry.table import RESOURCES
 from migrated.survey.check import survey
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
@@ -38,9 +37,8 @@ def warm_up() -> None:
         place = find_criu()
         libcriu.load(place.library)
         ensure_kdat(place)
-        hooks.own_library()
-        hooks.clock_offset()
-        search_own_library()
+        for resource in RESOURCES:
+            resource.preload()
     _resolve_annotations(msgspec.Struct)
     for _ in range(_ROUNDS):
         survey(os.getpid())

@@ -11,13 +11,14 @@ from migrated.home.dump import dump_request, dump_tree
 from migrated.home.jail_request import preparation
 from migrated.home.new_body import until_at_barrier
 from migrated.home.send_memory import PAGES_TIMEOUT_S, ToPageServer, ToPageStream
-from migrated.home.state import HomeState, HostSession, Progress
+from migrated.home.state import HomeState, HostSession
 from migrated.memory.last_pass import LastPass
 from migrated.memory.rounds import Precopy
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.interface.home_side import Move
 from migrated.wire.image_transfer import send_images
 from migrated.wire.messages import Dumped, Images, SendOn
+from migrated.wire.requests import MoveProgress, Progress
 
 
 @dataclass
@@ -33,7 +34,7 @@ class FromOriginal:
     async def make(self, move: Move, session: HostSession, dispatcher: HomeDispatcher) -> int:
         home, request = self.home, dump_request(self.home, self.freezer)
         prepare = preparation(home, move)
-        await self.progress({"phase": "copy"})
+        await self.progress(MoveProgress("copy"))
         session.link.post(prepare)
         last_pass = LastPass({one.facts.pid: one.facts.pid for one in home.tree.all_processes}, self.precopy)
         sink = ToPageStream(home, session, last_pass) if session.streamed else ToPageServer(home, session)
@@ -47,7 +48,7 @@ class FromOriginal:
                 images = kind.edit_images(images, move)
             await home.at("home-dumped")
             await send_images(session.link, images)
-            await self.progress({"phase": "restore"})
+            await self.progress(MoveProgress("restore"))
             await home.at("home-prepared")
             streamed_bytes = await until_at_barrier(home, session, dispatcher, last_pass.planned_bytes)
         for kind in home.kinds:
@@ -67,7 +68,7 @@ class FromHost:
     async def make(self, move: Move, session: HostSession, dispatcher: HomeDispatcher) -> int:
         assert move.source is not None
         home, target = self.home, session.destination
-        await self.progress({"phase": "copy"})
+        await self.progress(MoveProgress("copy"))
         for kind in home.kinds:
             await kind.settle(move)
         move.source.link.post(
@@ -85,7 +86,7 @@ class FromHost:
         for kind in home.kinds:
             images = kind.edit_images(images, move)
         prepare = preparation(home, move)
-        await self.progress({"phase": "restore"})
+        await self.progress(MoveProgress("restore"))
         await session.link.send(prepare)
         await send_images(session.link, images)
         streamed_bytes = await until_at_barrier(home, session, dispatcher, dumped.memory_bytes)

@@ -23,6 +23,7 @@ from migrated.linux.process_title import set_title
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syslog import log_to_syslog
 from migrated.probe.status import ProcessVanished, boot_id, read_facts
+from migrated.wire.request_socket import SOCKET_NAME
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
@@ -68,17 +69,13 @@ def main() -> int:
         lock=lock,
         pidfd=pidfd,
     )
-    asyncio.run(_serve(home, home.work_dir / "control"))
+    asyncio.run(_serve(home))
     return 0
 
 
-async def _serve(home: HomeState, socket_path: Path) -> None:
-    socket_path.unlink(missing_ok=True)
-    serving = asyncio.create_task(HomeShim(home).run(socket_path), name="home shim")
-    while not socket_path.exists() and not serving.done():
-        await asyncio.sleep(0)
-    answer_daemon("ready")
-    await serving
+async def _serve(home: HomeState) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        await HomeShim(home, tasks).run(home.work_dir / SOCKET_NAME, lambda: answer_daemon("ready"))
 
 
 def _ignore_signal(_signo: int, _frame: object) -> None:

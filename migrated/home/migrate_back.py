@@ -20,7 +20,7 @@ from migrated.core.reasons.returning import WhyNotBack
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
-from migrated.home.state import HomeState, HostSession, MoveReport, Progress
+from migrated.home.state import HomeState, HostSession
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
@@ -30,6 +30,7 @@ from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import Capture, Captured, Finish
+from migrated.wire.requests import MoveProgress, MoveReport, Progress
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -57,7 +58,7 @@ async def migrate_back(
     sides: list[ReturnSide] = []
     new_children = NewChildren()
     try:
-        await progress({"phase": "freeze"})
+        await progress(MoveProgress("freeze"))
         back = await _capture(home, session, dispatcher)
         for kind in home.kinds:
             sides.append(kind.returning(back))
@@ -68,7 +69,7 @@ async def migrate_back(
         restore = planned
         if not (await home.relays.written(OUTPUT_TIMEOUT_S) or home.relays.widen()):
             raise NotInPlace(home.pid, [WhyNotBack.OUTPUT_UNREAD()])
-        await progress({"phase": "copy"})
+        await progress(MoveProgress("copy"))
         await home.at("home-captured")
         new_children.send(home.remote_children.last_signals(), os.getpgid(home.pid))
         restore.begin(memory.areas)

@@ -17,11 +17,13 @@ from migrated.home.criu_bodies import FromHost
 from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.precopy import Rounds, inspect_body, precopy_on, reason_against, resuming_on_failure
 from migrated.home.remote_session import close_session, open_session
-from migrated.home.reservation import Reservation, cancelling_on_failure, reserve
-from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
+from migrated.home.reservation import cancelling_on_failure, reserve
+from migrated.home.state import HomeState, HostSession
 from migrated.resources.interface.home_side import Move
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import Dumped, Finish
+from migrated.wire.offer import Reservation
+from migrated.wire.requests import Destination, MoveProgress, MoveReport, Progress
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -43,7 +45,7 @@ async def prepare_onward(
     With `root` "local", `destination` is this node, and the body will become a local guest.
     """
     assert home.session is not None
-    await progress({"phase": "offer"})
+    await progress(MoveProgress("offer"))
     layout = await inspect_body(home, old)
     if layout.why_not_on and not home.is_recalled:  # a recalled process cannot go on where it is
         raise StaysThere(home.pid, home.session.node, layout.why_not_on)

@@ -27,8 +27,8 @@ from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.new_body import BodySource
 from migrated.home.precopy import Rounds, precopy_out, reason_against
 from migrated.home.remote_session import close_session, open_session
-from migrated.home.reservation import Reservation, cancelling_on_failure, reservation_from_reply, reserve
-from migrated.home.state import Destination, HomeState, HostSession, MoveReport, Progress
+from migrated.home.reservation import cancelling_on_failure, reserve
+from migrated.home.state import HomeState, HostSession
 from migrated.home.stopped_tasks import stop_reasons, stopped_of
 from migrated.memory.check import flag_reasons, page_table_reasons
 from migrated.memory.layout import can_be_streamed, inspect_memory
@@ -45,12 +45,12 @@ from migrated.resources.interface.home_side import Move
 from migrated.survey.check import survey
 from migrated.survey.retry import survey_with_retries
 from migrated.wire.memory_messages import MemoryLayout
+from migrated.wire.offer import Reservation
+from migrated.wire.requests import Destination, MoveProgress, MoveReport, Progress
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 SILENCE_TIMEOUT_S = scaled(10.0)
-_TRIES = 10
-_PAUSE_S = 0.1
 _SHIM_EXIT_S = scaled(1.0)
 """How long to wait for the lock of a descendant: the shim of one that has just come home may still be exiting."""
 
@@ -60,15 +60,6 @@ class NotNow(CannotMove):
 
     def __init__(self, pid: int) -> None:
         super().__init__(pid, [IN_VFORK])
-
-
-async def migrate_out(home: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress) -> MoveReport:
-    """Repeat `migrate_out_once` while it raises NotNow."""
-    for _ in range(_TRIES - 1):
-        with contextlib.suppress(NotNow):
-            return await migrate_out_once(home, destination, dispatch, progress)
-        await asyncio.sleep(_PAUSE_S)
-    return await migrate_out_once(home, destination, dispatch, progress)
 
 
 async def migrate_out_once(
@@ -89,7 +80,7 @@ async def _attempt_move(
     began = time.monotonic()
     await _check(home, precopy)
     home.tree_locks.hold((one.facts.pid for one in home.tree.members), _SHIM_EXIT_S)
-    await progress({"phase": "offer"})
+    await progress(MoveProgress("offer"))
     pids = {one.facts.pid: one.facts.pid for one in home.tree.all_processes}
     layout = inspect_memory(pids)
     rounds = Rounds(reason_against(home, layout))
@@ -100,7 +91,7 @@ async def _attempt_move(
             async with cancelling_on_failure(home.spec, reservation):
                 rounds = await precopy_out(home, reservation, layout, precopy, progress)
                 await _check(home, precopy)
-        else:  # it has grown since the daemon made the offer
+        else:  # it has grown since the early offer
             rounds.why_not = precopy_policy.SMALL
 
     async def reserved() -> Reservation:
@@ -149,11 +140,11 @@ async def _freeze_and_move(
             await entering
             await home.at("home-accepted")
             frozen_at = time.monotonic()
-            await progress({"phase": "freeze"})
+            await progress(MoveProgress("freeze"))
             await _take_frozen(home, freezer, precopy, streamed=session.streamed)
             source = FromOriginal(home, freezer, helper, precopy, progress)
             report = await hand_over(home, session, dispatch(session), source, freezer, frozen_at)
-            await progress({"phase": "running"})
+            await progress(MoveProgress("running"))
             return report
         finally:
             helper.dismiss()
@@ -170,9 +161,9 @@ async def _freeze_and_move(
 
 
 async def _reservation(home: HomeState, destination: Destination, layout: MemoryLayout) -> Reservation:
-    pending_reservation, home.pending_reservation = home.pending_reservation, None
-    if pending_reservation is not None and (reply := await pending_reservation()):
-        return reservation_from_reply(reply)
+    early, home.early_reservation = home.early_reservation, None
+    if early is not None:
+        return await early
     streamed, may_precopy = layout.can_stream, not reason_against(home, layout)
     return await reserve(
         home.spec, home.tree.facts, home.hints, destination, streamed=streamed, may_precopy=may_precopy

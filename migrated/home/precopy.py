@@ -17,8 +17,7 @@ from migrated.core import precopy_policy as policy
 from migrated.core.commit_states import State
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
-from migrated.home.reservation import Reservation
-from migrated.home.state import HomeState, MoveReport, Progress
+from migrated.home.state import HomeState
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
 from migrated.memory.stream import STALL_S, PageStream
@@ -28,6 +27,8 @@ from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.wire.link import LinkLost
 from migrated.wire.memory_messages import InspectMemory, MemoryLayout, RoundsStatus, StartRounds
+from migrated.wire.offer import Reservation
+from migrated.wire.requests import MoveProgress, MoveReport, Progress
 from omprotocol.errors import MosixError
 
 
@@ -187,6 +188,5 @@ async def _follow(home: HomeState, dispatcher: HomeDispatcher, progress: Progres
 
 
 async def _show(home: HomeState, status: RoundsStatus, progress: Progress) -> None:
-    figures = {"round": status.rounds, "left_bytes": status.left_bytes, "bytes_per_s": round(status.bytes_per_s)}
-    await progress({"phase": "pre-copy", **figures})
+    await progress(MoveProgress("pre-copy", status.rounds, status.left_bytes, round(status.bytes_per_s)))
     await home.at("home-round")

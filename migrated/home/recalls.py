@@ -1,17 +1,17 @@
 """Home's half of a recall: decides whether the process must come home, and has the daemon bring it.
 
 A resource kind may allow the call on the host, as for a file that no other process uses.  Otherwise the process is
-brought home.  See docs/dev/returning-home.md.
+brought home.  So is a process for which input has arrived that cannot be relayed.
+See docs/dev/returning-home.md.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import json
 import logging
 import os
-from pathlib import Path
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from migrated.core.commit_states import State
@@ -20,8 +20,10 @@ from migrated.home.state import HomeState
 from migrated.linux.clock import now
 from migrated.wire.link import Link
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
+from migrated.wire.request_socket import send_request
+from migrated.wire.requests import MoveReport, RejoinRequest
 from omprotocol import control
-from omprotocol.errors import MosixError
+from omprotocol.errors import EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
@@ -30,19 +32,29 @@ REQUEST_TIMEOUT_S = scaled(60.0)
 RETRY_TIMEOUT_S = scaled(20.0)
 """How long a recall is retried before the system call that caused it fails."""
 OPTIONAL_RETRY_TIMEOUT_S = scaled(2.0)
-_PAUSE_S: Final = 1.0
-"""The pause between two attempts, each of which stops the process."""
-_OUTAGES: Final = frozenset({"no-daemon", "bad-answer", "timeout", "waiting"})
-"""Errors that are not caused by the process.  They restart the retry period."""
+_CALL_PAUSE_S: Final = 1.0
+_INPUT_PAUSE_S: Final = 0.5
+_CALL_OUTAGES: Final = frozenset({"no-daemon", "bad-answer", "timeout", "waiting"})
+_INPUT_OUTAGES: Final = frozenset({"no-daemon", "busy", "waiting"})
 _NAME_CHARACTERS: Final = 200
 _ENDED: Final = "the process that was moved has ended"
 
 
-async def ask_daemon(home: HomeState, why: str, caller: int) -> None:
-    """Have the daemon bring the process home, so that it knows of the move and its reason.  Raises MosixError."""
-    order = {"pid": home.pid, "to": "home", "recall": {"why": why, "pid": caller}}
-    paths = Paths(run_dir=Path(home.spec.run_dir))
-    await asyncio.to_thread(control.request, "migrate", order, None, REQUEST_TIMEOUT_S, paths)
+@dataclass(frozen=True, kw_only=True)
+class _Recall:
+    """One reason to bring the process home, and how to retry.
+
+    `attempt` returns its failure.  `is_over` waits for a move in progress, and says whether the reason is gone.
+    `pause_s` separates the attempts, each of which stops the process.  `outages`: the codes of errors that the process
+    has not caused; they restart the period of `retry_s`.  `outlives_root`: keep waiting when only orphans are left.
+    """
+
+    attempt: Callable[[], Awaitable[MosixError | None]]
+    is_over: Callable[[], Awaitable[bool]]
+    retry_s: float
+    pause_s: float
+    outages: frozenset[str]
+    outlives_root: bool = False
 
 
 class HomeRecalls:
@@ -51,15 +63,65 @@ class HomeRecalls:
     def __init__(self, home: HomeState, moving: asyncio.Lock) -> None:
         self._home = home
         self._moving = moving
-        self._failed_at = -_PAUSE_S
+        self._failed_at = -_CALL_PAUSE_S
         self.is_under_way = False
 
     async def run(self) -> None:
-        """Answer the guest's requests one by one.  Cancel to stop."""
+        """Serve until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._serve_calls(), name="recalls for calls")
+            tasks.create_task(self._serve_input(), name="recalls for input")
+
+    async def _retry(self, recall: _Recall, asked_at: float) -> str:
+        """Make attempts until the recall is over or its time is up.  Returns the last obstacle, or ""."""
+        deadline = asked_at + recall.retry_s
+        while True:
+            if self._home.state is State.DEAD:
+                obstacle = _ENDED
+                if not recall.outlives_root:
+                    return obstacle
+            else:
+                failure = await recall.attempt()
+                if await recall.is_over():
+                    return ""
+                obstacle = failure.message if failure is not None else "it cannot come any nearer"
+                if failure is not None and failure.code in recall.outages:
+                    deadline = now() + recall.retry_s
+            if now() >= deadline:
+                return obstacle
+            await asyncio.sleep(recall.pause_s)
+            if await recall.is_over():
+                return ""
+
+    async def _serve_input(self) -> None:
+        """Bring the process home whenever `recall_needed` is set."""
+        home = self._home
+        recall = _Recall(
+            attempt=lambda: _ask_daemon(home, "input waited for it that cannot be relayed", home.pid),
+            is_over=self._can_read_input,
+            retry_s=RETRY_TIMEOUT_S,
+            pause_s=_INPUT_PAUSE_S,
+            outages=_INPUT_OUTAGES,
+        )
+        while True:
+            await home.recall_needed.wait()
+            if not await self._can_read_input() and (obstacle := await self._retry(recall, now())):
+                _log.warning("home.called_in_vain", extra={"pid": home.pid, "why": obstacle})
+                home.relays.disable_recall()
+
+    async def _can_read_input(self) -> bool:
+        """Wait for any move in progress, and return whether the process runs on this node."""
+        home = self._home
+        async with self._moving:
+            home.recall_needed.clear()  # a failed attempt sets it again
+        return home.state is State.HOME or (home.session is not None and home.session.is_local)
+
+    async def _serve_calls(self) -> None:
+        """Answer the guest's requests one by one."""
         while True:
             link, wanted, asked_at = await self._home.recalls.get()
             try:
-                needs_recall = await self._is_current(link) and await self._needs_recall(wanted)
+                needs_recall = await self._needs_recall(link, wanted)
                 error = await self._recall(link, wanted, asked_at) if needs_recall else 0
             except Exception:  # an exception here would end the shim, and with it the process
                 _log.exception("home.recall_broken", extra={"pid": wanted.pid})
@@ -75,62 +137,67 @@ class HomeRecalls:
         session = self._home.session
         return self._home.state is not State.HOME and session is not None and session.link is link
 
-    async def _needs_recall(self, wanted: RecallWanted) -> bool:
-        return not any([await kind.allows(wanted) for kind in self._home.kinds])
+    async def _needs_recall(self, link: Link, wanted: RecallWanted) -> bool:
+        return await self._is_current(link) and not await self._home.may_stay_away(wanted)
 
     async def _recall(self, link: Link, wanted: RecallWanted, asked_at: float) -> int:
         """Bring the process home.  Returns the errno for the system call that caused the recall, or 0 to let it run."""
         rule = RULES[wanted.cause]
         why = rule.text.format(name=wanted.name[:_NAME_CHARACTERS])
         retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional else RETRY_TIMEOUT_S
-        deadline = asked_at + (retry_s if rule.is_retried else 0.0)
-        obstacle = "an attempt has just failed"
-        while self._home.state is not State.DEAD or wanted.cause is Cause.MAPPED:
-            if self._home.state is State.DEAD:  # only orphans are left.  They never move, but may close the file
-                obstacle = _ENDED
-            elif now() >= self._failed_at + _PAUSE_S:
-                failure = await self._attempt(why, wanted)
-                if not await self._is_current(link):
-                    return 0
-                self._failed_at = now()
-                obstacle = failure.message if failure is not None else "it cannot come any nearer"
-                if failure is not None and failure.code in _OUTAGES and rule.is_retried:
-                    deadline = now() + retry_s
-            if now() >= deadline:
-                break
-            await asyncio.sleep(_PAUSE_S)
-            if not await self._is_current(link) or not await self._needs_recall(wanted):
-                return 0
-        else:
-            obstacle = _ENDED
+
+        async def is_over() -> bool:
+            return not await self._needs_recall(link, wanted)
+
+        recall = _Recall(
+            attempt=lambda: self._attempt(link, why, wanted),
+            is_over=is_over,
+            retry_s=retry_s if rule.is_retried else 0.0,
+            pause_s=_CALL_PAUSE_S,
+            outages=_CALL_OUTAGES,
+            outlives_root=wanted.cause is Cause.MAPPED,  # orphans never move, but may close the file
+        )
+        if not (obstacle := await self._retry(recall, asked_at)):
+            return 0
         outcome = f"the call fails: {os.strerror(rule.error)}" if rule.error else "it goes on where it is"
         _log.warning("home.recall_failed", extra={"pid": wanted.pid, "cause": why, "why": obstacle, "outcome": outcome})
         return self._give_up(wanted)
 
     def _give_up(self, wanted: RecallWanted) -> int:
-        for kind in self._home.kinds:
-            kind.recall_failed(wanted)
+        self._home.recall_failed(wanted)
         return RULES[wanted.cause].error
 
-    async def _attempt(self, why: str, wanted: RecallWanted) -> MosixError | None:
+    async def _attempt(self, link: Link, why: str, wanted: RecallWanted) -> MosixError | None:
+        if now() < self._failed_at + _CALL_PAUSE_S:  # for another call
+            return MosixError("too-soon", "an attempt has just failed")
         self.is_under_way = True
         try:
-            await ask_daemon(self._home, why, wanted.pid)
-        except MosixError as error:
-            if error.code == "no-daemon" and wanted.cause is Cause.MAPPED:
-                return await _without_daemon(self._home)
-            return error
+            failure = await _ask_daemon(self._home, why, wanted.pid)
+            if failure is not None and failure.code == "no-daemon" and wanted.cause is Cause.MAPPED:
+                failure = await _without_daemon(self._home)
         finally:
             self.is_under_way = False
-        return None
+        if await self._is_current(link):
+            self._failed_at = now()
+        return failure
+
+
+async def _ask_daemon(home: HomeState, why: str, caller: int) -> MosixError | None:
+    """Have the daemon bring the process home, so that it knows of the move and its reason.  Returns the failure."""
+    order = {"pid": home.pid, "to": "home", "recall": {"why": why, "pid": caller}}
+    try:
+        await asyncio.to_thread(control.request, "migrate", order, None, REQUEST_TIMEOUT_S, Paths(run_dir=home.run_dir))
+    except MosixError as error:
+        return error
+    return None
 
 
 async def _without_daemon(home: HomeState) -> MosixError | None:
     """Ask this shim for a restore in place.  Another process waits for that, and the daemon may never come back."""
-    reader, writer = await asyncio.open_unix_connection(home.work_dir / "control")
-    with contextlib.closing(writer):
-        writer.write(b'{"op": "rejoin"}\n')
-        async for line in reader:
-            if "ok" in (answer := json.loads(line)):
-                return None if answer["ok"] else MosixError.from_wire(answer["error"])
-    return None
+    try:
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            answer = await send_request(home.work_dir, RejoinRequest(), MoveReport)
+    except TimeoutError:
+        text = f"Process {home.pid} has not come home within {REQUEST_TIMEOUT_S:g} s; the move goes on."
+        return MosixError("timeout", text, EXIT_TIMEOUT)
+    return None if answer is None or answer.ok else MosixError.from_wire(answer.error)

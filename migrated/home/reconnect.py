@@ -12,10 +12,11 @@ import ssl
 import time
 
 from migrated.home.outcome_query import ENDED, ask_once
-from migrated.home.state import Destination, HomeState, HostSession
+from migrated.home.state import HomeState, HostSession
 from migrated.linux.clock import now
 from migrated.wire.link import reconnect
 from migrated.wire.messages import Hello
+from migrated.wire.requests import Destination
 from migrated.wire.tls_streams import dial, notice_outages, pauses
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError

@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.home.reconnect import dial_again
-from migrated.home.reservation import Reservation
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
@@ -31,6 +30,7 @@ from migrated.probe.status import descendants
 from migrated.resources.interface.home_side import FileServerArguments
 from migrated.wire.link import connect
 from migrated.wire.messages import Hello
+from migrated.wire.offer import Reservation
 from migrated.wire.tls_streams import dial, notice_outages
 from omprotocol.errors import MosixError
 

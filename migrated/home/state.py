@@ -12,13 +12,13 @@ import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
 from migrated.core import precopy_policy
 from migrated.core.commit_states import State, advance, recovery
 from migrated.core.compatibility import Profile
+from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
@@ -46,14 +46,15 @@ from migrated.resources.interface.home_side import HomeSide
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
 from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, DescendantGone, DescendantStopped, UsageReport
+from migrated.wire.offer import Reservation
 from migrated.wire.recall_messages import RecallWanted
+from migrated.wire.requests import Destination
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
 BodyEvent = BodyEnded | DescendantGone | DescendantStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
 Event = BodyEvent | Callable[[], Awaitable[None]]
-Progress = Callable[[dict[str, Any]], Awaitable[None]]
 
 
 class HomeSpec(msgspec.Struct):
@@ -70,37 +71,6 @@ class HomeSpec(msgspec.Struct):
     carry_cpu_time: bool = True
     profile: Profile = Profile()
     waived: tuple[str, ...] = ()
-
-
-class Destination(msgspec.Struct, frozen=True):
-    """A node to move to: number, address and the port of its daemon."""
-
-    node: int
-    address: str
-    port: int
-
-
-class MoveReport(msgspec.Struct):
-    """The result of a finished move.  Times are in milliseconds; `bytes` counts what was sent between the nodes.
-
-    `members`: the descendants that moved too, PID -> start time in ticks.  `terminal`: the path of the process's
-    terminal, after a return home.  `rounds`, `transfer_ms`: the pre-copy, during which the process ran.
-    `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.
-    """
-
-    pid: int
-    origin: int
-    target: int
-    frozen_ms: float = 0.0
-    total_ms: float = 0.0
-    bytes: int = 0
-    in_place: bool = True
-    fed: bool = False
-    members: dict[int, int] = {}
-    terminal: str = ""
-    rounds: int = 0
-    transfer_ms: float = 0.0
-    stop_and_copy: str = ""
 
 
 @dataclass(eq=False)
@@ -159,10 +129,10 @@ class HomeState:
     """Set when input has arrived that cannot be relayed, so that the process must come home to read it."""
     recalls: asyncio.Queue[tuple[Link, RecallWanted, float]] = field(default_factory=asyncio.Queue)
     """Recall requests from guest shims, each with its link and time of arrival."""
-    hints: dict[str, Any] = field(default_factory=dict)
+    hints: Hints = NO_HINTS
     """Data from the balancer that requested this move, for the balancer at the destination."""
-    pending_reservation: Callable[[], Awaitable[dict[str, Any]]] | None = None
-    """Waits for the reservation that the daemon makes for this move.  The result is empty if the daemon dies first."""
+    early_reservation: Awaitable[Reservation] | None = None
+    """The answer to the offer that was sent before the survey, until an attempt takes it."""
     cancellation: Cancellation = field(init=False)
     is_recalled: bool = False
     """Whether the current request is a recall, during which the process waits anyway."""

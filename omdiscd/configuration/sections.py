@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from migrated.core.lease import GRACE_S, LEASE_S
-from migrated.daemon.service import GUEST_PORTS
+from migrated.daemon.hosting import GUEST_PORTS
 from omdiscd.configuration.config import PeriodSeconds
 from omprotocol.timeouts import scaled
 

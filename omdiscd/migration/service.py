@@ -173,18 +173,14 @@ class Migration:
 
     async def usage(self, pid: int) -> Usage | None:
         """The usage of a migrated process on its host; None if its shim does not know or does not answer."""
-        root = self._root_of(pid)
+        root = self.service.root_of(pid)
         try:
-            status = await self.service.status(root)
-            is_waiting = bool(status.get("waiting"))
-            if root != pid:
-                cpu_s, rss_bytes = status["member_uses"][str(pid)]
-                return Usage(float(cpu_s), int(rss_bytes), is_waiting=is_waiting)
-            return Usage(
-                float(status["cpu_s"]), int(status["rss_bytes"]), float(status.get("run_delay_s", 0.0)), is_waiting
-            )
-        except (MosixError, OSError, KeyError, TypeError, ValueError):
+            status = await self.service.shim_status(root)
+        except (MosixError, OSError, ValueError, msgspec.ValidationError):
             return None
+        if root == pid:
+            return Usage(status.cpu_s, status.rss_bytes, status.run_delay_s, status.waiting)
+        return Usage(*status.member_uses[pid], is_waiting=status.waiting) if pid in status.member_uses else None
 
     async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.
@@ -205,9 +201,9 @@ class Migration:
         rank = Rank.BALANCER if by_balancer else Rank.HOME if target == self._node.number else Rank.NODE
         attempt = Attempt.begin(pid, self._current(pid), target, by_balancer)
         try:
-            async with self._turns.turn(self._root_of(pid), rank):
+            async with self._turns.turn(self.service.root_of(pid), rank):
                 await self.holds.resume(pid)
-                report = await self.service.move(pid, target, progress, msgspec.to_builtins(hints or NO_HINTS))
+                report = await self.service.move(pid, target, progress, hints)
         except Exception as error:
             self._report_attempt(attempt.failed(error))
             if isinstance(error, MosixError) and error.code == "unmovable" and error.reasons and not by_balancer:
@@ -242,9 +238,6 @@ class Migration:
         if self._is_stopped() and to != self._node.number:
             raise MosixError("stopped", "openMosix is stopped on this node: its processes stay at home.", 255)
         return find_node(to)
-
-    def _root_of(self, pid: int) -> int:
-        return next((entry.pid for entry in self.away() if pid in entry.tree), pid)
 
     def _current(self, pid: int) -> int:
         return next((entry.node for entry in self.away() if pid in entry.tree), self._node.number)
@@ -302,8 +295,8 @@ class Migration:
         entry = next((one for one in self.away() if facts.pid in one.tree), None)
         if entry is None:
             return {"pid": facts.pid, "node": 0, "nmigs": self.nmigs(facts.pid)}
-        status = await self.service.status(entry.pid)
-        usage = {"cpu_s": status["cpu_s"], "rss_bytes": status["rss_bytes"]}
+        status = await self.service.shim_status(entry.pid)
+        usage = {"cpu_s": status.cpu_s, "rss_bytes": status.rss_bytes}
         return {"pid": facts.pid, "node": entry.node, "nmigs": entry.nmigs, **usage}
 
     async def _cantmove(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from omlab.process import NodeProcess
 from omprotocol import control
 from omprotocol.paths import Paths
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, start
-from tests.support.first_release import start_first_release
+from tests.support.first_release import SECOND_RELEASE, start_first_release, start_release
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -122,6 +122,29 @@ def test_jobs_of_the_first_release_survive_a_rolling_upgrade_and_come_home(nodes
                 migrate(home, process, 2, "om")
                 assert ask(process, "exit 5") == ""
                 assert process.wait() == 5
+
+
+@pytest.mark.history
+def test_a_home_shim_of_the_second_release_serves_the_upgraded_daemon(nodes: list[Node]) -> None:
+    home, host = nodes
+    host.start_daemon(wait=False)
+    with start_release(home, SECOND_RELEASE) as old_home:
+        meet(home, host)
+        home.run(["mosctl", "stay"])
+        with job(home) as process:
+            migrate(home, process, 2, "om")
+            stop(old_home)
+            home.start_daemon()
+            meet(home, host)
+            assert away(home) == {process.pid: 2}
+            assert ask(process, "child") == "started"  # it keeps its shim by coming home as a local guest
+            migrate(home, process, "home", "om")
+            assert [guest["pid"] for guest in request(home, "guests")["guests"]] == [process.pid]
+            migrate(home, process, 2, "om")
+            assert ask(process, "child-ends") == "4"
+            migrate(home, process, "home", "om")
+            assert (away(home), request(home, "guests")["guests"]) == ({}, [])
+            assert ask(process, "check") == "ok"
 
 
 def test_damaged_records_are_reported_and_the_job_lives(nodes: list[Node]) -> None:

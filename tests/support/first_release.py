@@ -1,4 +1,4 @@
-"""Runs the daemon of the first release, taken from the git history, in a virtual node."""
+"""Runs the daemon of an earlier release, taken from the git history, in a virtual node."""
 
 import functools
 import site
@@ -10,21 +10,27 @@ from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
 from tests.support.capabilities import CHECKOUT, FIRST_RELEASE
 
-_PLACE = "/var/tmp/first-release"
+SECOND_RELEASE = "3726d46"
+_PLACE = "/var/tmp/earlier-release"
 _PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer")
 
 
 @functools.cache
-def _archive() -> bytes:
-    return subprocess.check_output(["git", "-C", CHECKOUT, "archive", FIRST_RELEASE, *_PACKAGES])
+def _archive(commit: str) -> bytes:
+    return subprocess.check_output(["git", "-C", CHECKOUT, "archive", commit, *_PACKAGES])
 
 
 def start_first_release(node: Node) -> NodeProcess:
-    """Start the first release's omdiscd in its own virtualenv, with the libraries and the CRIU of this checkout."""
+    """Start the omdiscd of release 0.1.0."""
+    return start_release(node, FIRST_RELEASE)
+
+
+def start_release(node: Node, commit: str) -> NodeProcess:
+    """Start the omdiscd of `commit` in its own virtualenv, with the libraries and the CRIU of this checkout."""
     place = node.path_of(_PLACE)
     packages = place / f"lib/python{sys.version_info[0]}.{sys.version_info[1]}/site-packages"
     packages.mkdir(parents=True)
-    subprocess.run(["tar", "-x", "-C", packages], input=_archive(), check=True)
+    subprocess.run(["tar", "-x", "-C", packages], input=_archive(commit), check=True)
     (packages / "libraries.pth").write_text(site.getsitepackages()[0] + "\n")
     interpreter = Path(sys.executable).resolve()
     (place / "pyvenv.cfg").write_text(f"home = {interpreter.parent}\n")

@@ -11,6 +11,7 @@ from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from migrated.resources.tty.guest_side import GuestTerminal
 from migrated.resources.tty.home_side import HomeTerminal
+from migrated.resources.tty.restore_modes import TerminalModeRepair
 from omprotocol.reason import Reason
 
 
@@ -41,4 +42,4 @@ def _leads_session_on(process: Survey, terminals: set[str]) -> bool:
     return facts.sid == facts.pid and facts.tty_device != 0 and facts.tty_device in devices
 
 
-TERMINALS = Resource("tty", TerminalsCheck, HomeTerminal, GuestTerminal)
+TERMINALS = Resource("tty", TerminalsCheck, HomeTerminal, GuestTerminal, daemon=TerminalModeRepair)

@@ -14,6 +14,8 @@ import os
 import termios
 
 from migrated.relay.termios import EXTPROC, home_state, read_state, write_modes
+from migrated.resources.interface.daemon_side import DaemonSide
+from migrated.wire.requests import MoveReport
 from omprotocol.errors import MosixError
 
 _POLL_S = 0.1
@@ -21,12 +23,15 @@ _PLAIN = [0, termios.OPOST | termios.ONLCR, 0, 0]
 _LOCAL = 3
 
 
-class TerminalModeRepair:
+class TerminalModeRepair(DaemonSide):
     """Polls the terminals of processes that have returned.  One per daemon."""
 
     def __init__(self) -> None:
         self._paths: set[str] = set()
         self._more = asyncio.Event()
+
+    def came_home(self, report: MoveReport) -> None:
+        self.add(report.terminal)
 
     def add(self, path: str) -> None:
         """Poll this pseudo terminal from now on."""

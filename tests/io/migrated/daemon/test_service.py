@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
-from migrated.daemon import service as service_module
+from migrated.daemon import home_shims
 from migrated.daemon.service import MigrationService
+from migrated.wire import request_socket
 
 PID = os.getpid()
 
@@ -22,9 +24,12 @@ PID = os.getpid()
 def _service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: dict[str, Any]) -> MigrationService:
     """Return a service on node 1 to which every shim reports `status`."""
     node: Any = SimpleNamespace(number=1, paths=SimpleNamespace(journal_dir=tmp_path / "journal", run_dir=tmp_path))
-    service = MigrationService(node, lambda _: None)
-    monkeypatch.setattr(service, "status", AsyncMock(return_value=status))
-    return service
+
+    async def answer(*_: object) -> AsyncIterator[bytes]:
+        yield json.dumps({"ok": True, "result": status, "over": False}).encode()
+
+    monkeypatch.setattr(request_socket, "lines_from_shim", answer)
+    return MigrationService(node, lambda _: None)
 
 
 async def test_the_protocol_of_an_adopted_shim_is_forgotten_with_it(
@@ -35,21 +40,21 @@ async def test_the_protocol_of_an_adopted_shim_is_forgotten_with_it(
     on_exit: list[Callable[[], None]] = []
     monkeypatch.setattr(service.shims, "watch", lambda _, ended: on_exit.append(ended))
 
-    assert await service._adopt(PID, 1)
+    assert await service._homes._adopt(PID, 1)
     assert "can only come home" in service._shim_obstacle(PID)
     on_exit.pop()()
-    assert (service.away(), service._shim_of) == ([], {})
+    assert (service.away(), service._homes._shim_of) == ([], {})
 
 
 async def test_an_unreadable_status_is_logged_once_per_shim(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     service = _service(tmp_path, monkeypatch, {"of": "a newer release"})
-    monkeypatch.setattr(service_module, "_RETRY_S", 0)
+    monkeypatch.setattr(home_shims, "_RETRY_S", 0)
     for shims in (1, 2):
-        monkeypatch.setattr(service_module, "is_free", Mock(side_effect=[False, False, True]))
-        await service._run_recovery(Mock(pid=PID, start_ticks=1))
+        monkeypatch.setattr(home_shims, "is_free", Mock(side_effect=[False, False, True]))
+        await service._homes._run_recovery(Mock(pid=PID, start_ticks=1))
         assert caplog.messages.count("shim.status_unreadable") == shims
 
-    await service._adopt_without_record(PID, "damaged")
-    assert not service._unreadable_shims
+    await service._homes._adopt_without_record(PID, "damaged")
+    assert not service._homes._unreadable_shims

@@ -1,0 +1,1 @@
+"""From a request to a move: which move it takes, and when it is retried."""

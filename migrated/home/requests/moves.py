@@ -1,0 +1,178 @@
+"""Carries out a request to move: chooses among the moves out, on and back, and retries.
+
+Between two moves it runs the supervisor of the body.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+
+from migrated.core.commit_states import State
+from migrated.core.reasons.staying import Why, is_transient
+from migrated.home.dispatch import GuestFailed, HomeDispatcher
+from migrated.home.migrate_back import migrate_back
+from migrated.home.migrate_on import migrate_on, prepare_onward
+from migrated.home.migrate_out import NotNow, migrate_out_once
+from migrated.home.precopy import precopy_back, resuming_on_failure
+from migrated.home.requests.retries import Retries, RetryRule
+from migrated.home.reservation import cancelling_on_failure, offering_early
+from migrated.home.state import HomeState, HostSession
+from migrated.home.supervise import Supervisor
+from migrated.inplace.deputy_memory import DeputyMemory
+from migrated.resources.interface.errors import NotInPlace, Pinned
+from migrated.wire.requests import (
+    Destination,
+    HomeRequest,
+    MoveReport,
+    MovingRequest,
+    Progress,
+    RejoinRequest,
+)
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+_BY_CRIU_ONLY = Why.STARTED_32_BIT, Why.SHARES_PASSED_FILE
+"""Why a host may be unable to capture a process for a restore in place, although it can dump it."""
+_RULES = (
+    RetryRule(NotNow, times=9, wait_s=0.1),
+    RetryRule(
+        MosixError,
+        times=4,
+        wait_s=0.02,
+        only_if=is_transient,
+    ),
+    RetryRule(Pinned, times=30, wait_s=scaled(5.0)),
+)
+_MUST_BE_IN_PLACE = RetryRule(NotInPlace, times=5, wait_s=0.1)
+"""For a rejoin and a recall, to which a local guest is of little use.  Many obstacles are brief."""
+
+
+class HomeMoves:
+    """The moves of one tree.  Its tasks run in `tasks`; `over` is set when the supervisor has seen the tree end."""
+
+    def __init__(self, home: HomeState, tasks: asyncio.TaskGroup, over: asyncio.Event) -> None:
+        self._home = home
+        self._tasks = tasks
+        self._over = over
+        self._supervisor = Supervisor(home)
+        self._supervising: asyncio.Task[None] | None = None
+        self._dispatcher: HomeDispatcher | None = None
+
+    @property
+    def is_supervising(self) -> bool:
+        """Whether the supervisor runs."""
+        return self._supervising is not None and not self._supervising.done()
+
+    @property
+    def has_body_ended(self) -> bool:
+        """Whether the body has ended while its deputy lives on, until the last output is read."""
+        return self._home.state is State.AWAY and self._dispatcher is not None and self._dispatcher.has_body_ended
+
+    async def carry_out(self, request: MovingRequest, progress: Progress, *, is_recall: bool) -> MoveReport:
+        """Make the requested move.  One call at a time.  Raises a MosixError that says where the process is."""
+        home = self._home
+        home.cancellation.reset()
+        home.is_recalled, home.precopies = is_recall, 0
+        if isinstance(request, RejoinRequest):
+            retries = Retries(_MUST_BE_IN_PLACE, *_RULES)
+            return await retries.run(lambda: self._in_place(progress, with_new_children=True))
+        home.hints, destination = request.hints, request.destination
+        if isinstance(request, HomeRequest):
+            retries = Retries(_MUST_BE_IN_PLACE, *_RULES) if is_recall else Retries(*_RULES)
+            try:
+                return await retries.run(lambda: self._bring_home(destination, progress, retries))
+            except Pinned:
+                return await self._home_as_guest(destination, progress)
+        async with offering_early(home, destination) if home.state is State.LOCAL else contextlib.nullcontext():
+            return await Retries(*_RULES).run(lambda: self._move(destination, progress))
+
+    async def _move(self, destination: Destination, progress: Progress) -> MoveReport:
+        if self._home.state is not State.LOCAL:
+            return await self._move_on(destination, progress)
+        report = await migrate_out_once(self._home, destination, self._dispatch, progress)
+        report.members = self._home.descendants.start_ticks
+        self._start_supervisor()
+        return report
+
+    async def _move_on(self, destination: Destination, progress: Progress, root: str = "mfs") -> MoveReport:
+        old = self._current_dispatcher()
+        reservation, rounds = await prepare_onward(self._home, destination, old, progress, root=root)
+        async with cancelling_on_failure(self._home.spec, reservation), resuming_on_failure(old):
+            self._current_dispatcher()  # the process may have ended meanwhile
+        await self._stop_supervisor()
+        try:
+            report = rounds.add_to(await migrate_on(self._home, reservation, old, self._dispatch, progress))
+        except BaseException:
+            self._dispatcher = old
+            self._start_supervisor()
+            raise
+        report.members = self._home.descendants.start_ticks
+        self._start_supervisor()
+        return report
+
+    async def _bring_home(self, here: Destination, progress: Progress, retries: Retries) -> MoveReport:
+        """Restore in place.  If that is impossible and not to be retried, make the body a local guest."""
+        home = self._home
+        try:
+            return await self._in_place(progress, with_new_children=home.is_recalled)
+        except NotInPlace as obstacle:
+            if retries.rule_for(obstacle) is _MUST_BE_IN_PLACE:
+                raise
+            needs_own_files = home.is_recalled and home.session is not None and home.session.has_file_server
+            if home.record.node == here.node and not needs_own_files:  # already a local guest
+                return MoveReport(home.pid, here.node, here.node, in_place=False)
+            _log.info("home.behind_the_deputy", extra={"pid": home.pid, "why": obstacle.message})
+            return await self._move_on(here, progress, root="local")
+
+    async def _in_place(self, progress: Progress, *, with_new_children: bool) -> MoveReport:
+        home, dispatcher = self._home, self._current_dispatcher()
+        with DeputyMemory() as memory:
+            async with resuming_on_failure(dispatcher):
+                rounds = await precopy_back(home, dispatcher, memory, progress)
+                self._current_dispatcher()  # the process may have ended meanwhile
+            await self._stop_supervisor()
+            try:
+                report = await migrate_back(home, dispatcher, memory, progress, with_new_children=with_new_children)
+            except BaseException as error:
+                self._start_supervisor()
+                if isinstance(error, GuestFailed) and any(why.is_among(error.causes) for why in _BY_CRIU_ONLY):
+                    raise NotInPlace(home.pid, error.causes) from error
+                raise
+        return rounds.add_to(report)
+
+    async def _home_as_guest(self, here: Destination, progress: Progress) -> MoveReport:
+        """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""
+        if self._home.record.node == here.node:
+            return MoveReport(self._home.pid, here.node, here.node, in_place=False)
+        return await self._move_on(here, progress)
+
+    def _current_dispatcher(self) -> HomeDispatcher:
+        if self._home.state is not State.AWAY or self._dispatcher is None:
+            raise MosixError("at-home", f"Process {self._home.pid} is at home already.", 255)
+        if self._home.is_waiting:
+            text = f"Process {self._home.pid} waits on node {self._home.record.node}, which cannot be reached"
+            raise MosixError("waiting", f"{text}; it goes on by itself when the network is back.", 255)
+        return self._dispatcher
+
+    def _dispatch(self, session: HostSession) -> HomeDispatcher:
+        dispatcher = HomeDispatcher(self._home, session)
+        self._tasks.create_task(dispatcher.run(), name=f"dispatcher with node {session.destination.node}")
+        self._dispatcher = dispatcher
+        return dispatcher
+
+    def _start_supervisor(self) -> None:
+        assert self._dispatcher is not None
+        self._supervising = self._tasks.create_task(self._supervise(self._dispatcher), name="away")
+
+    async def _supervise(self, dispatcher: HomeDispatcher) -> None:
+        await self._supervisor.run(dispatcher)
+        self._over.set()
+
+    async def _stop_supervisor(self) -> None:
+        if self._supervising is not None:
+            self._supervising.cancel()
+            await asyncio.wait({self._supervising})
+            self._supervising = None

@@ -1,0 +1,149 @@
+"""The messages between the daemon and a home shim: requests, progress and answers.  See docs/dev/requests.md.
+
+A shim outlives upgrades and downgrades of its daemon, so tags and field names never change, and a message may only gain
+fields with defaults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, TypeVar
+
+import msgspec
+
+from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.core.hints import NO_HINTS, Hints
+from omprotocol.errors import MosixError
+
+_Result = TypeVar("_Result")
+
+
+class Destination(msgspec.Struct, frozen=True):
+    """A node to move to: number, address and the port of its daemon."""
+
+    node: int
+    address: str
+    port: int
+
+
+class MoveRequest(msgspec.Struct, frozen=True, tag_field="op", tag="move"):
+    """Move the tree to another node.  `hints` are for the balancer there.  The result is a MoveReport."""
+
+    destination: Destination
+    hints: Hints = NO_HINTS
+
+
+class HomeRequest(msgspec.Struct, frozen=True, tag_field="op", tag="home"):
+    """Bring the tree home: in place, or else as a local guest of `destination`.  The result is a MoveReport."""
+
+    destination: Destination
+    hints: Hints = NO_HINTS
+
+
+class RejoinRequest(msgspec.Struct, frozen=True, tag_field="op", tag="rejoin"):
+    """Restore the tree in place, with the children forked on the host, or fail.  The result is a MoveReport."""
+
+
+class StatusRequest(msgspec.Struct, frozen=True, tag_field="op", tag="status"):
+    """The result is a ShimStatus, also during a move."""
+
+
+class CancelRequest(msgspec.Struct, frozen=True, tag_field="op", tag="cancel"):
+    """Call off the move in progress, unless it has committed.  The result is NoResult.  Unknown to release 0.1.0."""
+
+
+MovingRequest = MoveRequest | HomeRequest | RejoinRequest
+ShimRequest = MovingRequest | StatusRequest | CancelRequest
+
+
+class MoveProgress(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The phase that a move has entered.  The other fields are set in the phase "pre-copy"."""
+
+    phase: str
+    round: int | None = None
+    left_bytes: int | None = None
+    bytes_per_s: int | None = None
+
+
+Progress = Callable[[MoveProgress], Awaitable[None]]
+
+
+class MoveReport(msgspec.Struct):
+    """The result of a finished move.  Times are in milliseconds; `bytes` counts what was sent between the nodes.
+
+    `members`: the descendants that moved too, PID -> start time in ticks.  `terminal`: the path of the process's
+    terminal, after a return home.  `rounds`, `transfer_ms`: the pre-copy, during which the process ran.
+    `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.
+    """
+
+    pid: int
+    origin: int
+    target: int
+    frozen_ms: float = 0.0
+    total_ms: float = 0.0
+    bytes: int = 0
+    in_place: bool = True
+    fed: bool = False
+    members: dict[int, int] = {}
+    terminal: str = ""
+    rounds: int = 0
+    transfer_ms: float = 0.0
+    stop_and_copy: str = ""
+
+
+class ShimStatus(msgspec.Struct):
+    """Where a tree is, and what it uses there.  The fields without a default suffice to adopt the shim.
+
+    `node` is 0 before the first commit.  `members`: as in MoveReport.  `member_uses`: the CPU seconds and resident
+    bytes of each.  `waiting`: the body is frozen by an outage.  `migrations`: the ids of the guests that home serves.
+    """
+
+    state: str
+    node: int
+    uid: int
+    moves: int
+    members: dict[int, int]
+    shim_pid: int
+    protocol: int = FIRST_PROTOCOL
+    pid: int = 0
+    address: str = ""
+    command: str = ""
+    cpu_s: float = 0.0
+    rss_bytes: int = 0
+    run_delay_s: float = 0.0
+    member_uses: dict[int, tuple[float, int]] = {}
+    waiting: bool = False
+    migrations: list[str] = []
+
+
+class NoResult(msgspec.Struct, frozen=True):
+    """The result of a request that has nothing to report."""
+
+
+ShimResult = MoveReport | ShimStatus | NoResult
+
+
+class ProgressLine(msgspec.Struct, frozen=True):
+    """A line that precedes the answer."""
+
+    progress: MoveProgress
+
+
+class AnswerLine(msgspec.Struct, Generic[_Result], frozen=True, omit_defaults=True):
+    """The last line: a result, or an error as `MosixError.to_wire` gives it.  `over`: the shim exits after it."""
+
+    ok: bool
+    over: bool
+    result: _Result | None = None
+    error: dict[str, Any] | None = None
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the process had already come home when the shim received the request."""
+        return self.result is None and MosixError.from_wire(self.error).code == "at-home"
+
+    def value(self) -> _Result:
+        """Return the result, or raise the error as MosixError."""
+        if self.result is None:
+            raise MosixError.from_wire(self.error)
+        return self.result
