@@ -19,8 +19,8 @@ from migrated.deputy.pending_signals import STOPS
 from migrated.images.processes import signal_number
 from migrated.inplace.confinement import read_confinement
 from migrated.inplace.replace_exe import read_program
+from migrated.inplace.sparse_file import CHUNK_BYTES, data_in
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
-from migrated.linux.sparse_file import CHUNK_BYTES, data_in
 from migrated.linux.syscalls import user_siginfo
 from migrated.probe.maps import Mapping, read_locked, read_mappings, read_status
 from migrated.probe.pagemap import own_pages

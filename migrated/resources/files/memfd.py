@@ -9,7 +9,7 @@ import stat
 from collections.abc import Mapping
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.linux.sparse_file import data_in
+from migrated.inplace.sparse_file import data_in
 from migrated.probe.maps import SHARED_ANONYMOUS
 from migrated.ptrace.process_state import BodyState
 from migrated.resources.files.messages import MemfdState
