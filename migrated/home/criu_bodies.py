@@ -9,13 +9,14 @@ from migrated.criu.prefork import PreforkedHelper
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.dump import dump_request, dump_tree
 from migrated.home.jail_request import preparation
+from migrated.home.kind_contexts import KindContexts
 from migrated.home.new_body import until_at_barrier
 from migrated.home.send_memory import PAGES_TIMEOUT_S, ToPageServer, ToPageStream
 from migrated.home.state import HomeState, HostSession
 from migrated.memory.last_pass import LastPass
 from migrated.memory.rounds import Precopy
 from migrated.ptrace.freezer import Freezer
-from migrated.resources.interface.home_side import Move
+from migrated.resources.interface.home_side import HomeDump, Move
 from migrated.wire.image_transfer import send_images
 from migrated.wire.messages import Dumped, Images, SendOn
 from migrated.wire.requests import MoveProgress, Progress
@@ -32,27 +33,26 @@ class FromOriginal:
     progress: Progress
 
     async def make(self, move: Move, session: HostSession, dispatcher: HomeDispatcher) -> int:
-        home, request = self.home, dump_request(self.home, self.freezer)
+        home = self.home
+        move.dump = HomeDump(dump_request(home, self.freezer))
         prepare = preparation(home, move)
         await self.progress(MoveProgress("copy"))
         session.link.post(prepare)
         last_pass = LastPass({one.facts.pid: one.facts.pid for one in home.tree.all_processes}, self.precopy)
         sink = ToPageStream(home, session, last_pass) if session.streamed else ToPageServer(home, session)
         async with contextlib.AsyncExitStack() as held:
+            restoring = held.enter_context(KindContexts())
             if session.streamed:
                 last_pass.start_early()
                 there = session.destination.address, session.pages_port, session.token
                 await held.enter_async_context(last_pass.sending(*there))
-            images = await dump_tree(home, request, self.helper, sink)
-            for kind in home.kinds:
-                images = kind.edit_images(images, move)
+            move.images = await dump_tree(home, move.dump, self.helper, sink)
+            restoring.enter(kind.restoring(prepare, move) for kind in home.kinds)
             await home.at("home-dumped")
-            await send_images(session.link, images)
+            await send_images(session.link, move.images)
             await self.progress(MoveProgress("restore"))
             await home.at("home-prepared")
             streamed_bytes = await until_at_barrier(home, session, dispatcher, last_pass.planned_bytes)
-        for kind in home.kinds:
-            kind.verify(move)
         resident_bytes = sum(one.facts.rss_bytes for one in home.tree.all_processes)
         return session.link.bytes_sent + (streamed_bytes or resident_bytes)
 
@@ -69,8 +69,7 @@ class FromHost:
         assert move.source is not None
         home, target = self.home, session.destination
         await self.progress(MoveProgress("copy"))
-        for kind in home.kinds:
-            await kind.settle(move)
+        await home.before_freeze(move.source, is_dumped=True)
         move.source.link.post(
             SendOn(
                 address=target.address,
@@ -81,18 +80,16 @@ class FromHost:
                 streamed=session.streamed,
             )
         )
-        dumped, images = await home.cancellation.during(receive_dumped(self.old, PAGES_TIMEOUT_S))
+        dumped, move.images = await home.cancellation.during(receive_dumped(self.old, PAGES_TIMEOUT_S))
         move.dumped = dumped
-        for kind in home.kinds:
-            images = kind.edit_images(images, move)
         prepare = preparation(home, move)
-        await self.progress(MoveProgress("restore"))
-        await session.link.send(prepare)
-        await send_images(session.link, images)
-        streamed_bytes = await until_at_barrier(home, session, dispatcher, dumped.memory_bytes)
-        for kind in home.kinds:
-            kind.verify(move)
-        return sum(map(len, images.values())) + (streamed_bytes or home.usage.rss_bytes)
+        with KindContexts() as restoring:
+            restoring.enter(kind.restoring(prepare, move) for kind in home.kinds)
+            await self.progress(MoveProgress("restore"))
+            await session.link.send(prepare)
+            await send_images(session.link, move.images)
+            streamed_bytes = await until_at_barrier(home, session, dispatcher, dumped.memory_bytes)
+        return sum(map(len, move.images.values())) + (streamed_bytes or home.usage.rss_bytes)
 
 
 async def receive_dumped(dispatcher: HomeDispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:

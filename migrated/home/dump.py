@@ -19,7 +19,7 @@ from migrated.images.processes import is_stopped, pending_signals, signal_number
 from migrated.probe.same_files import list_files
 from migrated.ptrace.freezer import Freezer
 from migrated.registry.refresh_images import refresh_images
-from migrated.resources.interface.home_side import Images
+from migrated.resources.interface.home_side import HomeDump, Images
 from omprotocol.timeouts import scaled
 
 DUMP_TIMEOUT_S: Final = scaled(10)
@@ -45,16 +45,16 @@ def dump_request(home: HomeState, freezer: Freezer) -> DumpRequest:
     )
 
 
-async def dump_tree(home: HomeState, request: DumpRequest, helper: PreforkedHelper, sink: PageSink) -> Images:
+async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, sink: PageSink) -> Images:
     """Dump the tree, and return its images without the pages.  Raises MosixError, OSError, ValueError."""
-    images = Path(request.images_dir)
+    images = Path(dump.request.images_dir)
     clear_directory(images)
     images.mkdir(mode=0o700, parents=True)
     try:
         with contextlib.ExitStack() as held:
-            for kind in home.kinds:
-                held.enter_context(kind.dumping(request))
-            await sink.receive(request, partial(asyncio.to_thread, run_dump, request, helper))
+            for condition in dump.conditions:
+                held.enter_context(condition)
+            await sink.receive(dump.request, partial(asyncio.to_thread, run_dump, dump.request, helper))
         refresh_images(images, [one.facts.pid for one in home.tree.all_processes], home.record.waits)
         home.descendants.read_images(images)
         home.signals_in_image = [signal_number(info) for info in pending_signals(str(images), home.pid)]

@@ -18,6 +18,7 @@ from migrated.core.commit_states import State
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.home.dispatch import HomeDispatcher
+from migrated.home.kind_contexts import KindContexts
 from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession
@@ -53,16 +54,15 @@ async def migrate_back(
     report = MoveReport(pid=home.pid, origin=session.node, target=home.spec.node)
     received = session.link.bytes_received
     home.step(State.RETURNING)
-    home.pause()
+    home.relays.pause_input()
     restore: TreeRestore | None = None
-    sides: list[ReturnSide] = []
+    returning = KindContexts()
     new_children = NewChildren()
     try:
         await progress(MoveProgress("freeze"))
         back = await _capture(home, session, dispatcher)
-        for kind in home.kinds:
-            sides.append(kind.returning(back))
-        _give_all_deputies(home, back, sides, new_children if with_new_children else None)
+        sides = returning.enter(kind.returning(back) for kind in home.kinds)
+        _give_all_deputies(home, back, new_children if with_new_children else None)
         planned = plan_restore(home, back, sides, new_children)
         if reasons := planned.plan():
             raise NotInPlace(home.pid, reasons)
@@ -80,6 +80,9 @@ async def migrate_back(
         for side in sides:
             side.fill(restore, groups)
         await _commit(home, back, sides, restore, new_children)
+        returning.close()
+        sync_attributes([*home.pids, *new_children.deputies], back.captured.attributes, back.captured.processors)
+        await home.at("home-finished")
     except BaseException as failure:
         await _stay_away(home, restore, new_children, dispatcher)
         if isinstance(failure, TimeoutError):
@@ -90,19 +93,17 @@ async def migrate_back(
             raise NotInPlace(home.pid, [WhyNotBack.RESTORE_FAILED(error=failure.why)]) from failure
         raise
     finally:
-        for side in sides:
-            side.close()
+        returning.close()
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
     report.bytes = session.link.bytes_received - received + streamed_bytes
-    report.fed, report.terminal = back.is_fed, back.terminal
+    report.fed, report.terminal = back.needs_shim, home.job_control.device
     session.link.post(Finish())
     return report
 
 
 async def _capture(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> Return:
     await home.at("home-returning")
-    for kind in home.kinds:
-        await kind.settle(None)
+    await home.before_freeze(session, is_dumped=False)
     session.link.post(Capture())
     captured = await dispatcher.answer(Captured, CAPTURE_TIMEOUT_S)
     return Return(session, captured, [_decoded(home.pid, raw) for raw in (captured.state, *captured.members)])
@@ -123,21 +124,16 @@ async def _commit(
     new_children.close()
     if back.source.file_server is not None:
         back.source.file_server.kill()  # it holds open, and may have locked, the process's files
-    for side in sides:
-        side.finish()
-    sync_attributes([*home.pids, *new_children.deputies], back.captured.attributes, back.captured.processors)
-    await home.at("home-finished")
+    back.is_home = True
 
 
-def _give_all_deputies(
-    home: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren | None
-) -> None:
+def _give_all_deputies(home: HomeState, back: Return, new_children: NewChildren | None) -> None:
     """Fork deputies for the children forked on the host.
 
     Raises NotInPlace first if the tree cannot be restored in place, or has such children and `new_children` is None.
     """
     born = forked_on_host(home, back)
-    reasons = [reason for side in sides for reason in side.reasons()]
+    reasons = list(back.reasons)
     if born and new_children is None:
         reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
     if back.states[0].forked.would_multiply:

@@ -21,7 +21,7 @@ from migrated.home.reservation import cancelling_on_failure, reserve
 from migrated.home.state import HomeState, HostSession
 from migrated.resources.interface.home_side import Move
 from migrated.wire.link import LinkLost
-from migrated.wire.messages import Dumped, Finish
+from migrated.wire.messages import Finish
 from migrated.wire.offer import Reservation
 from migrated.wire.requests import Destination, MoveProgress, MoveReport, Progress
 from omprotocol.errors import MosixError
@@ -81,7 +81,7 @@ async def migrate_on(
     async with resuming_on_failure(old):
         session = await open_session(home, reservation)
     home.step(State.ONWARD)
-    home.pause()
+    home.relays.pause_input()
     move = Move(origin, session)
     frozen_at = time.monotonic()
     try:
@@ -117,25 +117,21 @@ async def _commit(
     assert move.dumped is not None
     decide(home, session, State.AWAY)
     await home.at("home-onward-committed")
-    _switch(home, session, move.dumped)
-    for kind in home.kinds:
-        kind.committed(move)
-    try:
-        await send_go(home, session, dispatcher)
-        await until_running(home, dispatcher)
-    except (MosixError, TimeoutError):
-        if not await revoke(home, session):
-            close_session(home, origin)  # the supervisor then finds that no body is left
-            raise ProcessLost(home.pid, session.destination.node) from None
-        begin_epoch(home, origin, State.AWAY)
-        _switch(home, origin, None)
-        await _resume_on_old_host(home, old)
-        raise StaysThere(home.pid, origin.destination.node, "the other node did not start it") from None
-    home.session = session
-    if origin.file_server is not None:
-        origin.file_server.kill()  # it holds open, and may have locked, files that the new server has now
-    for kind in home.kinds:
-        kind.taken_over(move)
+    home.relays.detach(move.dumped.unread)
+    with home.switching(session, move):
+        try:
+            await send_go(home, session, dispatcher)
+            await until_running(home, dispatcher)
+        except (MosixError, TimeoutError):
+            if not await revoke(home, session):
+                close_session(home, origin)  # the supervisor then finds that no body is left
+                raise ProcessLost(home.pid, session.destination.node) from None
+            _switch_back(home, origin)
+            await _resume_on_old_host(home, old)
+            raise StaysThere(home.pid, origin.destination.node, "the other node did not start it") from None
+        home.session = session
+        if origin.file_server is not None:
+            origin.file_server.kill()  # it holds open, and may have locked, files that the new server has now
     home.relays.left_behind(move.dumped.keys)
     home.resume()
 
@@ -146,12 +142,12 @@ async def _leave(home: HomeState, origin: HostSession) -> None:
     close_session(home, origin)
 
 
-def _switch(home: HomeState, session: HostSession, dumped: Dumped | None) -> None:
-    """Switch all relays and resource kinds over to `session`.  `dumped` has the input that the body left unread."""
-    home.relays.detach(dumped.unread if dumped is not None else {})
-    for kind in home.kinds:
-        kind.detach(dumped)
-    home.attach(session)
+def _switch_back(home: HomeState, origin: HostSession) -> None:
+    """After a revoked commit: journal a new epoch at `origin`, and attach the relays and the kinds to it again."""
+    begin_epoch(home, origin, State.AWAY)
+    home.relays.detach({})
+    with home.switching(origin, None):
+        pass  # its body has run there before
 
 
 async def _resume_on_old_host(home: HomeState, old: HomeDispatcher) -> None:

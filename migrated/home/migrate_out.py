@@ -29,11 +29,10 @@ from migrated.home.precopy import Rounds, precopy_out, reason_against
 from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
 from migrated.home.state import HomeState, HostSession
-from migrated.home.stopped_tasks import stop_reasons, stopped_of
+from migrated.home.stopped_tasks import stopped_of
 from migrated.memory.check import flag_reasons, page_table_reasons
 from migrated.memory.layout import can_be_streamed, inspect_memory
 from migrated.memory.rounds import Precopy
-from migrated.probe.pipe_peers import flags_elsewhere
 from migrated.probe.relatives import IN_VFORK
 from migrated.probe.thread_activity import until_asleep
 from migrated.probe.tree import Survey
@@ -79,7 +78,7 @@ async def _attempt_move(
 ) -> MoveReport:
     began = time.monotonic()
     await _check(home, precopy)
-    home.tree_locks.hold((one.facts.pid for one in home.tree.members), _SHIM_EXIT_S)
+    await home.tree_locks.hold_when_free([one.facts.pid for one in home.tree.members], _SHIM_EXIT_S)
     await progress(MoveProgress("offer"))
     pids = {one.facts.pid: one.facts.pid for one in home.tree.all_processes}
     layout = inspect_memory(pids)
@@ -106,7 +105,7 @@ async def _check(home: HomeState, precopy: Precopy) -> None:
     """Survey the running tree.  Raises CannotMove."""
     home.survey = _movable(home.pid, await survey_with_retries(home.pid))
     pids = [one.facts.pid for one in home.tree.all_processes]
-    if reasons := stop_reasons(stopped_of(home)) or page_table_reasons(pids, precopy.areas):
+    if reasons := home.job_control.stop_reasons(stopped_of(home)) or page_table_reasons(pids, precopy.areas):
         raise CannotMove(home.pid, reasons)
 
 
@@ -119,9 +118,8 @@ async def _freeze_and_move(
     progress: Progress,
 ) -> MoveReport:
     """Everything after the rounds.  `reserved` is awaited while the process enters the freezer's cgroup."""
-    home.relays.other_ends = await asyncio.to_thread(flags_elsewhere, home.tree)
-    for kind in home.kinds:
-        await kind.before_freeze()
+    await home.relays.find_other_ends(home.tree)
+    await home.before_freeze(None, is_dumped=True)
     freezer = Freezer.create(home.pid, f"{home.pid}")
     session: HostSession | None = None
     try:
@@ -189,23 +187,19 @@ async def hand_over(
         home.step(State.READY)
         await home.at("home-ready")
         home.cancellation.check()
-        home.attach(session)
-        await _commit(home, session, move, dispatcher)
-        report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
-        become_deputies(home, freezer)
-        for kind in home.kinds:
-            kind.taken_over(move)
+        with home.switching(session, move):
+            await _commit(home, session, dispatcher)
+            report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
+            become_deputies(home, freezer)
         begin_serving(home)
         await home.at("home-away")
     home.session = session
     return report
 
 
-async def _commit(home: HomeState, session: HostSession, move: Move, dispatcher: HomeDispatcher) -> None:
+async def _commit(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> None:
     decide(home, session, State.COMMITTED)
     await home.at("home-committed")
-    for kind in home.kinds:
-        kind.committed(move)
     await send_go(home, session, dispatcher)
     await home.at("home-gone")
     await until_running(home, dispatcher)
@@ -231,8 +225,7 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
     home.descendants = Descendants.take(home.survey, home.tree_locks)
     home.record.members = home.descendants.start_ticks
     home.relays.take(home.survey)
-    for kind in home.kinds:
-        kind.take(freezer)
+    home.holding.enter(kind.holding(freezer) for kind in home.kinds)
 
 
 def _movable(pid: int, found: Survey) -> Survey:

@@ -27,7 +27,7 @@ from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.probe.status import descendants
-from migrated.resources.interface.home_side import FileServerArguments
+from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.wire.link import connect
 from migrated.wire.messages import Hello
 from migrated.wire.offer import Reservation
@@ -62,10 +62,11 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         files_port=ports.files,
         streamed=reservation.streamed,
     )
-    for_server = [end for kind in home.kinds for end in kind.open_session(session)]
+    parts = [part for part in session.serving.enter(kind.serving(session) for kind in home.kinds) if part is not None]
+    for_server = [end for part in parts for end in part.sockets]
     if session.has_file_server:
         keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
-        session.file_server = fork_child("files", keep, partial(_serve_files, home, session, hello))
+        session.file_server = fork_child("files", keep, partial(_serve_files, home, session, hello, parts))
         invalidations.server_pid = session.file_server.pid
     for end in for_server:
         end.close()
@@ -97,8 +98,7 @@ def close_session(home: HomeState, session: HostSession) -> None:
     """Drop the connections and the file server: from now on nothing of this epoch has any effect at home."""
     if session.file_server is not None:
         session.file_server.kill()
-    for kind in home.kinds:
-        kind.close_session(session)
+    session.serving.close()
     session.link.close()
     session.invalidations.close()
 
@@ -111,7 +111,7 @@ def clear_directory(directory: Path) -> None:
         os.rmdir(directory)
 
 
-def _serve_files(home: HomeState, session: HostSession, hello: Hello) -> int:
+def _serve_files(home: HomeState, session: HostSession, hello: Hello, parts: list[FileServerPart]) -> int:
     facts, destination, port = home.tree.facts, session.destination, session.files_port
     connection = notice_outages(dial(destination.address, port, home.identity, destination.node, hello))
     stream = ResumableStream(connection, partial(dial_again, destination, port, home.identity, hello), leads=True)
@@ -128,8 +128,8 @@ def _serve_files(home: HomeState, session: HostSession, hello: Hello) -> int:
         heartbeat_s=home.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True, may_tag_devices=True
     )
     arguments = FileServerArguments()
-    for kind in home.kinds:
-        arguments.update(kind.file_server_arguments(session))
+    for part in parts:
+        arguments.update(part.arguments())
     # Export the whole file system even for a chrooted process: its copy gets its root directory from the images.
     serve(
         stream,

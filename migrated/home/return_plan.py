@@ -36,25 +36,30 @@ def plan_restore(home: HomeState, back: Return, sides: list[ReturnSide], new_chi
     surveys = {one.facts.pid: one for one in home.tree.all_processes}
     present = {state.pid: read_descriptors(state.pid) for state in states}
     mark_unshared(states, present)
-    for side in sides:
-        side.prepare(present)
-    restores = {}
+    tree = []
+    shared: dict[int, dict[int, tuple[int, int]]] = {}
     for state in states:
         pid, original = state.pid, surveys[new_children.ancestors.get(state.pid, state.pid)]
-        shared = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
-        files = [file for file in state.files if file.fd not in shared]
-        process = ProcessReturn(state, original, present[pid], files, inherited, _relayed(home, back, original))
-        _match(process, sides)
+        shared[pid] = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
+        files = [file for file in state.files if file.fd not in shared[pid]]
+        tree.append(ProcessReturn(state, original, present[pid], files, inherited, _relayed(home, back, original)))
+    for side in sides:
+        side.match(tree)
+    restores = {}
+    for process in tree:
+        _keep_home_flags(process)
+        _replace_missing(process, sides)
+        pid = process.state.pid
         restores[pid] = InPlaceRestore(
             pid,
             deputies[pid],
-            state,
+            process.state,
             process.kept,
             process.injected,
             file_server_of(home),
             process.locks,
             process.mapped,
-            shared,
+            shared[pid],
         )
     ended = {pid: (deputies[pid], status) for pid, status in back.captured.zombies.items() if pid in deputies}
     followed = {pid for pid, stop_state in home.stop_states.items() if stop_state.follows_body}
@@ -68,10 +73,7 @@ def _relayed(home: HomeState, back: Return, original: Survey) -> dict[str, int]:
     return {link: fds[0] for number, link in back.captured.links.items() if (fds := numbers.get(number))}
 
 
-def _match(process: ProcessReturn, sides: list[ReturnSide]) -> None:
-    for side in sides:
-        side.match(process)
-    _keep_home_flags(process)
+def _replace_missing(process: ProcessReturn, sides: list[ReturnSide]) -> None:
     for file in process.files:
         if file.link not in process.kept and file.fd not in process.injected:
             offered = (side.replacement(process, file) for side in sides)

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from migrated.core.commit_states import State, advance, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
+from migrated.core.recall import Cause
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
 from migrated.deputy.create import Deputy
@@ -29,6 +30,7 @@ from migrated.deputy.remote_calls import close_descriptors
 from migrated.home.cancellation import Cancellation
 from migrated.home.descendants import Descendants
 from migrated.home.journal import Journal, Record
+from migrated.home.kind_contexts import KindContexts
 from migrated.home.remote_children import RemoteChildren
 from migrated.home.tree_locks import TreeLocks
 from migrated.jail.guest_records import known_guests, read_guests
@@ -36,13 +38,13 @@ from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_with_pid import unused_pid_range
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.probe.status import ProcessVanished, descendants, parent_of, read_facts
+from migrated.probe.status import ProcessVanished, descendants, parent_of
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
-from migrated.resources.interface.home import Session
-from migrated.resources.interface.home_side import HomeSide
+from migrated.resources.interface.home import JobControl, RecallJudge, Session
+from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
 from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, DescendantGone, DescendantStopped, UsageReport
@@ -85,6 +87,7 @@ class HostSession(Session):
     pages_port: int
     files_port: int
     streamed: bool = False
+    serving: KindContexts = field(default_factory=KindContexts)
 
     @property
     def is_open(self) -> bool:
@@ -110,6 +113,10 @@ class HomeState:
     channel: DeputyChannel | None = None
     relays: HomeRelays = field(default_factory=HomeRelays)
     kinds: list[HomeSide] = field(init=False)
+    holding: KindContexts = field(default_factory=KindContexts)
+    job_control: JobControl = field(init=False)
+    recall_judges: dict[Cause, RecallJudge] = field(default_factory=dict)
+    lingering: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     descendants: Descendants = field(default_factory=Descendants)
     tree_locks: TreeLocks = field(init=False)
     session: HostSession | None = None
@@ -230,23 +237,26 @@ class HomeState:
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         self.events.put_nowait(job)
 
+    def linger(self, job: Callable[[], Awaitable[None]]) -> None:
+        self.lingering.append(job)
+
     def close_in_deputies(self, numbers: Mapping[int, list[int]]) -> None:
         deputies = self.deputies
         for pid in numbers.keys() & deputies.keys():
             close_descriptors(pid, deputies[pid], numbers[pid])
 
-    def attach(self, session: HostSession) -> None:
-        """The body is about to run at `session`: accept its output."""
+    @contextlib.contextmanager
+    def switching(self, session: HostSession, move: Move | None) -> Iterator[None]:
+        """Accept the output of the body at `session`.  The context spans its start; see `HomeSide.switching`."""
         self.relays.attach(session.link.post, None if session.is_local else self.recall_needed.set)
-        session.link.updates = lambda: [one for kind in self.kinds for one in kind.updates()] if self.is_away else ()
-        for kind in self.kinds:
-            kind.attach(session)
+        with KindContexts() as contexts:
+            contexts.enter(kind.switching(session, move) for kind in self.kinds)
+            yield
 
-    def pause(self) -> None:
-        """Take no more input for the body."""
-        self.relays.pause_input()
+    async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
+        """The tree is about to be frozen, at home or on the host `source`; see `HomeSide.before_freeze`."""
         for kind in self.kinds:
-            kind.pause()
+            await kind.before_freeze(source, is_dumped=is_dumped)
 
     def resume(self) -> None:
         """The body runs: send it input."""
@@ -257,8 +267,7 @@ class HomeState:
 
     def close_resources(self) -> None:
         """Close all resources and relays, so that the body can have no more effects at home."""
-        for kind in self.kinds:
-            kind.close()
+        self.holding.close()
         self.relays.close()
         self.remote_children.close()
 
@@ -269,16 +278,17 @@ class HomeState:
 
     async def serve_lingering(self) -> None:
         """After `close_resources`: go on serving a process that has returned, as long as it needs that."""
-        await asyncio.gather(*(kind.linger() for kind in self.kinds))
+        await asyncio.gather(*(job() for job in self.lingering))
 
     async def may_stay_away(self, wanted: RecallWanted) -> bool:
         """Whether the process can stay on its host in spite of this request for a recall."""
-        return any([await kind.allows(wanted) for kind in self.kinds])
+        judge = self.recall_judges.get(wanted.cause)
+        return judge is not None and await judge.allows(wanted)
 
     def recall_failed(self, wanted: RecallWanted) -> None:
         """The process could not be brought home, and stays on its host."""
-        for kind in self.kinds:
-            kind.recall_failed(wanted)
+        if (judge := self.recall_judges.get(wanted.cause)) is not None:
+            judge.recall_failed(wanted)
 
     def descendant_gone(self, pid: int) -> None:
         """Forget a descendant whose body has been reaped on the host."""
@@ -305,14 +315,8 @@ class HomeState:
         is_parents = (forwarded.signo, forwarded.sender_pid) == (self.deputy.death_signal, self.tree.facts.ppid)
         return is_parents and self.has_new_parent()
 
-    def is_in_foreground(self) -> bool:
-        """Whether the original's group is the foreground group of its terminal now."""
-        try:
-            facts = read_facts(self.pid)
-        except ProcessVanished:
-            return False
-        # A session leader chooses the foreground group itself, so any group counts.
-        return facts.foreground_pgid == facts.pgid or (facts.sid == facts.pid and facts.foreground_pgid > 0)
+    def has_running_group(self, group: int) -> bool:
+        return self.descendants.has_group(group)
 
     def step(self, wanted: State) -> None:
         """Take one step of the commit protocol and make it durable.

@@ -10,14 +10,10 @@ import contextlib
 import signal
 from collections.abc import Iterable
 
-from migrated.core.errors import ProcessGone
-from migrated.criu.error import WANTS_TERMINAL
 from migrated.home.state import HomeState
 from migrated.linux.syscalls import queue_signal, user_siginfo
 from migrated.probe.status import state_of
 from migrated.probe.thread_activity import until_asleep
-from migrated.ptrace.seize import release_all, seize_all
-from omprotocol.reason import Reason
 
 _SI_QUEUE = -1
 
@@ -25,20 +21,6 @@ _SI_QUEUE = -1
 def stopped_of(home: HomeState) -> list[int]:
     """The PIDs that were stopped at the last survey."""
     return [one.facts.pid for one in home.tree.all_processes if one.facts.state == "T"]
-
-
-def stop_reasons(stopped: Iterable[int]) -> list[Reason]:
-    """Reasons not to dump these stopped, unfrozen processes: one was stopped by SIGTTIN or SIGTTOU.
-
-    Attaches to each briefly, because only a tracer sees the stop signal.
-    """
-    for pid in stopped:
-        with contextlib.suppress(ProcessGone):
-            held = seize_all(pid)
-            release_all(held)
-            if held[0].stop_signal in (signal.SIGTTIN, signal.SIGTTOU):
-                return [WANTS_TERMINAL]
-    return []
 
 
 def after_dump(stopped: Iterable[int]) -> None:

@@ -14,13 +14,13 @@ import signal
 
 from migrated.core.commit_states import State
 from migrated.deputy.core_dump import core_directory
-from migrated.deputy.remote_calls import give_foreground
 from migrated.home.descendants import is_ours
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
+from migrated.home.kind_contexts import KindContexts
 from migrated.home.state import Event, HomeState
 from migrated.linux.clock import now
-from migrated.probe.status import ProcessVanished, read_facts, state_of
+from migrated.probe.status import state_of
 from migrated.relay.messages import Broken, Closed, EndOfInput
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
@@ -98,7 +98,7 @@ class Supervisor:
                     return await self._guest_lost(dispatcher.why_lost)
                 self._log_waiting()
                 await self._watch_original()
-                self._close_what_the_body_closed()
+                self._poll_resources()
         finally:
             for task in (lost, killed, event):
                 if task is not None:
@@ -119,8 +119,7 @@ class Supervisor:
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
         if not self._home.descendants.members and self._home.state is State.AWAY:
-            for kind in self._home.kinds:
-                kind.killed()
+            self._ending(None).close()
         self._killed.set()
 
     def _signals(self) -> None:
@@ -131,7 +130,7 @@ class Supervisor:
         for forwarded in channel.receive():
             if is_ours(forwarded) or not self._home.pending.passes(forwarded.signo, forwarded.code):
                 continue
-            if any(kind.intercept(forwarded) for kind in self._home.kinds):
+            if self._home.job_control.intercept(forwarded):
                 continue
             for_group = forwarded.is_from_key
             if for_group and not self._home.descendants.forwards_for_group(self._home.pid):
@@ -156,7 +155,7 @@ class Supervisor:
     def _signal_remote_children(self, but: int = 0) -> None:
         for message in self._home.remote_children.signals():
             if self._home.session is not None and message.signo != but:
-                self._before_continue()
+                self._home.job_control.before_continue()
                 self._home.session.link.post(message)
 
     def _note_sigcont(self, itself: bool) -> int:
@@ -168,7 +167,7 @@ class Supervisor:
             self._turn += 1
             self._home.stop_state.continued()
             self._stopped_by_group = self._is_job_stopped = False
-        self._before_continue()
+        self._home.job_control.before_continue()
         return self._turn
 
     async def _body_event(self, event: Event, dispatcher: HomeDispatcher) -> bool:
@@ -182,10 +181,10 @@ class Supervisor:
             case BodyContinued():
                 self._home.stop_state.body(stopped=False)
             case DescendantStopped(pid=pid, stopped=stopped):
-                self._home.descendants.body_stopped(pid, self._keep_foreground, stopped=stopped)
+                self._home.descendants.body_stopped(pid, self._home.job_control.keep_foreground, stopped=stopped)
             case DescendantGone(pid=pid):
                 self._home.descendant_gone(pid)
-                self._keep_foreground()
+                self._home.job_control.keep_foreground()
             case EndOfInput(relay=number) | Broken(relay=number) | Closed(relay=number):
                 self._closed.add(number)
             case _:
@@ -201,7 +200,7 @@ class Supervisor:
         if turn < self._turn:
             return
         is_in_background = signo in _TERMINAL_STOPS and not self._stopped_by_group
-        if is_in_background and self._home.is_in_foreground() and self._home.session is not None:
+        if is_in_background and self._home.job_control.is_in_foreground() and self._home.session is not None:
             # The job stopped on a background access to the terminal, but is in the foreground by now: continue it.
             turn = self._note_sigcont(True)
             self._home.session.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
@@ -213,34 +212,15 @@ class Supervisor:
             with contextlib.suppress(ProcessLookupError):  # stop the job's other processes too
                 os.killpg(os.getpgid(self._home.pid), signo)
 
-    def _keep_foreground(self) -> bool:
-        """If the root leads its session and the foreground group is gone or stopped, make the root's group foreground.
-
-        Returns whether that was the case.
-        """
-        relay, deputy = self._home.relays.terminal, self._home.deputy
-        with contextlib.suppress(ProcessVanished):
-            facts = read_facts(self._home.pid)
-            if facts.sid != facts.pid or self._home.descendants.has_group(facts.foreground_pgid):
-                return False
-            if relay is not None and deputy is not None and (numbers := relay.numbers.get(facts.pid)):
-                give_foreground(facts.pid, deputy, numbers[0], facts.pgid)
-        return True
-
     async def _body_ended(self, event: BodyEnded, dispatcher: HomeDispatcher) -> None:
         writing = asyncio.create_task(self._home.relays.written(None), name="last output")
         killed = asyncio.create_task(self._killed.wait(), name="original killed")
         await asyncio.wait({writing, killed}, return_when=asyncio.FIRST_COMPLETED)
         writing.cancel()
         killed.cancel()
-        for kind in self._home.kinds:
-            await kind.before_exit(event)
-        for kind in self._home.kinds:
-            kind.exited(event)
-        self._home.record.ending = Ending(event.how == "exit", event.status)
-        self._home.settle(State.DEAD)
-        for kind in self._home.kinds:
-            kind.before_deputy_exit(event)
+        with self._ending(event):
+            self._home.record.ending = Ending(event.how == "exit", event.status)
+            self._home.settle(State.DEAD)
         channel = self._home.channel
         assert channel is not None
         if not event.orphans:
@@ -271,7 +251,7 @@ class Supervisor:
                         self._home.descendant_gone(event.pid)
                     elif isinstance(event, EndOfInput | Broken | Closed):
                         self._closed.add(event.relay)
-            self._close_what_the_body_closed()
+            self._poll_resources()
             self._home.descendants.poll()
             self._signal_remote_children()
         await self._home.relays.written(_LAST_OUTPUT_S)
@@ -315,8 +295,8 @@ class Supervisor:
             async with asyncio.timeout(_DEPUTY_EXIT_S):
                 await self._killed.wait()
 
-    def _close_what_the_body_closed(self) -> None:
-        """Close in the deputies what the body has closed, so that the other end of a pipe gets EOF or EPIPE."""
+    def _poll_resources(self) -> None:
+        """Close in the deputies what the body has closed, so that the other end notices, and poll the kinds."""
         assert self._home.deputy is not None
         for number in sorted(self._closed):
             relay = self._home.relays.find(number)
@@ -326,7 +306,7 @@ class Supervisor:
                 self._closed.discard(number)
                 self._home.close_in_deputies(self._home.relays.release(relay))
         for kind in self._home.kinds:
-            kind.release_closed()
+            kind.poll()
 
     async def _watch_original(self) -> None:
         """Poll for what the deputy cannot report: a SIGSTOP, a new foreground group, or its parent's death."""
@@ -341,10 +321,10 @@ class Supervisor:
             case signal.SIGTSTP if self._home.channel is not None:
                 self._home.channel.stop(signal.SIGTSTP)
         self._home.descendants.poll()
-        for kind in self._home.kinds:
-            kind.poll()
         self._signal_remote_children()
 
-    def _before_continue(self) -> None:
-        for kind in self._home.kinds:
-            kind.before_continue()
+    def _ending(self, ended: BodyEnded | None) -> KindContexts:
+        """Enter `HomeSide.ending` of all kinds."""
+        contexts = KindContexts()
+        contexts.enter(kind.ending(ended) for kind in self._home.kinds)
+        return contexts

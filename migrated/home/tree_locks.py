@@ -6,12 +6,17 @@ is moving would take it out of that shim's freezer, and it would run on between 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+import contextlib
+import time
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
 from migrated.core.reasons.staying import Why
 from migrated.deputy.process_lock import ProcessLock, ProcessLocked
 from migrated.resources.interface.errors import CannotMove
+
+_POLL_S = 0.02
 
 
 class TreeLocks:
@@ -22,13 +27,22 @@ class TreeLocks:
         self._away_dir = away_dir
         self._held: dict[int, ProcessLock] = {}
 
-    def hold(self, pids: Iterable[int], timeout_s: float = 0.0) -> None:
-        """Take the locks that are not held yet, blocking up to `timeout_s` for each.  Raises CannotMove, OSError."""
+    def hold(self, pids: Iterable[int]) -> None:
+        """Take the locks that are not held yet.  Raises CannotMove, OSError."""
         for pid in set(pids) - self._held.keys():
             try:
-                self._held[pid] = ProcessLock.take(self._away_dir / str(pid), pid, timeout_s)
+                self._held[pid] = ProcessLock.take(self._away_dir / str(pid), pid)
             except ProcessLocked:
                 raise CannotMove(self._root, [Why.CHILD_AWAY(member=pid)]) from None
+
+    async def hold_when_free(self, pids: Collection[int], timeout_s: float) -> None:
+        """Like `hold`, but wait up to `timeout_s` for the locks that others hold."""
+        deadline = time.monotonic() + timeout_s
+        while time.monotonic() < deadline:
+            with contextlib.suppress(CannotMove):
+                return self.hold(pids)
+            await asyncio.sleep(_POLL_S)
+        return self.hold(pids)
 
     def hand_over(self, pid: int) -> ProcessLock:
         """The lock of a descendant, which the caller must release.  It must be held."""

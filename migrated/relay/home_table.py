@@ -13,7 +13,7 @@ from collections.abc import Callable, Container
 
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fd_kinds import DescriptorKind
-from migrated.probe.pipe_peers import OtherEnds
+from migrated.probe.pipe_peers import OtherEnds, flags_elsewhere
 from migrated.probe.tree import Survey
 from migrated.relay.ends import Post
 from migrated.relay.home_end import HomeRelay
@@ -46,6 +46,10 @@ class HomeRelays:
         self.call_home: Callable[[], None] | None = None
         """Requests a recall of the process; None if a recall would not help."""
         self.is_paused = False
+
+    async def find_other_ends(self, found: Survey) -> None:
+        """Fill `other_ends`.  This reads the descriptors of every process, so do it before the tree is frozen."""
+        self.other_ends = await asyncio.to_thread(flags_elsewhere, found)
 
     def take(self, found: Survey) -> None:
         """Create a relay for each descriptor that the survey lists as relayed, with a copy taken from the frozen tree.

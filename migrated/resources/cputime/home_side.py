@@ -11,6 +11,7 @@ import contextlib
 import itertools
 import logging
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import AbstractContextManager
 from typing import Final
 
 from migrated.deputy.process_lock import ProcessLock
@@ -54,8 +55,8 @@ class HomeCpuTime(HomeSide):
         self._credited = accounts_for(self._pid, used).get(self._pid, Account()).total  # credited at earlier returns
         prepare.add(UsedTime(used))
 
-    def returning(self, back: Return) -> ReturnSide:
-        return _Returning(self, back)
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        return contextlib.nullcontext(_Returning(self, back))
 
     def write_accounts(self, used: Mapping[int, CpuUsage], restore: TreeRestore) -> None:
         """Write the totals `used` into the deputies being restored.  A process that has called exec is hooked again."""
@@ -64,8 +65,10 @@ class HomeCpuTime(HomeSide):
             write_account(restore.held[pid], pid, accounts[pid], may_hook=pid in restore.other_programs)
         self._credit_ancestors(accounts.get(self._pid, Account()).total)
 
-    def before_deputy_exit(self, ended: BodyEnded) -> None:
-        if self._is_carried and (counted := tree_usage(self._pid, {}).get(self._pid)) is not None:
+    @contextlib.contextmanager
+    def ending(self, ended: BodyEnded | None) -> Iterator[None]:
+        yield
+        if ended is not None and self._is_carried and (counted := tree_usage(self._pid, {}).get(self._pid)) is not None:
             self._credit_ancestors(ended.section(TotalTime).used - counted.own - counted.children)
 
     def _credit_ancestors(self, uncounted: Times) -> None:

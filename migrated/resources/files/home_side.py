@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Iterator
 from contextlib import AbstractContextManager
 
-from migrated.criu.dump import DumpRequest
 from migrated.images.ghost_files import ghost_directories
 from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
@@ -19,11 +18,11 @@ from migrated.resources.files.messages import FilePlan, OffsetMoved
 from migrated.resources.files.renamed import Names, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
+from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Images, Move
+from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
-from migrated.wire.messages import BodyEnded, Message, Prepare
-from migrated.wire.relay_spec import RelaySpec
+from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
 
 
 class HomeFiles(HomeSide):
@@ -34,70 +33,57 @@ class HomeFiles(HomeSide):
         self._files = SharedFiles(home.pid, home.run_dir)
         self._kernel = KernelFiles(home.pid)
         self._names_before: Names = set()
-        self._images: Images = {}
-        self._handed: list[RelaySpec] = []
         self._ghosts: dict[Session, list[str]] = {}
         """Directories that a restore creates at home for a moment, to open deleted files in them."""
 
-    async def before_freeze(self) -> None:
-        self._kernel.note_ignored(self.home.tree)
+    async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
+        if source is None:
+            self._kernel.note_ignored(self.home.tree)
+        elif is_dumped:
+            self._names_before = self._names(source)
 
-    def take(self, freezer: Freezer) -> None:
-        self._files.take(self.home.tree, self.home.user)
-        self._kernel.take(self.home.tree)
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
+        with contextlib.closing(self._kernel), contextlib.closing(self._files):
+            self._files.take(self.home.tree, self.home.user)
+            self._kernel.take(self.home.tree)
+            yield
 
-    def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
-        self._names_before = self._names(None)
-        return contextlib.nullcontext()
-
-    async def settle(self, move: Move | None) -> None:
-        if move is not None:
-            self._names_before = self._names(move.source)
-
-    def file_server_arguments(self, session: Session) -> FileServerArguments:
-        return {"common": self._files.for_server(), "kernel_files": self._kernel.for_server()}
-
-    def edit_images(self, images: Images, move: Move) -> Images:
-        if move.source is None:
-            images = self._files.rewrite_paths_from_home(images)
-        else:
-            if move.source.file_server is not None:
-                self._files.reselect_deleted(move.source.file_server.pid, self.home.user)
-            else:
-                self._kernel.take_from_local_guest(self.home.local_pids())
-            images = self._files.rewrite_paths(images)
-        self._ghosts[move.target] = ghost_directories(images)
-        self._images, self._handed = images, []
-        images = self._kernel.with_aliases(images)
-        if not move.target.has_file_server:
-            images, self._handed = self._files.pass_to_local_guest(images)
-            images, kernel_files = self._kernel.pass_to_local_guest(images)
-            self._handed += kernel_files
-        return images
-
-    def describe(self, prepare: Prepare, move: Move) -> None:
-        files, dumped = self._files, move.dumped
-        tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
-        file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
-        prepare.add(FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems))
-        prepare.relays.extend(self._handed)
-
-    def verify(self, move: Move) -> None:
-        images, self._images = self._images, {}
-        check_names(self.home.pid, self._names(move.source) - self._names_before, images)
-
-    def close_session(self, session: Session) -> None:
+    @contextlib.contextmanager
+    def serving(self, session: Session) -> Iterator[FileServerPart | None]:
+        yield FileServerPart(lambda: {"common": self._files.for_server(), "kernel_files": self._kernel.for_server()})
         for directory in reversed(self._ghosts.pop(session, [])):
             # Only an interrupted restore leaves one behind.  Act as the user: another node may have chosen the path.
             with contextlib.suppress(OSError), acting_as(self.home.user):
                 os.rmdir(directory)
 
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if move.source is None:
+            prepare.add(self._plan(None))
+            self._names_before = self._names(None)
+
+    @contextlib.contextmanager
+    def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
+        images = self._with_paths_for_target(move)
+        self._ghosts[move.target] = ghost_directories(images)
+        move.images = self._kernel.with_aliases(images)
+        if not move.target.has_file_server:
+            move.images, shared_files = self._files.pass_to_local_guest(move.images)
+            move.images, kernel_files = self._kernel.pass_to_local_guest(move.images)
+            prepare.relays += [*shared_files, *kernel_files]
+        if move.source is not None:
+            prepare.add(self._plan(move.dumped))
+        yield
+        check_names(self.home.pid, self._names(move.source) - self._names_before, images)
+
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
+        session.link.updates = lambda: self._files.offsets.changes() if self.home.is_away else ()
+        yield
+
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, OffsetMoved)
         self._files.offsets.apply(message)
-
-    def updates(self) -> Iterable[Message]:
-        return self._files.offsets.changes()
 
     def poll(self) -> None:
         session = self.home.session
@@ -105,16 +91,30 @@ class HomeFiles(HomeSide):
         if is_on_a_host and self._kernel.is_recall_due(now()):
             self.home.recall_needed.set()
 
-    def returning(self, back: Return) -> ReturnSide:
-        return ReturningFiles(self.home, back, self._files, self._kernel)
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        return contextlib.closing(ReturningFiles(self.home, back, self._files, self._kernel))
 
-    def exited(self, ended: BodyEnded) -> None:
-        apply_final_offsets(self.home.tree, self._files, ended.offsets)
-        self._files.close()  # or the parent could not execute a file that it has written
+    @contextlib.contextmanager
+    def ending(self, ended: BodyEnded | None) -> Iterator[None]:
+        if ended is not None:
+            apply_final_offsets(self.home.tree, self._files, ended.offsets)
+            self._files.close()  # or the parent could not execute a file that it has written
+        yield
 
-    def close(self) -> None:
-        self._files.close()
-        self._kernel.close()
+    def _with_paths_for_target(self, move: Move) -> Images:
+        if move.source is None:
+            return self._files.rewrite_paths_from_home(move.images)
+        if move.source.file_server is not None:
+            self._files.reselect_deleted(move.source.file_server.pid, self.home.user)
+        else:
+            self._kernel.take_from_local_guest(self.home.local_pids())
+        return self._files.rewrite_paths(move.images)
+
+    def _plan(self, dumped: Dumped | None) -> FilePlan:
+        files = self._files
+        tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
+        file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
+        return FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems)
 
     def _names(self, source: Session | None) -> Names:
         """The files that the tree has open or mapped, by the names that they have at home now."""

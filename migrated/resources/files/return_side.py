@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.final_offsets import merged_offset
@@ -9,7 +11,6 @@ from migrated.resources.files.kernel_files import KernelFiles, is_alias
 from migrated.resources.files.messages import MemoryFiles
 from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
-from migrated.resources.interface.check import Tables
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
@@ -21,25 +22,24 @@ class ReturningFiles(ReturnSide):
         self._kernel = kernel
         self._server = back.source.file_server.pid if back.source.file_server is not None else None
         self._nameless: DeletedFiles | None = None
-        self._inodes: dict[int, int] = {}
+        self._inodes: dict[tuple[int, int], int] = {}
         if self._server is not None:
             update_paths(home.pid, self._server, back.states)
 
-    def prepare(self, present: Tables) -> None:
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
         memfds = self.back.captured.section(MemoryFiles).own_memory
         self._nameless = DeletedFiles(self.home.pid, self._server, self.back.states, memfds)
-
-    def match(self, process: ProcessReturn) -> None:
-        assert self._nameless is not None
-        process.injected |= self._shared.logs_to_inject(process.files)
-        self._keep_home_offsets(process)
-        process.injected |= self._kernel.to_inject(process.files)
-        process.state.mappings, process.mapped = self._nameless.rename(process.state)
-        self._inodes = {entry.fd: entry.inode for entry in process.present}
+        for process in tree:
+            process.injected |= self._shared.logs_to_inject(process.files)
+            self._keep_home_offsets(process)
+            process.injected |= self._kernel.to_inject(process.files)
+            process.state.mappings, process.mapped = self._nameless.rename(process.state)
+        self._inodes = {(one.state.pid, entry.fd): entry.inode for one in tree for entry in one.present}
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._nameless is not None
-        return self._nameless.descriptor_for(file) if self._inodes.get(file.fd) != file.inode else None
+        is_in_deputy = self._inodes.get((process.state.pid, file.fd)) == file.inode
+        return None if is_in_deputy else self._nameless.descriptor_for(file)
 
     def close(self) -> None:
         if self._nameless is not None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection
+from contextlib import AbstractContextManager
 from typing import Final
 
 from migrated.core.devices import Identities, KnownDevices
@@ -15,7 +17,6 @@ from migrated.resources.identity.messages import SeenDevices
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import Prepare
-from omprotocol.reason import Reason
 
 _REMEMBERS_DEVICES: Final = WhyNotBack.HOST_DEVICE_NUMBERS()
 """Possible only after a stay with a guest shim that knows no tags."""
@@ -29,15 +30,14 @@ class HomeIdentity(HomeSide):
             devices = KnownDevices(devices_of_mounts(self.home.pid), devices.instead)
         prepare.add(SeenDevices(devices))
 
-    def returning(self, back: Return) -> ReturnSide:
-        return _Returning(self.home, back)
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        devices = back.captured.section(SeenDevices).devices
+        if devices is not None and devices.instead:
+            back.reasons.append(_REMEMBERS_DEVICES)
+        return contextlib.nullcontext(_Returning(self.home, back))
 
 
 class _Returning(ReturnSide):
-    def reasons(self) -> list[Reason]:
-        devices = self.back.captured.section(SeenDevices).devices
-        return [_REMEMBERS_DEVICES] if devices is not None and devices.instead else []
-
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         for tracee in restore.held.values():
             update_table(tracee, Identities())

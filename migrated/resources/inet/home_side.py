@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Iterator
+
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.ipv6 import has_ipv6
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.inet.addresses import Addresses
@@ -11,6 +15,7 @@ from migrated.resources.inet.messages import (
     CheckPort,
     ChoosePort,
     Frame,
+    IdleSockets,
     InternalConnections,
     NetworkPlan,
     NotAccepted,
@@ -29,7 +34,7 @@ from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
-from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
+from migrated.wire.messages import BodyEnded, Message, Prepare
 
 
 class HomeInet(HomeSide):
@@ -40,14 +45,21 @@ class HomeInet(HomeSide):
         self._network = HomeNetwork()
         self._addresses = Addresses({}, {})
 
-    async def before_freeze(self) -> None:
-        self._addresses = home_addresses()
+    async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
+        if source is None:
+            self._addresses = home_addresses()
+        else:
+            self._network.pause_input()
+            await self._network.settled()
 
-    def take(self, freezer: Freezer) -> None:
-        if reasons := uncarried_reasons(self.home.pids):
-            raise CannotMove(self.home.pid, reasons)
-        self._network.keep(take_sockets(self.home.tree))
-        self._addresses.shared = self._network.shared
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
+        with contextlib.closing(self._network):
+            if reasons := uncarried_reasons(self.home.pids):
+                raise CannotMove(self.home.pid, reasons)
+            self._network.keep(take_sockets(self.home.tree))
+            self._addresses.shared = self._network.shared
+            yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.dumped is None:
@@ -59,8 +71,12 @@ class HomeInet(HomeSide):
         prepare.add(NetworkPlan(self._addresses))
         prepare.jail["has_ipv6"] = has_ipv6()
 
-    def attach(self, session: Session) -> None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
+        dumped = None if move is None else move.dumped
+        self._network.deliver_again([] if dumped is None else dumped.section(UnreadDatagrams).datagrams)
         self._network.attach(self.home.user, session.link)
+        yield
 
     def resume(self) -> None:
         self._network.resume()
@@ -81,31 +97,23 @@ class HomeInet(HomeSide):
                 is_taken = self._network.is_taken(protocol, address, options)
                 session.link.post(PortReply(number, 0 if is_taken else address[1]))
 
-    def release_closed(self) -> None:
+    def poll(self) -> None:
         for kept in self._network.take_closed():
             self.home.close_in_deputies(kept.numbers)
 
-    def pause(self) -> None:
-        self._network.pause_input()
+    @contextlib.contextmanager
+    def returning(self, back: Return) -> Iterator[ReturnSide]:
+        if calls := back.captured.section(IdleSockets).calls:
+            back.reasons.append(WhyNotBack.UNACCEPTED(count=calls))
+        yield ReturningInet(self.home, back, self._network)
+        if back.is_home:
+            self._network.close()  # or killing the body would close the connections at home
 
-    async def settle(self, move: Move | None) -> None:
-        await self._network.settled()
-
-    def detach(self, dumped: Dumped | None) -> None:
-        self._network.deliver_again(dumped.section(UnreadDatagrams).datagrams if dumped is not None else [])
-
-    def returning(self, back: Return) -> ReturnSide:
-        return ReturningInet(self.home, back, self._network)
-
-    def killed(self) -> None:
-        self._network.free_ports()
-
-    def before_deputy_exit(self, ended: BodyEnded) -> None:
-        if not ended.orphans:
+    @contextlib.contextmanager
+    def ending(self, ended: BodyEnded | None) -> Iterator[None]:
+        yield
+        if ended is None or not ended.orphans:
             self._network.free_ports()
 
     async def flush(self) -> None:
         await self._network.flush()
-
-    def close(self) -> None:
-        self._network.close()

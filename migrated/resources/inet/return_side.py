@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Sequence
 
 from migrated.core.ip_packets import UDP
-from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.socket_state import REFUSED
 from migrated.ptrace.process_state import OpenFile
@@ -18,7 +18,6 @@ from migrated.resources.inet.refused_connects import provoke_refusal
 from migrated.resources.inet.user_sockets import resend_datagrams
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
-from omprotocol.reason import Reason
 
 
 class ReturningInet(ReturnSide):
@@ -30,10 +29,11 @@ class ReturningInet(ReturnSide):
         self._inherited: list[tuple[InheritedSocket, OpenFile]] = []
         self._opened_away: list[tuple[socket.socket, OpenFile]] = []
 
-    def reasons(self) -> list[Reason]:
-        return [WhyNotBack.UNACCEPTED(count=self._idle.calls)] if self._idle.calls else []
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
+        for process in tree:
+            self._match_inherited(process)
 
-    def match(self, process: ProcessReturn) -> None:
+    def _match_inherited(self, process: ProcessReturn) -> None:
         pid = process.original.facts.pid
         for file in process.state.files:
             idle = self._idle.sockets.get(file.link)
@@ -74,9 +74,6 @@ class ReturningInet(ReturnSide):
         resend_datagrams(
             self.back.captured.section(UnreadDatagrams).datagrams
         )  # before the process can read later ones
-
-    def finish(self) -> None:
-        self._network.close()  # or killing the body would close the connections at home
 
 
 def _is_6_only(options: list[Option]) -> list[bytes]:

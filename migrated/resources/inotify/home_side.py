@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-import socket
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from functools import partial
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.clock import now
@@ -17,10 +19,11 @@ from migrated.ptrace.freezer import Freezer
 from migrated.resources.inotify.guest_side import WATCHES_AS_LOCAL_GUEST
 from migrated.resources.inotify.overflow import queue_overflow
 from migrated.resources.interface.errors import CannotMove, Stays
+from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Move
+from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
-from omprotocol.reason import Reason
+from migrated.wire.messages import Prepare
 from omprotocol.timeouts import scaled
 
 _RECALL_PAUSE_S = 2.0
@@ -37,25 +40,33 @@ class HomeInotify(HomeSide):
         self._states: dict[Session | None, ReplayState] = {}
         self._recalled_s: list[float] = []
 
-    def take(self, freezer: Freezer) -> None:
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
         pids = [one.facts.pid for one in self.home.tree.all_processes]
         if other := _other_holder(pids):  # the replay would take that process's events
             raise CannotMove(self.home.pid, [Why.SHARED_INOTIFY(other=other)])
         self.backlog = InotifyBacklog.take(pids)
+        yield
+        self.backlog.close()
+        self._recalled_s.clear()
 
-    def open_session(self, session: Session) -> list[socket.socket]:
+    @contextlib.contextmanager
+    def serving(self, session: Session) -> Iterator[FileServerPart | None]:
         if session.has_file_server:
             self._states[session] = ReplayState()
-        return []
+        yield FileServerPart(partial(self._for_server, session))
+        self._states.pop(session, None)
 
-    def file_server_arguments(self, session: Session) -> FileServerArguments:
+    def _for_server(self, session: Session) -> FileServerArguments:
         if self.home.local_pids():  # a local guest leaves only without inotify instances
             return {}
         backlog = InotifyBacklog.take([self.home.pid, *descendants(self.home.pid)])
         backlog.state = self._states[session]
         return {"old_events": backlog}
 
-    def verify(self, move: Move) -> None:
+    @contextlib.contextmanager
+    def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
+        yield
         if (state := self._states.get(move.source)) is not None:
             state.is_stopped = True
             if (state.needs_recall or state.has_only_copy) and not move.target.is_local:
@@ -65,14 +76,13 @@ class HomeInotify(HomeSide):
         if (state := self._states.get(self.home.session)) is not None:
             state.is_stopped = False
 
-    def close_session(self, session: Session) -> None:
-        self._states.pop(session, None)
-
     def poll(self) -> None:
+        if not self.home.is_away:
+            return
         session = self.home.session
         self.backlog.look(now(), is_served=session is None or session.has_file_server)
         state = self._states.get(session)
-        if state is None or not state.needs_recall or not self.home.is_away:
+        if state is None or not state.needs_recall:
             return
         if not self._recalled_s or now() >= self._recalled_s[-1] + _RECALL_PAUSE_S:
             self._recalled_s[1:] = [now()]
@@ -80,12 +90,13 @@ class HomeInotify(HomeSide):
                 state.lose()
             self.home.recall_needed.set()
 
-    def returning(self, back: Return) -> ReturnSide:
-        return _Returning(self.home, back, self.backlog, self._states.get(back.source))
-
-    def close(self) -> None:
-        self.backlog.close()
-        self._recalled_s.clear()
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        state = self._states.get(back.source)
+        if state is not None:
+            state.is_stopped = True
+        elif any(file.link == INOTIFY_LINK for body in back.states for file in body.files):
+            back.reasons.append(WATCHES_AS_LOCAL_GUEST)
+        return contextlib.nullcontext(_Returning(self.home, back, self.backlog, state))
 
 
 class _Returning(ReturnSide):
@@ -95,19 +106,12 @@ class _Returning(ReturnSide):
         super().__init__(home, back)
         self._backlog = backlog
         self._state = state
-        if state is not None:
-            state.is_stopped = True
 
-    def reasons(self) -> list[Reason]:
-        watches = any(file.link == INOTIFY_LINK for state in self.back.states for file in state.files)
-        return [WATCHES_AS_LOCAL_GUEST] if watches and self._state is None else []
-
-    def match(self, process: ProcessReturn) -> None:
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
         """A watch ends with its file, and only home's kernel knows of that for certain."""
         if self._state is None or not self._state.needs_recall:
             return
-        pid = process.state.pid
-        for file in process.files:
+        for pid, file in ((process.state.pid, file) for process in tree for file in process.files):
             if file.link == INOTIFY_LINK and file.fd in inotify_descriptors(pid):
                 lines = fdinfo_lines(pid, file.fd)
                 file.details = sorted(detail_of(line) for line in lines if line.startswith("inotify "))

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from migrated.core.recall import Cause
+from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
@@ -15,6 +17,7 @@ from migrated.probe.tree import Survey
 from migrated.relay.home_table import HomeRelays
 from migrated.wire.link import Link
 from migrated.wire.recall_messages import RecallWanted
+from omprotocol.reason import Reason
 
 
 @dataclass(eq=False)
@@ -31,8 +34,47 @@ class Session:
     file_server: Child | None = field(default=None, init=False)
 
 
+class JobControl(Protocol):
+    """Decides whether the tree is a foreground job.  A process has one controlling terminal, so one kind has this."""
+
+    @property
+    def device(self) -> str:
+        """The path of the device that is relayed for the job; empty if there is none."""
+
+    def stop_reasons(self, stopped: Iterable[int]) -> list[Reason]:
+        """Reasons not to dump these stopped, unfrozen originals."""
+
+    def is_in_foreground(self) -> bool:
+        """Whether the root's process group is in the foreground now."""
+
+    def keep_foreground(self) -> bool:
+        """If the root leads its session and the foreground group is gone or stopped, make the root's group foreground.
+
+        Returns whether that was the case.
+        """
+
+    def intercept(self, signal: ForwardedSignal) -> bool:
+        """A signal has reached the root's deputy.  True if it is dealt with, and not to be forwarded."""
+
+    def before_continue(self) -> None:
+        """A signal that may continue a stopped body is about to be forwarded."""
+
+
+class RecallJudge(Protocol):
+    """Decides the requests for a recall that have one cause."""
+
+    async def allows(self, wanted: RecallWanted) -> bool:
+        """Whether the kind makes sure that the process can stay on its host in spite of this request."""
+
+    def recall_failed(self, wanted: RecallWanted) -> None:
+        """The process could not be brought home, and stays on its host."""
+
+
 class Home(Protocol):
-    """What a kind may use of the home shim."""
+    """What a kind may use of the home shim.  A kind's constructor sets `job_control` or adds to `recall_judges`."""
+
+    job_control: JobControl
+    recall_judges: dict[Cause, RecallJudge]
 
     @property
     def pid(self) -> int:
@@ -97,8 +139,8 @@ class Home(Protocol):
     def local_pids(self) -> list[int]:
         """The processes of a local guest, by their PIDs on this machine."""
 
-    def is_in_foreground(self) -> bool:
-        """Whether the tree's process group is in the foreground of its controlling terminal."""
+    def has_running_group(self, group: int) -> bool:
+        """Whether the root, or a descendant that is not stopped, is in this process group at home."""
 
     def own_pids(self) -> set[int]:
         """The processes that, with their descendants, act for the tree at home: its deputies and shims."""
@@ -108,6 +150,9 @@ class Home(Protocol):
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         """Run `job` in sequence with the body's stops and its exit.  If a move interrupts it, it is run again."""
+
+    def linger(self, job: Callable[[], Awaitable[None]]) -> None:
+        """Run `job` for a process that has returned, once everything else is closed.  The shim exits after it."""
 
     def close_in_deputies(self, numbers: Mapping[int, list[int]]) -> None:
         """Close these descriptors, given by PID, in the deputies."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from migrated.deputy.taken_locks import TakenLock
@@ -10,7 +10,6 @@ from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.fds import Descriptor
 from migrated.probe.tree import Survey
 from migrated.ptrace.process_state import BodyState, OpenFile
-from migrated.resources.interface.check import Tables
 from migrated.resources.interface.home import Home, Session
 from migrated.wire.messages import Captured
 from omprotocol.reason import Reason
@@ -20,15 +19,16 @@ from omprotocol.reason import Reason
 class Return:
     """One return in place.  `states`: the captured state of each process, the root's first.
 
-    For the report of the move, the kinds set `is_fed` if the shim must go on copying input into a pipe, and `terminal`
-    to the path of the process's terminal.
+    `reasons`: why the tree cannot be restored in place.  `is_home` is set once the process runs at home.  A kind sets
+    `needs_shim` if the shim must go on supplying the process's input.
     """
 
     source: Session
     captured: Captured
     states: list[BodyState]
-    is_fed: bool = False
-    terminal: str = ""
+    reasons: list[Reason] = field(default_factory=list)
+    is_home: bool = False
+    needs_shim: bool = False
 
 
 @dataclass
@@ -55,21 +55,14 @@ class ProcessReturn:
 
 
 class ReturnSide:
-    """A kind's part in one return in place.  The hooks are called in this order; until `finish` it can still fail."""
+    """A kind's part in one return in place.  The hooks are called in this order, and each may fail."""
 
     def __init__(self, home: Home, back: Return) -> None:
         self.home = home
         self.back = back
 
-    def reasons(self) -> list[Reason]:
-        """Why the tree cannot be restored in place.  Changes nothing."""
-        return []
-
-    def prepare(self, present: Tables) -> None:
-        """Every process has a deputy now: create what `replacement` will need."""
-
-    def match(self, process: ProcessReturn) -> None:
-        """Record in `process` which descriptors its deputy still has, and anything else that this kind restores."""
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
+        """Every process has a deputy: record which descriptors that still has, and what else this kind restores."""
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         """The shim's descriptor to inject for `file`; None leaves it to the kinds that follow."""
@@ -83,9 +76,3 @@ class ReturnSide:
 
     def requeue(self) -> None:
         """Put unread input back into home's sockets and terminal.  Called late, since it cannot always be undone."""
-
-    def finish(self) -> None:
-        """The process runs at home, and the body is about to be killed.  Must not fail."""
-
-    def close(self) -> None:
-        """Release the shim's own descriptors, whatever the outcome."""

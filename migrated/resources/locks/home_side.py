@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
-import socket
 import time
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -20,14 +21,14 @@ from migrated.images.open_files import DumpedFile, opened_files
 from migrated.images.seccomp import NAME as OWN_FILTERS
 from migrated.inplace.shared_descriptions import with_first_holder
 from migrated.resources.interface.errors import Pinned
+from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Images, Move
+from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
 from migrated.resources.locks.messages import LocksAtHome
 from migrated.resources.locks.session_locks import Phase, SessionLocks
-from migrated.wire.messages import BodyEnded, Prepare
-from omprotocol.reason import Reason
+from migrated.wire.messages import BodyEnded, Message, Prepare
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -48,6 +49,8 @@ class HoldsLock(Pinned):
 
 
 class HomeFileLocks(HomeSide):
+    handles = (BodyEnded,)
+
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self.sessions: dict[Session | None, SessionLocks] = {}
@@ -56,16 +59,24 @@ class HomeFileLocks(HomeSide):
         self._superseded: list[FileLock] = []
         """The deputies' read locks that an arriving local guest takes too."""
 
-    def open_session(self, session: Session) -> list[socket.socket]:
-        if not session.has_file_server:
-            return []
-        self.sessions[session] = locks = SessionLocks(lambda: self.home.deputies, self.home.mark_effect)
-        return [locks.server_end]
+    @contextlib.contextmanager
+    def serving(self, session: Session) -> Iterator[FileServerPart | None]:
+        if session.has_file_server:
+            self.sessions[session] = locks = SessionLocks(lambda: self.home.deputies, self.home.mark_effect)
+            yield FileServerPart(lambda: {"locks": locks.for_server()}, [locks.server_end])
+            self.sessions.pop(session).close()
+        else:
+            yield None
+        self._end_handover()
 
-    def file_server_arguments(self, session: Session) -> FileServerArguments:
-        return {"locks": self.sessions[session].for_server()}
+    @contextlib.contextmanager
+    def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
+        move.images = self._with_locks(move.images, move)
+        if self._for_local_guest:
+            prepare.add(LocksAtHome(os.getpid(), [(one.lock, one.fd) for one in self._for_local_guest]))
+        yield
 
-    def edit_images(self, images: Images, move: Move) -> Images:
+    def _with_locks(self, images: Images, move: Move) -> Images:
         """Add the deputies' locks and those taken while away.
 
         A local guest that holds a lock cannot leave again, so it is given locks only in a recall.
@@ -88,14 +99,13 @@ class HomeFileLocks(HomeSide):
             target.bring(taken)
         return with_file_locks(images, [*locks, *(one.lock for one in taken)])
 
-    def describe(self, prepare: Prepare, move: Move) -> None:
-        if self._for_local_guest:
-            prepare.add(LocksAtHome(os.getpid(), [(one.lock, one.fd) for one in self._for_local_guest]))
-
-    def committed(self, move: Move) -> None:
-        self.enter(move.target, Phase.HELD_UP if move.source is None else Phase.RUNNING)
-
-    def taken_over(self, move: Move) -> None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
+        if move is None:
+            yield
+            return
+        self.enter(session, Phase.HELD_UP if move.source is None else Phase.RUNNING)
+        yield
         self.enter(move.source, Phase.OVER)
         for lock in self._superseded:
             try:
@@ -109,24 +119,33 @@ class HomeFileLocks(HomeSide):
             if locks.phase is Phase.HELD_UP:
                 locks.enter(Phase.RUNNING)
 
-    def close_session(self, session: Session) -> None:
-        if (locks := self.sessions.pop(session, None)) is not None:
-            locks.close()
-        self._end_handover()
-
     def _end_handover(self) -> None:
         close_taken_locks(self._for_local_guest)
         self._for_local_guest, self._superseded = [], []
 
-    def returning(self, back: Return) -> ReturnSide:
-        return _Returning(self, back)
+    @contextlib.contextmanager
+    def returning(self, back: Return) -> Iterator[ReturnSide]:
+        side = _Returning(self, back)
+        try:
+            if self.has_local_lock():
+                back.reasons.append(WhyNotBack.LOCK_AS_LOCAL_GUEST())
+            yield side
+            if back.is_home:
+                self.enter(back.source, Phase.OVER)
+        finally:
+            close_taken_locks(side.taken)
 
-    async def before_exit(self, ended: BodyEnded) -> None:
+    def handle(self, message: Message, session: Session) -> None:
+        assert isinstance(message, BodyEnded)
+        if not message.orphans:
+            self.home.defer(self._before_exit)
+
+    async def _before_exit(self) -> None:
         """Wait, with a timeout, until the locks taken while away are released.
 
         The parent may want them as soon as its wait(2) returns.
         """
-        if not ended.orphans and (locks := self.sessions.get(self.home.session)) is not None:
+        if (locks := self.sessions.get(self.home.session)) is not None:
             await locks.until_remote_locks_released(_RELEASE_TIMEOUT_S)
 
     def enter(self, session: Session | None, phase: Phase) -> None:
@@ -167,8 +186,7 @@ class _Returning(ReturnSide):
 
     def __init__(self, side: HomeFileLocks, back: Return) -> None:
         super().__init__(side.home, back)
-        self._side = side
-        self._taken: list[TakenLock] = []
+        self.taken: list[TakenLock] = []
         if back.source.file_server is None:
             return
         opened = {
@@ -183,17 +201,9 @@ class _Returning(ReturnSide):
         if taken is None or not (all(lock.fits_process for lock in taken) or can_stop_competitors()):
             close_taken_locks(taken or [])
             raise HoldsLock(side, back.source.node)
-        self._taken = taken
+        self.taken = taken
 
-    def reasons(self) -> list[Reason]:
-        return [WhyNotBack.LOCK_AS_LOCAL_GUEST()] if self._side.has_local_lock() else []
-
-    def match(self, process: ProcessReturn) -> None:
-        locks = (with_first_holder(one, process.inherited) for one in self._taken)
-        process.locks += [one for one in locks if one.lock.pid == process.state.pid]
-
-    def finish(self) -> None:
-        self._side.enter(self.back.source, Phase.OVER)
-
-    def close(self) -> None:
-        close_taken_locks(self._taken)
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
+        for process in tree:
+            locks = (with_first_holder(one, process.inherited) for one in self.taken)
+            process.locks += [one for one in locks if one.lock.pid == process.state.pid]

@@ -7,23 +7,26 @@ has open whatever the body has open or mapped, so no name from the host is resol
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.linux.clock import now
 from migrated.probe.file_users import FileKey, has_other_user, is_below_mfs, mapped_files, open_files, opened_by
+from migrated.ptrace.freezer import Freezer
 from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.home_side import HomeSide, Images, Move
+from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.mappings.open_watch import OpenWatch, WatchedFile
 from migrated.resources.mappings.outside_writers import data_files, written_outside
-from migrated.wire.messages import BodyEnded, Message
+from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.recall_messages import FreezePending, RecallWanted
 from omprotocol.reason import Reason
 
@@ -40,6 +43,8 @@ BELOW_MFS: Final = Why.MAPPED_BELOW_MFS()
 
 
 class HomeMappings(HomeSide):
+    """Also the RecallJudge for the recalls that a mapping causes."""
+
     handles = (FreezePending,)
 
     def __init__(self, home: Home) -> None:
@@ -56,13 +61,33 @@ class HomeMappings(HomeSide):
         self._search: asyncio.Task[None] | None = None
         self._written_outside = ""
         """A file that the body reads, and another process has mapped writable."""
+        home.recall_judges |= {Cause.MAPPING: self, Cause.MAPPED: self}
 
-    async def before_freeze(self) -> None:
+    async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
+        if source is not None:
+            return
         pids = set(self.home.pids) | {one.facts.pid for one in self.home.tree.all_processes}
         if name := await asyncio.to_thread(lambda: written_outside(data_files(pids), pids)):
             raise CannotMove(self.home.pid, [Why.MAPPED_BY_OTHER(path=name)])
 
-    def edit_images(self, images: Images, move: Move) -> Images:
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
+        yield
+        self.close()
+
+    @contextlib.contextmanager
+    def serving(self, session: Session) -> Iterator[FileServerPart | None]:
+        yield None
+        if session is self._departing:
+            self.close()
+
+    @contextlib.contextmanager
+    def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
+        self._watch_mapped(move)
+        yield
+        self._refuse_shared(move)
+
+    def _watch_mapped(self, move: Move) -> None:
         """The tree is frozen.  If it has had home's own pages until now, note from here on who opens its files."""
         if move.target.has_file_server and (move.source is None or not move.source.has_file_server):
             self._departing = move.target
@@ -74,9 +99,8 @@ class HomeMappings(HomeSide):
                 except OSError as error:
                     self._unwatched[file] = Why.MAPPING_UNWATCHED(path=one.name, error=str(error))
         self._update_own()
-        return images
 
-    def verify(self, move: Move) -> None:
+    def _refuse_shared(self, move: Move) -> None:
         """Only what the copy has opened matters: not the semaphores that stay at home, nor files that are copied."""
         if move.target is not self._departing or not (self._files or self._unwatched):
             return
@@ -90,16 +114,16 @@ class HomeMappings(HomeSide):
             if not watched.is_checked:
                 raise CannotMove(self.home.pid, [Why.SHARED_MEMORY()])
 
-    def taken_over(self, move: Move) -> None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
+        yield
+        if move is None:
+            return
         self._departing, self._session = None, move.target
         self._stop_search()
         if move.target.file_server is not None:
             self._search = asyncio.create_task(self._search_writers(move.target.file_server.pid), name="writers")
         if not move.target.has_file_server:
-            self.close()
-
-    def close_session(self, session: Session) -> None:
-        if session is self._departing:
             self.close()
 
     def resume(self) -> None:
@@ -109,7 +133,7 @@ class HomeMappings(HomeSide):
         if self.watch is not None and session is self._session:
             self.watch.freezing_until = now() + _FREEZING_S
 
-    def release_closed(self) -> None:
+    def poll(self) -> None:
         if self.watch is not None and self._departing is None:
             self._update_own()
             self._ask_for_recall()
@@ -121,9 +145,7 @@ class HomeMappings(HomeSide):
             server = None if self._session is None else self._session.file_server
             files = {} if server is None else await asyncio.to_thread(opened_by, server.pid, wanted.inode)
             return bool(files) and all([await self._may_map(file, link, wanted) for file, link in files.items()])
-        if wanted.cause is not Cause.MAPPED:
-            return False
-        if wanted.tid:  # a host of release 0.2.0 reports the mappings that arrived, which `verify` has checked
+        if wanted.tid:  # a host of release 0.2.0 reports the mappings that arrived, which `restoring` has checked
             return True
         await asyncio.sleep(_CLOSING_S)
         self._sweep()
@@ -139,11 +161,22 @@ class HomeMappings(HomeSide):
             for file in self._files:
                 self._watching().fail_waits(file)
 
-    def returning(self, back: Return) -> ReturnSide:
-        return _Returning(self, back)
+    @contextlib.contextmanager
+    def returning(self, back: Return) -> Iterator[ReturnSide]:
+        if self.watch is not None:
+            self.watch.is_flushed = True
+        try:
+            yield ReturnSide(self.home, back)
+        finally:
+            if back.is_home:
+                self.close()
+            elif self.watch is not None:
+                self.watch.is_flushed = False
 
-    def before_deputy_exit(self, ended: BodyEnded) -> None:
-        if not ended.orphans:
+    @contextlib.contextmanager
+    def ending(self, ended: BodyEnded | None) -> Iterator[None]:
+        yield
+        if ended is not None and not ended.orphans:
             self.close()
 
     async def flush(self) -> None:
@@ -227,18 +260,3 @@ def _timed_search(server: int, own: Collection[int]) -> tuple[str, float]:
 
 def _opened_in(session: Session) -> Collection[FileKey]:
     return () if session.file_server is None else open_files(session.file_server.pid)
-
-
-class _Returning(ReturnSide):
-    def __init__(self, side: HomeMappings, back: Return) -> None:
-        super().__init__(side.home, back)
-        self._side = side
-        if side.watch is not None:
-            side.watch.is_flushed = True
-
-    def finish(self) -> None:
-        self._side.close()
-
-    def close(self) -> None:
-        if self._side.watch is not None:
-            self._side.watch.is_flushed = False

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from functools import partial
 
-from migrated.criu.dump import DumpRequest
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.probe.tree import PIPES
 from migrated.ptrace.freezer import Freezer
 from migrated.relay.messages import Broken, PipeResized
@@ -15,13 +16,14 @@ from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import packet_pipes_at_home, without_packet_mode
 from migrated.relay.reopen import reopen_nonblocking
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.home_side import HomeSide, Images, Move
+from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.pipes.fifo_home import HomeFifos
 from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import copied_fifos, discard_contents
 from migrated.resources.pipes.messages import FifoFound, FifoOpened, FifoWaitEnded, FifoWanted, PacketPipes
 from migrated.resources.pipes.return_side import ReturningPipes
+from migrated.resources.pipes.unread_input import Feed
 from migrated.wire.messages import Message, Prepare
 
 
@@ -35,29 +37,34 @@ class HomePipes(HomeSide):
         self._copied_fifos: list[tuple[int, int, int]] = []
         self._fifos: HomeFifos | None = None
         self._return: ReturningPipes | None = None
-        self._lingering: HomeFifos | None = None
 
-    def take(self, freezer: Freezer) -> None:
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
         relays = self.home.relays
         for relay in relays.of(*PIPES):
             relay.inspect_pipe(relays.other_ends.get(relay.descriptor.key, []))
         self._packet_pipes = PacketPipes(packet_pipes_at_home(self.home.tree))
-
-    def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
-        request.parted_pipes = self.home.tree.parted_pipes
-        return without_packet_mode(self._packet_pipes.packet_pipes, {pid: pid for pid in self.home.pids})
+        yield
+        self._release()
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(self._packet_pipes if move.dumped is None else move.dumped.section(PacketPipes))
+        if move.dump is not None:
+            move.dump.request.parted_pipes = self.home.tree.parted_pipes
+            pids = {pid: pid for pid in self.home.pids}
+            move.dump.conditions.append(without_packet_mode(self._packet_pipes.packet_pipes, pids))
 
-    def edit_images(self, images: Images, move: Move) -> Images:
+    @contextlib.contextmanager
+    def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
         if move.source is None:
-            self._copied_fifos = copied_fifos(self.home.tree, images)
-            return images
-        images = self._substitutes.reveal(images)
-        return images if move.target.has_file_server else self._substitutes.conceal(images)
+            self._copied_fifos = copied_fifos(self.home.tree, move.images)
+        else:
+            images = self._substitutes.reveal(move.images)
+            move.images = images if move.target.has_file_server else self._substitutes.conceal(images)
+        yield
 
-    def attach(self, session: Session) -> None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         home, post = self.home, session.link.post
         for relay in home.relays.of(*PIPES):
             if relay.outward:
@@ -66,8 +73,11 @@ class HomePipes(HomeSide):
                 relay.source = relay.pipe_source(post, home.relays.call_home)
         self._fifos = self._fifos or HomeFifos(home.relays, home.user, self._substitutes, lambda: home.deputies)
         self._fifos.attach(post, is_at_home=not session.has_file_server)
+        yield
+        if move is not None:
+            self._discard_copied()
 
-    def taken_over(self, move: Move) -> None:
+    def _discard_copied(self) -> None:
         """Remove from home's FIFOs the data that moved in the images.  What other processes wrote later stays."""
         while self._copied_fifos:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed just now
@@ -77,20 +87,23 @@ class HomePipes(HomeSide):
         if self._fifos is not None:
             self._fifos.handle(message)
 
-    def returning(self, back: Return) -> ReturnSide:
-        self._return = ReturningPipes(self.home, back, self._substitutes)
-        return self._return
+    @contextlib.contextmanager
+    def returning(self, back: Return) -> Iterator[ReturnSide]:
+        unread = back.captured.unread
+        if any(relay.is_lent and (relay.front or unread.get(relay.number)) for relay in self.home.relays.relays):
+            back.reasons.append(WhyNotBack.SHARED_INPUT_UNREAD())
+        with contextlib.closing(ReturningPipes(self.home, back, self._substitutes)) as self._return:
+            yield self._return
 
-    def close(self) -> None:
+    def _release(self) -> None:
         fifos, self._fifos = self._fifos, None
-        if fifos is not None and self._return is not None and self._return.is_finished:
+        if fifos is not None and self._return is not None and self._return.back.is_home:
             fifos.came_home(self.home.pids)
-            self._lingering = fifos
+            self.home.linger(partial(_serve_returned, self._return.feeds, fifos))
         elif fifos is not None:
             fifos.close()
 
-    async def linger(self) -> None:
-        if self._return is not None:
-            await asyncio.gather(*(feed.run() for feed in self._return.feeds))
-        if self._lingering is not None:
-            await self._lingering.lingered()
+
+async def _serve_returned(feeds: list[Feed], fifos: HomeFifos) -> None:
+    await asyncio.gather(*(feed.run() for feed in feeds))
+    await fifos.lingered()

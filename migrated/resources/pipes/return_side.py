@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
-from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
@@ -17,13 +16,12 @@ from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import End, RecreatedPipes, discard_contents, kept_pipes, resize_at
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.resources.pipes.unread_input import Feed
-from omprotocol.reason import Reason
 
 
 class ReturningPipes(ReturnSide):
     """The pipes of one restore in place.
 
-    Once `is_finished` is set, the caller must run the `feeds`, which supply the pipes that had unread input.
+    Once the process is home, the caller must run the `feeds`, which supply the pipes that had unread input.
     """
 
     def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
@@ -34,15 +32,13 @@ class ReturningPipes(ReturnSide):
         self._recreated: RecreatedPipes | None = None
         self._fifos: FifoEnds | None = None
         self.feeds: list[Feed] = []
-        self.is_finished = False
 
-    def reasons(self) -> list[Reason]:
-        unread = self.back.captured.unread
-        if any(relay.is_lent and (relay.front or unread.get(relay.number)) for relay in self.home.relays.relays):
-            return [WhyNotBack.SHARED_INPUT_UNREAD()]
-        return []
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
+        self._prepare({process.state.pid: process.present for process in tree})
+        for process in tree:
+            self._match_kept(process)
 
-    def prepare(self, present: Tables) -> None:
+    def _prepare(self, present: Tables) -> None:
         captured, states = self.back.captured, self.back.states
         self._recreated = RecreatedPipes(self._internal.own_pipes, self.home.user)
         files = (file for state in states for file in state.files)
@@ -57,7 +53,7 @@ class ReturningPipes(ReturnSide):
         others = {*captured.links.values(), *self._internal.filled_pipes}
         self._kept = kept_pipes(ends, {state.pid: state.files for state in states}, others)
 
-    def match(self, process: ProcessReturn) -> None:
+    def _match_kept(self, process: ProcessReturn) -> None:
         assert self._fifos is not None
         sizes = {pipe.link: pipe.size_bytes for pipe in self._internal.own_pipes}
         for file in process.state.files:
@@ -83,18 +79,15 @@ class ReturningPipes(ReturnSide):
         for relay in self.home.relays.relays:
             unread = self.back.captured.unread.get(relay.number, b"") + relay.front
             if unread and relay.descriptor.kind in PIPES:
+                self.back.needs_shim = True
                 self.feeds.append(feed := Feed(relay, unread))
                 try:
                     restore.put(feed.reader, relay.numbers)
                 finally:
                     os.close(feed.reader)
 
-    def finish(self) -> None:
-        self.is_finished = True
-        self.back.is_fed = bool(self.feeds)
-
     def close(self) -> None:
-        while self.feeds and not self.is_finished:
+        while self.feeds and not self.back.is_home:
             self.feeds.pop().close()
         for made in (self._recreated, self._fifos):
             if made is not None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import partial
 from typing import Final
 
@@ -24,7 +25,7 @@ from migrated.relay.ends import reading_end
 from migrated.relay.home_end import HomeRelay
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.home_side import HomeSide, Images, Move
+from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.semaphores.guarded_pipes import GuardedSource
 from migrated.resources.semaphores.hooks import hook_process
@@ -42,7 +43,7 @@ from migrated.resources.semaphores.messages import (
 from migrated.resources.semaphores.placeholders import with_placeholders
 from migrated.resources.semaphores.semaphore import Semaphore
 from migrated.resources.semaphores.substitutes import map_at, substitutes_of
-from migrated.wire.messages import Message, Prepare
+from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
@@ -64,7 +65,17 @@ class HomeSemaphores(HomeSide):
         self._stalled_since: dict[int, float] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def take(self, freezer: Freezer) -> None:
+    async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
+        if source is not None:
+            self._pause()
+
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
+        with contextlib.closing(self):
+            self._take(freezer)
+            yield
+
+    def _take(self, freezer: Freezer) -> None:
         home = self.home
         mapped = {one.facts.pid: semaphores_of(one.facts.pid) for one in home.tree.all_processes}
         files = {file_id(line) for lines in mapped.values() for line in lines}
@@ -86,19 +97,22 @@ class HomeSemaphores(HomeSide):
             prepare.add(SemaphoresAtHome(self._addresses if move.source is None else {}, guarded))
             prepare.relays.append(RelaySpec(LAST_NEW, "", RELAY_KIND, inward=False, outward=False))
 
-    def edit_images(self, images: Images, move: Move) -> Images:
-        if move.source is not None or not self.semaphores:
-            return images
-        inodes = [os.fstat(one.fd).st_ino for one in self.semaphores.values()]
-        return without_mappings(with_placeholders(images, self._addresses, inodes), self._addresses)
+    @contextlib.contextmanager
+    def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
+        if move.source is None and self.semaphores:
+            inodes = [os.fstat(one.fd).st_ino for one in self.semaphores.values()]
+            move.images = without_mappings(with_placeholders(move.images, self._addresses, inodes), self._addresses)
+        yield
 
-    def attach(self, session: Session) -> None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         self._session = session
         self._stalled_since.clear()
         for relay in self._guarded():
             if relay.source is not None:
                 relay.source.close()
             relay.source = GuardedSource(relay.number, reading_end(relay.fd), session.link.post, paused=True)
+        yield
 
     def handle(self, message: Message, session: Session) -> None:
         is_current = session is self._session
@@ -114,7 +128,7 @@ class HomeSemaphores(HomeSide):
                 source = relay.source if is_current and (relay := self.home.relays.find(number)) else None
                 session.link.post(PipeData(number, source.fetch(message) if isinstance(source, GuardedSource) else b""))
 
-    def pause(self) -> None:
+    def _pause(self) -> None:
         for semaphore in self.semaphores.values():
             semaphore.pause()
 
@@ -122,11 +136,17 @@ class HomeSemaphores(HomeSide):
         for semaphore in self.semaphores.values():
             semaphore.resume()
 
-    def returning(self, back: Return) -> ReturnSide:
-        return _Returning(self, back)
+    @contextlib.contextmanager
+    def returning(self, back: Return) -> Iterator[ReturnSide]:
+        yield _Returning(self, back)
+        if back.is_home:
+            self.close()
 
-    def killed(self) -> None:
-        self.pause()
+    @contextlib.contextmanager
+    def ending(self, ended: BodyEnded | None) -> Iterator[None]:
+        if ended is None:
+            self._pause()
+        yield
 
     def close(self) -> None:
         for task in self._tasks:
@@ -221,6 +241,3 @@ class _Returning(ReturnSide):
                     map_at(main, address, 0, fd)
                 finally:
                     main.call(Call.CLOSE, fd)
-
-    def finish(self) -> None:
-        self._side.close()

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from contextlib import AbstractContextManager
 
 from migrated.core.reasons.returning import WhyNotBack
-from migrated.criu.dump import DumpRequest
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
-from migrated.resources.interface.home import Home
+from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.sysv.messages import ObjectsInUse, SemaphoreUndo
 from migrated.resources.sysv.objects import PrivateObjects
 from migrated.resources.sysv.sem_undo import read_undo
 from migrated.wire.messages import Prepare
-from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _FREEZE_TIMEOUT_S = scaled(10.0)
@@ -28,29 +27,27 @@ class HomeSystemV(HomeSide):
         self._objects = PrivateObjects()
         self._undo = SemaphoreUndo()
 
-    def take(self, freezer: Freezer) -> None:
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
         self._objects = PrivateObjects.of([one.facts for one in self.home.tree.all_processes])
         self._undo = SemaphoreUndo(read_undo(self.home.pids, freezer, self._objects.semaphores.all))
         if self._objects.semaphores.all:
             freezer.freeze(_FREEZE_TIMEOUT_S)
             until_asleep(freezer.tree)
-
-    def dumping(self, request: DumpRequest) -> AbstractContextManager[None]:
-        if self._objects:
-            request.system_v, request.system_v_shown = True, self._objects.shown
-        return contextlib.nullcontext()
+        yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(self._undo if move.dumped is None else move.dumped.section(SemaphoreUndo))
+        if move.dump is not None and self._objects:
+            move.dump.request.system_v, move.dump.request.system_v_shown = True, self._objects.shown
 
-    def taken_over(self, move: Move) -> None:
-        if move.source is None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
+        yield
+        if move is not None and move.source is None:
             self._objects.remove()
 
-    def returning(self, back: Return) -> ReturnSide:
-        return ReturningSystemV(self.home, back)
-
-
-class ReturningSystemV(ReturnSide):
-    def reasons(self) -> list[Reason]:
-        return [WhyNotBack.NEW_IPC_OBJECTS()] if self.back.captured.section(ObjectsInUse).system_v else []
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        if back.captured.section(ObjectsInUse).system_v:
+            back.reasons.append(WhyNotBack.NEW_IPC_OBJECTS())
+        return super().returning(back)

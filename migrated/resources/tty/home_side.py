@@ -9,23 +9,24 @@ import asyncio
 import contextlib
 import os
 import termios
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from functools import partial
-from signal import SIGWINCH
 
 from migrated.core.reasons.staying import Why
-from migrated.deputy.channel import ForwardedSignal
 from migrated.jail.devpts import INDEX_LIMIT
 from migrated.probe.fds import kernel_device
 from migrated.ptrace.freezer import Freezer
 from migrated.relay.ends import Sink, hung_up
 from migrated.relay.messages import EndOfInput
 from migrated.relay.reopen import reopen_nonblocking
-from migrated.relay.termios import TerminalState, are_alike, pseudo_terminal_index, read_size, read_state, write_modes
+from migrated.relay.termios import TerminalState, are_alike, pseudo_terminal_index, read_state, write_modes
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.tty.home_input import HomeTerminalSource
+from migrated.resources.tty.job_control import TerminalJobControl
 from migrated.resources.tty.messages import ModesChanged, RelayedTerminal, TerminalFlags, TerminalSet
 from migrated.resources.tty.other_readers import reader_elsewhere
 from migrated.resources.tty.return_side import ReturningTerminals
@@ -34,7 +35,6 @@ from migrated.wire.messages import Message, Prepare
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
-_SI_KERNEL = 0x80
 _OUTPUT_TIMEOUT_S = scaled(2.0)
 
 
@@ -47,19 +47,24 @@ class HomeTerminal(HomeSide):
         self._state: TerminalState | None = None
         """The terminal's state as the host knows it."""
         self._deferred = 0
+        home.job_control = self._job = TerminalJobControl(home, self._synchronize)
 
-    async def before_freeze(self) -> None:
+    async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
+        if source is not None:
+            return
         if (reader := await asyncio.to_thread(reader_elsewhere, self.home.tree)) is not None:
             raise CannotMove(self.home.pid, [Why.OTHER_READER(other=reader)])
 
-    def take(self, freezer: Freezer) -> None:
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
         relay, facts = self.home.relays.terminal, self.home.tree.facts
         self._is_foreground = relay is not None and facts.foreground_pgid == facts.pgid
         self._is_controlling = relay is not None and facts.tty_device == kernel_device(relay.descriptor.special_device)
+        yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.source is not None:
-            self._is_foreground = self.home.is_in_foreground()
+            self._is_foreground = self._job.is_in_foreground()
         path = next((entry.target for _, entry in self.home.tree.relayed if entry.kind == "tty"), "")
         index = pseudo_terminal_index(path)
         prepare.jail |= {
@@ -73,13 +78,15 @@ class HomeTerminal(HomeSide):
         elif (relay := self.home.relays.terminal) is not None:
             prepare.add(TerminalFlags(unusual_flags({pid: pid for pid in relay.numbers}, relay.key)))
 
-    def attach(self, session: Session) -> None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         post = session.link.post
         for relay in self.home.relays.of("tty"):
             if not hung_up(relay.fd):
                 relay.attach_sink(Sink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), post))
                 fd = reopen_nonblocking(relay.fd, os.O_RDONLY)
-                relay.source = HomeTerminalSource(relay.number, fd, post, self.home.is_in_foreground, relay.numbers)
+                relay.source = HomeTerminalSource(relay.number, fd, post, self._job.is_in_foreground, relay.numbers)
+        yield
 
     def resume(self) -> None:
         relay = self.home.relays.terminal
@@ -101,28 +108,19 @@ class HomeTerminal(HomeSide):
             self._deferred += 1
             self.home.defer(partial(self._set_modes_after_output, message.terminal))
 
-    def intercept(self, signal: ForwardedSignal) -> bool:
-        relay = self.home.relays.terminal
-        if relay is None:
-            return False
-        if signal.is_from_key and isinstance(relay.source, HomeTerminalSource):
-            relay.source.interrupted()
-        is_resize = signal.signo == SIGWINCH and signal.code == _SI_KERNEL
-        if is_resize:
-            self.home.relays.post(TerminalSet(size=read_size(relay.fd)))
-        return is_resize
-
-    def before_continue(self) -> None:
-        self.poll()  # or a job that is back in the foreground is stopped again
-
     def poll(self) -> None:
+        if self.home.is_away:
+            self._synchronize()
+
+    def _synchronize(self) -> None:
+        """Tell the host of a hang-up, and of changes to the foreground group, the modes and the size."""
         relay, post = self.home.relays.terminal, self.home.relays.post
         if relay is None or relay.source is None:
             return
         if relay.source.fd >= 0 and hung_up(relay.fd):
             relay.source.close()
             post(EndOfInput(relay=relay.number))
-        is_foreground = self.home.is_in_foreground()
+        is_foreground = self._job.is_in_foreground()
         change = TerminalSet(foreground=is_foreground if is_foreground != self._is_foreground else None)
         self._is_foreground, known = is_foreground, self._state
         # Another process may have set it, such as the shell while the job was in the background.
@@ -133,8 +131,8 @@ class HomeTerminal(HomeSide):
             post(change)
         (relay.source.resume if is_foreground else relay.source.pause)()
 
-    def returning(self, back: Return) -> ReturnSide:
-        return ReturningTerminals(self.home, back)
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        return contextlib.nullcontext(ReturningTerminals(self.home, back))
 
     async def _set_modes_after_output(self, state: TerminalState) -> None:
         if self._is_foreground:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.fds import kernel_device
@@ -21,10 +21,11 @@ class ReturningTerminals(ReturnSide):
         super().__init__(home, back)
         self._internal = back.captured.section(InternalTerminals)
 
-    def match(self, process: ProcessReturn) -> None:
-        process.kept |= pair_internal_terminals(
-            process.original.descriptors, process.state.files, self._internal.terminals
-        )
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
+        for process in tree:
+            process.kept |= pair_internal_terminals(
+                process.original.descriptors, process.state.files, self._internal.terminals
+            )
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         for one in self.home.tree.all_processes:
@@ -35,7 +36,6 @@ class ReturningTerminals(ReturnSide):
 
     def requeue(self) -> None:
         if (relay := self.home.relays.terminal) is not None:
-            self.back.terminal = relay.descriptor.target
             unread = self.back.captured.unread.get(relay.number, b"") + relay.front
             if unread and not hung_up(relay.fd):
                 type_in_front(relay.fd, unread)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.socket_options import Option, read_options
@@ -16,8 +18,9 @@ from migrated.relay.home_end import listens, socket_of
 from migrated.relay.messages import Closed, DescriptorsFollow
 from migrated.relay.socket_ends import SocketSink, attach_descriptors, enlarge_send_buffer
 from migrated.resources.interface.errors import CannotMove
+from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.interface.home_side import FileServerArguments, HomeSide, Move
+from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.unix.connect_home import HomeProxies
 from migrated.resources.unix.details import credentials_of, read_details
@@ -56,16 +59,16 @@ class HomeUnix(HomeSide):
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self._proxies: dict[Session, HomeProxies] = {}
-        self._server_ends: dict[Session, socket.socket] = {}
         self._offers: dict[Session, tuple[DescriptorChannel, socket.socket]] = {}
         self._channels: dict[Session, DescriptorChannel] = {}
         """The offered channels that a guest shim has taken."""
         self._options: dict[int, list[Option]] = {}
         """By relay: the options that its socket had when the tree left."""
         self._attached: HomeProxies | None = None
-        self._sockets: HomeSockets  # from `take` on: the user is known only once the tree is frozen
+        self._sockets: HomeSockets  # from `holding` on: the user is known only once the tree is frozen
 
-    def take(self, freezer: Freezer) -> None:
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
         relays, user = self.home.relays, self.home.user
         self._sockets = HomeSockets(relays, (self.home.pid, user.uid, user.gid))
         for relay in relays.of("unix"):
@@ -74,16 +77,21 @@ class HomeUnix(HomeSide):
                 self._options[relay.number] = read_options(sock)
             if listens(relay.fd) and not relay.is_shared:
                 relay.place = bind_location(next(iter(relay.numbers)), unix_sockets()[relay.descriptor.inode])
+        yield
 
-    def open_session(self, session: Session) -> list[socket.socket]:
-        ours = None
+    @contextlib.contextmanager
+    def serving(self, session: Session) -> Iterator[FileServerPart | None]:
         if session.has_file_server:
-            ours, self._server_ends[session] = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._proxies[session] = HomeProxies(ours, session.link.post)
-        return [self._server_ends[session]] if ours is not None else []
-
-    def file_server_arguments(self, session: Session) -> FileServerArguments:
-        return {"socket_files": self._server_ends[session]}
+            ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            self._proxies[session] = HomeProxies(ours, session.link.post)
+            yield FileServerPart(lambda: {"socket_files": theirs}, [theirs])
+        else:
+            self._proxies[session] = HomeProxies(None, session.link.post)
+            yield None
+        self._channels.pop(session, None)
+        for end in self._offers.pop(session, ()):
+            end.close()
+        self._proxies.pop(session).close()
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.dumped is None:
@@ -97,29 +105,25 @@ class HomeUnix(HomeSide):
             self._offers[move.target] = DescriptorChannel(ours), theirs
             prepare.add(ChannelOffered((os.getpid(), theirs.fileno())))
 
-    def verify(self, move: Move) -> None:
+    @contextlib.contextmanager
+    def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
+        yield
         if any(isinstance(relay.sink, SocketSink) and relay.sink.has_descriptors for relay in self.home.relays.relays):
             raise CannotMove(self.home.pid, [Why.SENT_DESCRIPTOR_IN_FLIGHT()])
         if (offer := self._offers.get(move.target)) is not None and offer[0].receive() is not None:
             self._channels[move.target] = offer[0]
 
-    def attach(self, session: Session) -> None:
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         self._sockets.attach(self._channels.get(session))
         self._attached = self._proxies[session]
         self._attached.expect()
+        yield
 
     def resume(self) -> None:
         if self._attached is not None:
             self._attached.open(self._sockets, self.home.user)
             self._sockets.announce_waiting()
-
-    def close_session(self, session: Session) -> None:
-        self._server_ends.pop(session, None)
-        self._channels.pop(session, None)
-        for end in self._offers.pop(session, ()):
-            end.close()
-        if (proxies := self._proxies.pop(session, None)) is not None:
-            proxies.close()
 
     def handle(self, message: Message, session: Session) -> None:
         match message:
@@ -142,5 +146,7 @@ class HomeUnix(HomeSide):
                 with contextlib.suppress(OSError):  # then the body has a socket without a peer
                     self._sockets.keep(message.relay, copy_socket(message.pid, message.fd)).place = message.place
 
-    def returning(self, back: Return) -> ReturnSide:
-        return ReturningUnix(self.home, back, self._options)
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        side = ReturningUnix(self.home, back, self._options)
+        back.reasons += side.reasons()
+        return contextlib.closing(side)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.socket_options import Option, set_options
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import socket_of
 from migrated.relay.messages import SocketOptions
-from migrated.resources.interface.check import Tables
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
@@ -35,7 +34,7 @@ class ReturningUnix(ReturnSide):
         waiting = sum(relay.is_waiting for relay in relays)
         return [*reasons, WhyNotBack.UNACCEPTED(count=waiting)] if waiting else reasons
 
-    def prepare(self, present: Tables) -> None:
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
         sockets = self.back.captured.section(InternalSockets).own_sockets
         self._recreated = RecreatedSockets(sockets, self.home.user, self.home.work_dir / "names")
 

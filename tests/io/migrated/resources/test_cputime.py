@@ -100,7 +100,8 @@ def test_which_ancestors_are_credited(
         child = int(ask(shell, f"{prefix} sh -c 'echo $$; exec sleep 100' &"))
         ended = BodyEnded("exit", 0, {})
         ended.add(TotalTime(Times(used_ns)))
-        HomeCpuTime(Mock(pid=child, work_dir=tmp_path / "own", carries_cpu_time=is_carried)).before_deputy_exit(ended)
+        with HomeCpuTime(Mock(pid=child, work_dir=tmp_path / "own", carries_cpu_time=is_carried)).ending(ended):
+            assert read_account(shell.pid, shell.pid) is None  # not before the end is journaled
         assert (read_account(shell.pid, shell.pid) is not None) == is_told
         said, _ = shell.communicate("times; kill $!; wait; times", timeout=60)
     before, after = (int(line.partition("m")[0]) for line in said.splitlines()[1::2])

@@ -1,0 +1,33 @@
+"""What the kinds of resource give to the file server of a session."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TypedDict
+
+from migrated.mfs.server.inotify_backlog import InotifyBacklog
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.shared_descriptions import SharedDescription
+
+
+class FileServerArguments(TypedDict, total=False):
+    """The arguments of `mfs.server.server.serve` that the kinds provide, each by one kind."""
+
+    common: Sequence[SharedDescription]
+    socket_files: socket.socket
+    kernel_files: Sequence[int]
+    locks: Locks
+    old_events: InotifyBacklog
+
+
+@dataclass(frozen=True)
+class FileServerPart:
+    """One kind's part.  `arguments` is called in the server's process, once the tree is frozen.
+
+    The server inherits `sockets`, and the shim closes them after the fork.
+    """
+
+    arguments: Callable[[], FileServerArguments]
+    sockets: Sequence[socket.socket] = ()
