@@ -26,7 +26,7 @@ DUMP_TIMEOUT_S: Final = scaled(10)
 RunDump = Callable[[], Coroutine[Any, Any, object]]
 
 
-class PageSink(Protocol):
+class DumpSink(Protocol):
     """Where the memory of a dump goes."""
 
     async def receive(self, request: DumpRequest, run: RunDump) -> None:
@@ -45,7 +45,7 @@ def dump_request(home: HomeState, freezer: Freezer) -> DumpRequest:
     )
 
 
-async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, sink: PageSink) -> Images:
+async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, sink: DumpSink) -> Images:
     """Dump the tree, and return its images without the pages.  Raises MosixError, OSError, ValueError."""
     images = Path(dump.request.images_dir)
     clear_directory(images)

@@ -30,7 +30,7 @@ _PART_BYTES = 64 << 10
 
 @dataclass
 class ToPageStream:
-    """A PageSink that sends the few pages that are in the images, and leaves the others to `last_pass`."""
+    """A DumpSink that sends the few pages that are in the images, and leaves the others to `last_pass`."""
 
     home: HomeState
     session: HostSession
@@ -55,7 +55,7 @@ class ToPageStream:
 
 @dataclass
 class ToPageServer:
-    """A PageSink that has CRIU send all of the memory to the host's page server."""
+    """A DumpSink that has CRIU send all of the memory to the host's page server."""
 
     home: HomeState
     session: HostSession
