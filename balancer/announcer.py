@@ -11,6 +11,7 @@ import math
 from balancer import utilisability
 from balancer.core_state import CoreState
 from balancer.events import Command, SendVector
+from balancer.load_fields import LoadFields, encode_fields
 from balancer.vector import BLOCK, DRAINING, LSTAY, QUIET, STAY, URGENT, LoadEntry, stamp
 
 ONE_PROCESS = 0.9  # the measured load of a process that is always runnable is a little below 1
@@ -55,6 +56,7 @@ class Announcer:
                 core.mem_free(),
                 utilisability.percent(core.efficiency, settings.cpus),
                 flags,
+                encode_fields(LoadFields(starts_programs=settings.starts_programs)),
             ),
             now,
         )

@@ -44,6 +44,7 @@ class PeerFacts(msgspec.Struct, frozen=True, gc=False):
     refuses: str = ""  # why it accepts no process, e.g. it is blocked or draining
     distrust: str = ""  # why its load entry is distrusted
     incompatible: str = ""  # why it accepts only processes whose home it is
+    starts_programs: bool | None = None  # it accepts programs that are placed at exec; None = unknown
 
 
 class ProcessFacts(msgspec.Struct, frozen=True, gc=False):

@@ -14,6 +14,7 @@ from operator import itemgetter
 import msgspec
 
 from balancer.draw import Draw
+from balancer.load_fields import UNKNOWN, LoadFields, decode_fields
 from balancer.vector import Aged, LoadEntry, absurdity
 
 FORGET_S = 120.0  # entries older than this leave the table
@@ -55,6 +56,7 @@ class Gossip:
         self.table: dict[int, tuple[LoadEntry, float]] = {}  # node -> (entry, its creation time by our clock)
         self.absurd: dict[int, tuple[LoadEntry, str, float]] = {}
         self.refute: int = 0  # a stamp for this node that peers still forward and that is newer than our current one
+        self._last_fields: dict[int, tuple[LoadEntry, float]] = {}  # as `table`; kept when a newer entry has no fields
         self._phase = phase
         self._next_at: float | None = None
         self._published_at = 0.0
@@ -98,13 +100,30 @@ class Gossip:
                 if node in self.absurd or len(self.absurd) < MAX_ABSURD:
                     self.absurd[node] = (entry, reason, arrived - age_s)
                 continue
+            if not entry.fields and known is not None and known[0].fields:
+                self._last_fields[node] = known
             table[node] = (entry, arrived - age_s)
             if self.absurd:
                 self.absurd.pop(node, None)
             fresh.append(entry)
         if len(table) > self.plan.cap + self.plan.cap // 8:  # trim in batches, because sorting is slow
             self.table = {known[0].node: known for known in self.newest(self.plan.cap)}
+            self._last_fields = {node: last for node, last in self._last_fields.items() if node in self.table}
         return fresh
+
+    def fields_of(self, node: int, now: float) -> LoadFields:
+        """The named fields of a node in the table.
+
+        An entry loses them on its way through an old release. The last ones received then hold for FORGET_S, unless the
+        node has restarted. They are not forwarded, because they may be older than the entry.
+        """
+        entry = self.table[node][0]
+        if entry.fields:
+            return decode_fields(entry.fields)
+        last, born = self._last_fields.get(node, (None, 0.0))
+        if last is None or last.stamp >> 32 != entry.stamp >> 32 or now - born > FORGET_S:
+            return UNKNOWN
+        return decode_fields(last.fields)
 
     def message(self, now: float) -> list[Aged]:
         """The entries to send now, starting with this node's."""
@@ -151,11 +170,13 @@ class Gossip:
         """Drop the entry of a member that left or died."""
         self.table.pop(node, None)
         self.absurd.pop(node, None)
+        self._last_fields.pop(node, None)
 
     def expire(self, now: float) -> None:
         """Drop entries older than FORGET_S."""
         old = [node for node, (_, born) in self.table.items() if now - born > FORGET_S]
         for node in old:
             del self.table[node]
+            self._last_fields.pop(node, None)
         for node in [node for node, (_, _, born) in self.absurd.items() if now - born > FORGET_S]:
             del self.absurd[node]

@@ -95,6 +95,7 @@ class PeerBook:
                     refuses,
                     distrust,
                     incompatible,
+                    gossip.fields_of(node, now).starts_programs,
                 )
             )
         return tuple(peers + self._mark_invalid(gossip, peers, now) if gossip.absurd else peers)

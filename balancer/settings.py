@@ -28,3 +28,4 @@ class Settings(msgspec.Struct, frozen=True):
     ask_timeout_s: float = 1.0
     place_lease_s: float = 2.0  # duration of a lease for a new program
     move_timeout_s: float = 600.0  # a move is no longer tracked after this long
+    starts_programs: bool = False  # accept programs that other nodes place at exec

@@ -3,6 +3,8 @@
 An entry is 40 bytes; 34 fit in an Ethernet frame. Its stamp (incarnation in the high half, sequence number in the low
 half) orders the entries of one node. It carries an age, never a clock reading. Decoding does not check values:
 `absurdity` says why an entry is unusable, and such entries are kept so that `explain` can show them.
+
+The format and all 16 flags are fixed by the released nodes. A new field goes into `balancer.load_fields`.
 """
 
 from __future__ import annotations
@@ -21,6 +23,11 @@ LSTAY = 4
 QUIET = 8
 DRAINING = 16
 URGENT = 32
+# The balancer does not read the remaining flags. The daemon sets them, so that a table of all nodes needs no queries.
+NOMFS = 64
+STOPPED = 128
+COUNT_SHIFT = 8  # the high byte counts the node's migrations
+COUNTS = 256  # modulo this many
 
 MAX_ENTRIES_PER_MESSAGE = 128
 MAX_AGE_S = 86400.0
@@ -50,6 +57,7 @@ class LoadEntry(msgspec.Struct, frozen=True, gc=False):
     mem_free: float
     utilisability: int = 100  # 100 per fully usable CPU
     flags: int = 0
+    fields: bytes = b""  # encoded `LoadFields`; they travel beside the vector
 
 
 Aged = tuple[LoadEntry, float]  # an entry and its age in seconds

@@ -234,7 +234,8 @@ def _replay(file: str, pid: int | None) -> int:
         again = choose(decision.view, decision.seed)
         different += again != decision.choice
         verdict = "the same again" if again == decision.choice else f"now DIFFERENT: {again}"
-        print(f"at {decision.at:.1f} s: {decision.choice}: {verdict}")
+        choice = str(decision.choice).replace("MoveTo(", "Move(", 1)  # the word that the releases print
+        print(f"at {decision.at:.1f} s: {choice}: {verdict}")
         for line in explain(decision, pid).lines if pid is not None else ():
             print(f"    {line}")
     return 1 if different else 0

@@ -1,6 +1,6 @@
 """Derives `NodeFacts` from gossiped load entries, so that a table of all nodes needs no queries. Pure.
 
-Also defines the flags that the daemon adds to its entry: two switches that the balancer ignores, and a migration
+Also computes the flags that the daemon adds to its entry: two switches that the balancer ignores, and a migration
 counter from which other nodes see that there are new moves.
 """
 
@@ -9,16 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from balancer.load import openmosix_load
-from balancer.vector import BLOCK, DRAINING, LSTAY, QUIET, STAY, LoadEntry
+from balancer.vector import BLOCK, COUNT_SHIFT, COUNTS, DRAINING, LSTAY, NOMFS, QUIET, STAY, STOPPED, LoadEntry
 from omdiscd.admin.nodes import NodeFacts
 from omdiscd.core import admin_status
 from omdiscd.core.admin import AdminSettings
 
-NOMFS = 64
-STOPPED = 128
-COUNT_SHIFT = 8
-COUNTS = 256
-"""Migrations are counted modulo this many."""
 _STATUS = (
     (BLOCK, admin_status.BLOCK),
     (DRAINING, admin_status.BLOCK),

@@ -96,6 +96,7 @@ class Balancing:
         self._exited: set[int] = set()
         self._obstacles: dict[int, str] = {}
         self._count_moves: Callable[[], int] = lambda: 0
+        self._starts_programs: Callable[[], bool] = lambda: False
         incarnation = int(time.time()) & 0xFFFFFFFF
         self.core = BalancerCore(node.number, self._settings(), SystemRandom().getrandbits(63), incarnation)
         node.use_gossip(LoadGossip(self.core, self._vector, self._added_flags))
@@ -183,6 +184,10 @@ class Balancing:
     def count_moves_by(self, count: Callable[[], int]) -> None:
         """Set the function whose migration count is gossiped with the load."""
         self._count_moves = count
+
+    def start_programs_while(self, accepts: Callable[[], bool]) -> None:
+        """Set the function that says whether this node accepts programs placed at exec. It is asked every tick."""
+        self._starts_programs = accepts
 
     def announce_by(self, gossip_to: Callable[[Iterable[int]], None]) -> None:
         """Set the function that sends the load vector to some members at once."""
@@ -299,4 +304,5 @@ class Balancing:
             decay=DecayRates(settings.decayinterval, settings.slowdecay, settings.fastdecay),
             ask_timeout_s=ASK_S,
             place_lease_s=PLACE_LEASE_S,
+            starts_programs=self._starts_programs(),
         )

@@ -15,7 +15,7 @@ import msgspec
 from omdiscd.core.claim import Claim, ClaimState
 from omdiscd.core.digest import Hearsay
 from omdiscd.core.effects import Effect, Multicast, Send
-from omdiscd.core.gossip_payload import GossipPayload, NoPayload
+from omdiscd.core.gossip_payload import GossipPayload, NoPayload, extension_of
 from omdiscd.core.member import Member, Timings
 from omdiscd.core.roster import Roster
 from omdiscd.wire.messages import Announce, Digest, GossipMessage, Leave, MembershipMessage, Pulse
@@ -126,7 +126,9 @@ class Speech:
         payload = self.payload.encode_vector(now)
         if payload or not self._channels.is_broad:
             active_ms = self._claim.active_ms(now)
-            message = GossipMessage(node, wants_answer, self.incarnation, active_ms, payload)
+            message = GossipMessage(
+                node, wants_answer, self.incarnation, active_ms, payload, extension_of(self.payload)
+            )
             self._out.append(Send(address, port, message))
 
     def digest_to(self, node: int, address: int, port: int, wants_answer: bool, now: float) -> None:
@@ -168,7 +170,8 @@ class Speech:
             self._out.append(Send(rival.address, rival.gossip_port, announcement))
 
     def _pulse(self, now: float) -> None:
-        pulse = Pulse(self.incarnation, self._claim.active_ms(now), self.payload.encode_own(now))
+        payload = self.payload.encode_own(now)
+        pulse = Pulse(self.incarnation, self._claim.active_ms(now), payload, extension_of(self.payload))
         self._multicast("gossip", pulse)
 
     def _partners(self) -> list[Member]:

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from balancer.vector import COUNTS
 from omdiscd.admin import process_facts
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
@@ -112,7 +113,7 @@ class MoveLog:
 
     def _is_known(self, member: MemberView, cursor: Cursor) -> bool:
         counted = self._counted(member.node)
-        return cursor.life == member.boot_id and counted is not None and counted == cursor.serial % 256
+        return cursor.life == member.boot_id and counted is not None and counted == cursor.serial % COUNTS
 
 
 def _convert(raw: Any, form: Any) -> Any:

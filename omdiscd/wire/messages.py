@@ -18,6 +18,9 @@ DIGEST_MAX = 27
 
 PAYLOAD_LIMIT_BYTES = 1300
 """The most bytes of load data in a pulse or a gossip message."""
+EXTENSION_LIMIT_BYTES = 256
+EXTENDED_LIMIT_BYTES = 1320
+"""The most bytes of a payload and its extension together that always fit in a datagram."""
 PROFILE_LIMIT_BYTES = 1000
 
 NodeNumber = Annotated[int, Meta(ge=1, le=65535)]
@@ -28,6 +31,7 @@ Nonce = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Milliseconds = Annotated[int, Meta(ge=0, le=1 << 48)]
 Incarnation = Annotated[int, Meta(ge=0, le=1 << 48)]
 Payload = Annotated[bytes, Meta(max_length=PAYLOAD_LIMIT_BYTES)]
+PayloadExtension = Annotated[bytes, Meta(max_length=EXTENSION_LIMIT_BYTES)]
 Name = Annotated[str, Meta(max_length=63, pattern=r"^[a-z0-9-]*$")]
 ReleaseName = Annotated[str, Meta(max_length=24, pattern=r"^[A-Za-z0-9.+-]*$")]
 
@@ -56,11 +60,12 @@ class Leave(msgspec.Struct, array_like=True, tag=2, frozen=True):
 
 
 class Pulse(msgspec.Struct, array_like=True, tag=3, frozen=True):
-    """A heartbeat. `payload` carries the sender's load entry."""
+    """A heartbeat. `payload` carries the sender's load entry, `extension` its named fields."""
 
     incarnation: Incarnation
     active_ms: Milliseconds
     payload: Payload
+    extension: PayloadExtension = b""
 
 
 class Challenge(msgspec.Struct, array_like=True, tag=4, frozen=True):
@@ -131,6 +136,7 @@ class GossipMessage(msgspec.Struct, array_like=True, tag=10, frozen=True):
     incarnation: Incarnation
     active_ms: Milliseconds
     payload: Payload
+    extension: PayloadExtension = b""
 
 
 class Conflict(msgspec.Struct, array_like=True, tag=11, frozen=True):
