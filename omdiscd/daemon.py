@@ -149,14 +149,18 @@ class Daemon:
         self._hangup = asyncio.Event()
         self._will_restart = False
 
+    def register_verbs(self) -> None:
+        """Fill both registries. `run` does this first."""
+        self.verbs.add("reload", self._reload_verb, "admin")
+        for service in self.services:
+            service.register(self.verbs, self.peer_verbs)
+
     async def run(self, on_ready: Callable[[], None]) -> bool:
         """Serve until told to stop, then leave the cluster. Returns True if the daemon is to restart.
 
         `on_ready` is called once everything serves. Raises AddressChanged, MosixError, OSError.
         """
-        self.verbs.add("reload", self._reload_verb, "admin")
-        for service in self.services:
-            service.register(self.verbs, self.peer_verbs)
+        self.register_verbs()
         network = self.node.config.network
         ports = {"discovery": network.discovery_port, "gossip": network.gossip_port}
         take = self.membership.take

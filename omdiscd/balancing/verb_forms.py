@@ -1,0 +1,37 @@
+"""The arguments and results of the verbs of balancing."""
+
+from typing import Annotated, Any, Literal, TypedDict
+
+from balancer.ring import MoveOutcome
+from omdiscd.balancing.explaining import Explained
+from omdiscd.control.verb_form import PID, VerbArgument, VerbForm
+
+
+class DecisionRow(TypedDict):
+    at: Annotated[float, "when it was made, by the clock of `now`"]
+    seed: int
+    view: Annotated[dict[str, Any], "its input, a `View` of balancer/facts.py"]
+    kind: Literal["move", "hold", "stay"]
+    choice: Annotated[dict[str, Any], "a `MoveTo`, `Hold` or `Stay` of balancer/facts.py"]
+    outcome: MoveOutcome | None
+
+
+class DecisionsResult(TypedDict):
+    now: Annotated[float, "the node's monotonic clock, in seconds"]
+    decisions: Annotated[list[DecisionRow], "oldest first"]
+
+
+class LendingResult(TypedDict):
+    lent: Annotated[bool, "the node is configured as a lent machine"]
+    owner_active: Annotated[bool, "its owner is using it, so it takes no guests"]
+
+
+FORMS = {
+    "explain": VerbForm(
+        "Why the balancer moves a process or leaves it where it is.",
+        Explained,
+        {"pid": PID, "node": VerbArgument(int, "a destination to explain")},
+    ),
+    "balancing.decisions": VerbForm("The balancer's recent decisions, which `omsim` can replay.", DecisionsResult),
+    "balancing.lending": VerbForm("The state of a lent machine.", LendingResult),
+}

@@ -1,0 +1,45 @@
+"""The arguments and results of the verbs that join a cluster."""
+
+from typing import Annotated, TypedDict
+
+from omdiscd.control.verb_form import VerbArgument, VerbForm
+
+
+class InviteResult(TypedDict):
+    token: str
+    valid_s: int
+
+
+class SeedResult(TypedDict):
+    changed: Annotated[list[str], "the paths of the files that were written"]
+
+
+class JoinResult(SeedResult):
+    inviter: Annotated[int, "the node that made the token"]
+    boot_id: Annotated[str, "of this daemon, before its restart"]
+    key_fingerprint: str
+
+
+FORMS = {
+    "cluster.invite": VerbForm(
+        "Makes a token with which one machine can join.",
+        InviteResult,
+        {"valid_s": VerbArgument(int, "1 to 86400", True)},
+        is_for_root=True,
+    ),
+    "cluster.join": VerbForm(
+        "Fetches a cluster's key and settings, and restarts the daemon.",
+        JoinResult,
+        {
+            "token": VerbArgument(str, "from `cluster.invite`", True),
+            "keep_interface": VerbArgument(bool, "also store the interface that the daemon was started with"),
+        },
+        is_for_root=True,
+    ),
+    "cluster.seed": VerbForm(
+        "Stores an address as the only seed and restarts the daemon, unless seeds are set.",
+        SeedResult,
+        {"address": VerbArgument(str, "an IPv4 address", True)},
+        is_for_root=True,
+    ),
+}

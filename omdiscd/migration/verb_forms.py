@@ -1,0 +1,80 @@
+"""The arguments and results of the verbs of migration."""
+
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from migrated.home.state import MoveReport
+from migrated.jail.guest_records import Away, GuestRecord
+from omdiscd.control.verb_form import PID, VerbArgument, VerbForm
+from omdiscd.migration.log import Cursor, LoggedMove
+from omdiscd.migration.recalls import RecallOrder
+
+
+class AlreadyThere(TypedDict):
+    """The process was at the destination already."""
+
+    pid: int
+    origin: int
+    target: int
+    already: bool
+
+
+class CancelResult(TypedDict):
+    pid: int
+    node: Annotated[int, "the node on which it runs; 0 is here"]
+    moving: Annotated[bool, "the move has not ended yet"]
+
+
+class WhereResult(TypedDict):
+    pid: int
+    node: Annotated[int, "the node on which it runs; 0 is here"]
+    nmigs: Annotated[int, "how often it has moved"]
+    cpu_s: NotRequired[Annotated[float, "if it is away: the CPU time, for a descendant that of the root"]]
+    rss_bytes: NotRequired[Annotated[int, "if it is away: the resident memory, likewise"]]
+
+
+class CantmoveResult(TypedDict):
+    pid: int
+    reasons: Annotated[list[str], "the lines of the hpc file `cantmove`; empty if it can move"]
+
+
+class AwayResult(TypedDict):
+    away: list[Away]
+
+
+class GuestsResult(TypedDict):
+    guests: list[GuestRecord]
+
+
+class MovesOfNode(TypedDict):
+    moves: Annotated[list[LoggedMove], "oldest first"]
+    life: Annotated[str, "for the next call's `Cursor`"]
+    serial: Annotated[int, "likewise"]
+
+
+class MovesResult(TypedDict):
+    nodes: Annotated[dict[str, MovesOfNode], "by home node; another node is left out if it is silent or has no news"]
+
+
+FORMS = {
+    "migrate": VerbForm(
+        "Moves a process tree, and returns when it runs at the destination. Progress lines name the `phase`.",
+        MoveReport | AlreadyThere,
+        {
+            "pid": PID,
+            "to": VerbArgument(int | Literal["home", "balance"], "the destination; 0 or absent is home, -1 is balance"),
+            "recall": VerbArgument(RecallOrder, "sent by a home shim; ignored unless the caller is an administrator"),
+        },
+    ),
+    "migrate-cancel": VerbForm(
+        "Cancels a `migrate` if it still can, and waits for its end.", CancelResult, {"pid": PID}
+    ),
+    "where": VerbForm("Where a process runs.", WhereResult, {"pid": PID}),
+    "cantmove": VerbForm("Why a process cannot move.", CantmoveResult, {"pid": PID}),
+    "away": VerbForm("This node's process trees that are away.", AwayResult),
+    "guests": VerbForm("The guests on this node.", GuestsResult),
+    "moves": VerbForm(
+        "The recent moves of all nodes.",
+        MovesResult,
+        {"seen": VerbArgument(dict[str, Cursor], "by node number, the position up to which the caller has read")},
+    ),
+}

@@ -1,0 +1,104 @@
+"""The arguments and results of the verbs about the cluster and the daemon."""
+
+from typing import Annotated, Any, Literal, TypedDict
+
+from omdiscd.cluster.node import MemberView
+from omdiscd.control.verb_form import VerbArgument, VerbForm
+from omdiscd.services.users_elsewhere import READING, STEERING
+
+
+class MapRow(TypedDict):
+    node: int
+    address: str
+    count: Annotated[int | None, "1 for a node's primary address, null for a further one"]
+    state: Annotated[str, "`self`, `alive`, `suspect`, `dead`, `left`, or `unknown` for a node only in the map"]
+    name: str
+
+
+class NumberClaim(TypedDict):
+    node: Annotated[int, "this node's number; 0 unless `state` is `active`"]
+    claimed: Annotated[int, "the number that it claims"]
+    state: Annotated[Literal["joining", "active", "out"], "`out`: another machine holds the number"]
+
+
+class ShowmapResult(NumberClaim):
+    is_static: Annotated[bool, "the numbers come from a static map"]
+    taken_by: Annotated[str | None, "the address of the machine that holds the claimed number instead"]
+    entries: list[MapRow]
+
+
+class InterfaceRow(TypedDict):
+    name: str
+    address: str
+
+
+class CollisionRow(TypedDict):
+    address: str
+    heard_s: Annotated[float, "the time since it was last heard from"]
+
+
+class StatusResult(NumberClaim):
+    address: str
+    interfaces: list[InterfaceRow]
+    collisions: Annotated[list[CollisionRow], "other machines that claim the same number"]
+    version: str
+    pid: Annotated[int, "of the daemon"]
+    uptime_s: float
+    key_fingerprint: str
+    boot_id: str
+    health: Annotated[int, "0, or more if this node has signs of being slow itself"]
+    members: list[MemberView]
+    counters: Annotated[dict[str, dict[str, int]], "counts by name, under `datagrams`, `peer` and `control`"]
+
+
+class FindResult(TypedDict):
+    node: int
+
+
+class DetailsRow(TypedDict):
+    node: int
+    name: str
+    problems: Annotated[list[str], "why it can take no guests, or none of this node"]
+    guests: Annotated[int | None, "the process trees that it hosts; null if unknown"]
+    away: Annotated[int | None, "its process trees that are away; null if unknown"]
+
+
+class DetailsResult(TypedDict):
+    nodes: list[DetailsRow]
+
+
+class ProblemsResult(TypedDict):
+    node: Annotated[int, "this node"]
+    problems: Annotated[dict[str, list[str]], "by node number, for the nodes that are up and have any"]
+
+
+class ReloadResult(TypedDict):
+    changed: Annotated[bool, "the daemon restarts"]
+
+
+_FORWARDED = ", ".join(f"`{verb}`" for verb in sorted(READING | STEERING))
+
+FORMS = {
+    "showmap": VerbForm("The nodes and their addresses.", ShowmapResult),
+    "status": VerbForm("The state of this daemon and its member list.", StatusResult),
+    "reload": VerbForm(
+        "Reads the configuration and the node's profile again, and restarts if they changed.", ReloadResult
+    ),
+    "node.find": VerbForm(
+        "The number of a node.",
+        FindResult,
+        {"name": VerbArgument(str, "its address or the host name that it announces", True)},
+    ),
+    "node.details": VerbForm("The name, problems and migrated processes of each node.", DetailsResult),
+    "node.problems": VerbForm("Why nodes cannot take this node's processes. Asks no other node.", ProblemsResult),
+    "node.ask": VerbForm(
+        "Calls a verb on another node as the same user, and returns its result. That node checks the permission. "
+        "A verb that changes a process also needs `start`, as `process.signal` does.",
+        dict[str, Any],
+        {
+            "node": VerbArgument(int, "the node", True),
+            "verb": VerbArgument(str, f"one of {_FORWARDED}", True),
+            "args": VerbArgument(dict[str, Any], "its arguments"),
+        },
+    ),
+}

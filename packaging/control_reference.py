@@ -1,0 +1,164 @@
+"""Makes docs/dev/control.md from the verbs that a daemon registers and the `verb_forms.py` of each of its folders.
+
+Usage: .venv/bin/python packaging/control_reference.py
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import importlib
+import inspect
+import re
+import sys
+import tempfile
+import types
+import typing
+from pathlib import Path
+from typing import Annotated, Any, Literal, NotRequired, get_args, get_origin
+
+import msgspec
+
+ROOT = Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(ROOT))
+
+from omdiscd.configuration.config import Config, NetworkSection  # noqa: E402
+from omdiscd.configuration.numbering import load_numbering  # noqa: E402
+from omdiscd.configuration.settings import DaemonSettings  # noqa: E402
+from omdiscd.control.registry import Access  # noqa: E402
+from omdiscd.control.verb_form import VerbForm  # noqa: E402
+from omdiscd.daemon import Daemon  # noqa: E402
+from omprotocol.paths import Paths  # noqa: E402
+
+TARGET = ROOT / "docs/dev/control.md"
+SCALARS = {int: "integer", float: "number", bool: "boolean", str: "string", type(None): "null", Any: "any"}
+INTRODUCTION = """\
+# Control verbs
+
+<!-- Made by packaging/control_reference.py. Do not edit. -->
+
+The commands and the web view reach the daemon through the Unix stream socket `/run/openmosix/control`. A request is one
+line of JSON. The daemon sends any number of progress lines, and then a result or an error:
+
+```
+{"v": 1, "verb": "migrate", "args": {"pid": 4711, "to": 2}}
+{"progress": {"phase": "freeze"}}
+{"ok": true, "result": {"pid": 4711, "origin": 1, "target": 2, ...}}
+```
+
+An error is `{"ok": false, "error": {...}}`, with a stable `code`, a `message` for people, and the `exit` status for a
+command. A refused move adds `reasons`. In Python, call `omprotocol.control.request(verb, args)`.
+
+Released verbs and fields [keep working](compatibility.md). Ignore fields that you do not know. A request goes on if its
+caller disconnects, except that emptying this node starts no further move.
+
+| caller | meaning |
+|---|---|
+| anyone | every local user |
+| owner | the user to whom the process belongs, or an administrator; some verbs leave system processes to root |
+| admin | an administrator: root, or a member of the group `openmosix` |
+| root | only root |
+"""
+
+
+def declared_forms() -> dict[str, VerbForm]:
+    """The forms of all folders, sorted by verb."""
+    forms: dict[str, VerbForm] = {}
+    for path in ROOT.glob("omdiscd/*/verb_forms.py"):
+        forms |= importlib.import_module(f"omdiscd.{path.parent.name}.verb_forms").FORMS
+    return dict(sorted(forms.items()))
+
+
+def registered_verbs() -> dict[str, Access]:
+    """The verbs of a daemon that is put together but not started."""
+    with tempfile.TemporaryDirectory() as directory:
+        paths = Paths(*(Path(directory, name) for name in ("run", "state", "etc")))
+        config = Config(network=NetworkSection(address="127.0.0.1"))
+        settings = DaemonSettings(config, ("lo",), load_numbering(paths.map_file), bytes(32))
+        daemon = Daemon(settings, paths, lambda: settings)
+        daemon.register_verbs()
+        return daemon.verbs.verbs()
+
+
+def is_record(kind: Any) -> bool:
+    """Whether `kind` is a JSON object with fixed fields."""
+    is_struct = isinstance(kind, type) and issubclass(kind, msgspec.Struct)
+    return is_struct or typing.is_typeddict(kind) or dataclasses.is_dataclass(kind)
+
+
+def fields_of(record: Any) -> dict[str, tuple[Any, bool, str]]:
+    """For each field of a record: its type, whether it is always present, and its description."""
+    fields = {}
+    for name, hint in typing.get_type_hints(record, include_extras=True).items():
+        is_required = get_origin(hint) is not NotRequired
+        kind = hint if is_required else get_args(hint)[0]
+        notes = get_args(kind)[1:] if get_origin(kind) is Annotated else ()
+        fields[name] = kind, is_required, " ".join(note for note in notes if isinstance(note, str))
+    return fields
+
+
+class Page:
+    """The text of the reference. A record that is not just one verb's result gets a section at the end."""
+
+    def __init__(self) -> None:
+        self._records: dict[str, Any] = {}
+
+    def text(self, forms: dict[str, VerbForm], access: dict[str, Access]) -> str:
+        parts = [INTRODUCTION, "## Verbs\n"]
+        results = [form.result for form in forms.values()]
+        for verb, form in forms.items():
+            parts.append(f"### `{verb}`\n\n{form.summary} Caller: {'root' if form.is_for_root else access[verb]}.\n")
+            if form.arguments:
+                parts.append(
+                    self._table(
+                        "argument",
+                        {name: (one.kind, one.is_required, one.meaning) for name, one in form.arguments.items()},
+                    )
+                )
+            if is_record(form.result) and results.count(form.result) == 1:
+                parts.append(self._record("result", form.result))
+            else:
+                parts.append(f"Result: {self._type(form.result)}.\n")
+        sections: dict[str, str] = {}
+        while pending := self._records.keys() - sections.keys():
+            sections |= {name: f"### {name}\n\n{self._record('field', self._records[name])}" for name in pending}
+        return "\n".join([*parts, "## Objects\n", *(sections[name] for name in sorted(sections))])
+
+    def _record(self, title: str, record: Any) -> str:
+        about = re.sub(r"(?<=\.)  ", " ", inspect.cleandoc(vars(record).get("__doc__") or ""))
+        return self._table(title, fields_of(record)) + (f"\n{about}\n" if about else "")
+
+    def _table(self, title: str, fields: dict[str, tuple[Any, bool, str]]) -> str:
+        rows = [
+            f"| `{name}` | {self._type(kind)}{'' if is_required else '; optional'} | {meaning} |\n"
+            for name, (kind, is_required, meaning) in fields.items()
+        ]
+        return f"| {title} | type | meaning |\n|---|---|---|\n{''.join(rows)}"
+
+    def _type(self, kind: Any) -> str:
+        origin, parts = get_origin(kind), get_args(kind)
+        if origin is Annotated:
+            return self._type(parts[0])
+        if origin is Literal:
+            return " or ".join(f"`{part}`" for part in parts)
+        if origin in (typing.Union, types.UnionType):
+            return " or ".join(map(self._type, parts))
+        if origin is dict:
+            return "object" if parts[1] is Any else f"object of {self._type(parts[1])}"
+        if origin is tuple and parts[-1] is not ...:
+            return f"[{', '.join(map(self._type, parts))}]"
+        if origin in (list, tuple, frozenset):
+            return f"list of {self._type(parts[0])}"
+        if is_record(kind):
+            self._records[kind.__name__] = kind
+            return f"[{kind.__name__}](#{kind.__name__.lower()})"
+        return SCALARS[str if issubclass(kind, str) else kind]
+
+
+def main() -> int:
+    """Write the page."""
+    TARGET.write_text(Page().text(declared_forms(), registered_verbs()), encoding="utf-8")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
