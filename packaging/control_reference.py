@@ -46,7 +46,8 @@ line of JSON. The daemon sends any number of progress lines, and then a result o
 ```
 
 An error is `{"ok": false, "error": {...}}`, with a stable `code`, a `message` for people, and the `exit` status for a
-command. A refused move adds `reasons`. In Python, call `omprotocol.control.request(verb, args)`.
+command. A refused or failed move may add `reasons` and `causes`, as in [`cantmove`](#cantmove). In Python, call
+`omprotocol.control.request(verb, args)`.
 
 Released verbs and fields [keep working](compatibility.md). Ignore fields that you do not know. A request goes on if its
 caller disconnects, except that emptying this node starts no further move.

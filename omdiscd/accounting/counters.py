@@ -27,7 +27,7 @@ OTHERS = CounterKey(-1, 0, 0)
 
 
 class CounterRow(msgspec.Struct):
-    """The counts for one `CounterKey`. `failures` is by error code."""
+    """The counts for the processes of user `uid` from node `home` on `node`. `failures` is by error code."""
 
     uid: int
     home: int

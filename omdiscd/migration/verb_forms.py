@@ -28,13 +28,24 @@ class WhereResult(TypedDict):
     pid: int
     node: Annotated[int, "the node on which it runs; 0 is here"]
     nmigs: Annotated[int, "how often it has moved"]
-    cpu_s: NotRequired[Annotated[float, "if it is away: the CPU time, for a descendant that of the root"]]
+    cpu_s: NotRequired[Annotated[float, "if it is away: the CPU time that its host reports for the root of its tree"]]
     rss_bytes: NotRequired[Annotated[int, "if it is away: the resident memory, likewise"]]
+
+
+class Cause(TypedDict):
+    """A reason as a value. Programs decide by `code` and `details`, never by the words."""
+
+    code: Annotated[str, "stable; `unknown` if an earlier release sent only text"]
+    details: dict[str, int | str]
+    text: Annotated[str, "its entry in `reasons`"]
+    sentence: str
+    advice: Annotated[str, "may be empty"]
 
 
 class CantmoveResult(TypedDict):
     pid: int
     reasons: Annotated[list[str], "the lines of the hpc file `cantmove`; empty if it can move"]
+    causes: Annotated[list[Cause], "the same as values"]
 
 
 class AwayResult(TypedDict):

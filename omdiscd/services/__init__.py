@@ -1,1 +1,1 @@
-"""The services that fit into one file."""
+"""The small services, one to a file."""

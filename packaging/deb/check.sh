@@ -51,7 +51,7 @@ soon 1 '[ -e /tmp/ticks ]' || fail "the job does not run after coming home"
 on 1 kill "$job"
 
 [ -z "$(on 1 dpkg -V openmosix)" ] || fail "files differ from the package"
-if on 1 '/usr/lib/openmosix/venv/bin/python -I -v -c "import omdiscd.main, omdiscd.startup, migrated.daemon.zygote" 2>&1' |
+if on 1 '/usr/lib/openmosix/venv/bin/python -I -v -c "import omdiscd.main, omdiscd.lifecycle.startup, migrated.daemon.zygote" 2>&1' |
     grep 'code object from /usr/lib/openmosix/.*\.py$'; then
     fail "these modules have no valid bytecode"
 fi

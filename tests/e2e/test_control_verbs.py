@@ -1,6 +1,5 @@
 """Every control verb answers with the fields and types that docs/dev/control.md gives."""
 
-import json
 import sys
 from types import UnionType
 from typing import Annotated, Any, get_args, get_origin
@@ -11,6 +10,8 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
+from omprotocol.control import request
+from omprotocol.paths import Paths
 from tests.e2e.conftest import members
 from tests.support.paths import CHECKOUT
 
@@ -20,11 +21,6 @@ from control_reference import declared_forms, fields_of, is_record
 
 pytestmark = pytest.mark.criu
 FORMS = declared_forms()
-CLIENT = """
-import json, sys
-from omprotocol.control import request
-print(json.dumps(request(*json.load(sys.stdin))))
-"""
 
 
 def assert_fields(value: Any, kind: Any) -> None:
@@ -50,7 +46,7 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
     def call(node: Node, verb: str, /, **args: Any) -> Any:
         form = FORMS[verb]
         assert {name for name, one in form.arguments.items() if one.is_required} <= args.keys() <= form.arguments.keys()
-        result = json.loads(node.run([sys.executable, "-c", CLIENT], data=json.dumps([verb, args]).encode()).stdout)
+        result = request(verb, args, paths=Paths(run_dir=node.path_of("/run/openmosix")))
         kind = form.result
         if isinstance(kind, UnionType):
             (kind,) = (one for one in get_args(kind) if result.keys() <= fields_of(one).keys())
