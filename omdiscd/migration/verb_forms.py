@@ -2,8 +2,8 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from migrated.home.state import MoveReport
 from migrated.jail.guest_records import Away, GuestRecord
+from migrated.wire.requests import MoveReport
 from omdiscd.control.verb_form import PID, VerbArgument, VerbForm
 from omdiscd.migration.log import Cursor, LoggedMove
 from omdiscd.migration.recalls import RecallOrder
