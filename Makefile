@@ -8,6 +8,8 @@ PREFIX ?= /usr/local
 DESTDIR ?=
 PYTEST_ARGS ?=
 WORKERS ?= 3
+# A worker takes whole files, in the order of their names: the long tests of e2e/ start first.
+SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
 PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup
 FAST_TESTS := tests/test_architecture.py tests/unit
 # Without cached bytecode, pytest and each command that a test starts compile their modules again.
@@ -32,7 +34,7 @@ test: setup ## every test, WORKERS files at a time; as root none may be missing 
 	@sh setup/browser.sh
 	@sh setup/conformance.sh
 	@$(BIN)/python -m compileall -q $(PACKAGES)  # the ordinary user of a virtual node cannot store bytecode
-	$(BIN)/pytest -n $(WORKERS) $(PYTEST_ARGS)
+	$(BIN)/pytest $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 browser: setup ## every page in a real Chromium, photographed into docs/screenshots (root)
 	@sh setup/browser.sh
