@@ -1,0 +1,69 @@
+"""The messages between the catcher and a placer, one per SEQPACKET packet.  Pure.
+
+A placer outlives the catcher, which may then be of a later release.  So tags and field names never change, a new field
+needs a default, and an unknown message is ignored.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from migrated.catch.description import JobOwner
+
+PACKET_LIMIT_BYTES: Final = 1 << 16
+
+
+def placer_socket(run_dir: Path, owner: JobOwner) -> Path:
+    """Where the placer of `owner` listens for the catcher."""
+    return run_dir / "placers" / f"{owner.label}.catch"
+
+
+class Caught(msgspec.Struct, tag="Caught"):
+    """To the placer: this process waits before its first instruction; start its program on `node`.
+
+    `deadline_ns`: on CLOCK_MONOTONIC; after it the catcher releases the process unless the placer has committed.  It
+    also tells this wait from any other of that PID.  `is_ordered`: its user has asked for that node.
+    """
+
+    pid: int
+    node: int
+    deadline_ns: int
+    is_ordered: bool = False
+
+
+class OpenHosts(msgspec.Struct, tag="OpenHosts"):
+    """From the placer, first and after every change: the nodes that can start a program now.
+
+    `jobs`: the node of each process that it has placed, by PID.
+    """
+
+    owner: JobOwner
+    nodes: list[int]
+    jobs: dict[int, int] = {}
+
+
+class WasPlaced(msgspec.Struct, tag="WasPlaced"):
+    """From the placer: it has committed."""
+
+    pid: int
+
+
+class RunsAtHome(msgspec.Struct, tag="RunsAtHome"):
+    """From the placer: the process was released, or has come back.  `reason`: from `Reason.to_wire`."""
+
+    pid: int
+    reason: dict[str, object]
+    has_run_away: bool = False
+
+
+class RanAway(msgspec.Struct, tag="RanAway"):
+    """From the placer: the body has ended.  `cpu_s` includes its children."""
+
+    pid: int
+    cpu_s: float
+
+
+FromPlacer = OpenHosts | WasPlaced | RunsAtHome | RanAway

@@ -1,0 +1,51 @@
+"""Why a program starts at home although another node has a free processor."""
+
+from __future__ import annotations
+
+import enum
+
+from migrated.core.reasons.catalog import Catalog
+from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
+
+
+@enum.unique
+class NotPlaced(Catalog):
+    """The reasons against starting a program on another node.  The process may still be moved later."""
+
+    # The process.
+    START_PRIVILEGED = "it has privileges: set-user-ID, set-group-ID or capabilities"
+    START_CONFINED = "it is confined by {what}"
+    START_32_BIT = "it is a 32-bit program"
+    START_TRACED = "it is traced"
+    START_HAS_CHILDREN = "it had children before it started its program"
+    START_SIGNAL_PENDING = "a signal was pending or had stopped it"
+    START_INHERITED_STATE = "it has inherited {what}"
+    START_SCHEDULING = "it has a real-time scheduling policy, or is bound to some processors"
+    START_LIMITED = "its cgroup limits {what}"
+    START_LEADS_SESSION = "it leads the session of a terminal"
+    START_DESCRIPTOR = "descriptor {fd} is {what}"
+    START_TOO_LARGE = "it has too many {what}"
+
+    # Its program.
+    START_BY_DESCRIPTOR = "its program was started by descriptor, or from /proc"
+    START_FILE_CHANGED = "its program or directory was removed or replaced"
+    START_INTERPRETER = "its program needs binfmt_misc, or a script as its interpreter"
+    START_NATIVE = "it compiles for the processor on which it runs ({argument}), and the processors differ"
+
+    # The moment.
+    START_LATE = "it was not caught in time"
+    START_ENDED = "it ended before its program could start"
+    START_UNREADABLE = "it could not be inspected ({error})"
+
+    # The host.  The catcher sends nothing there for a while.
+    START_HOST_FULL = "node {node} takes no more guests"
+    START_HOST_FAILED = "node {node} could not start it ({error})"
+
+
+class StaysHome(MosixError):
+    """A caught process is not placed.  It is released, and runs its program at home."""
+
+    def __init__(self, reason: Reason) -> None:
+        super().__init__("stays-home", f"The program starts at home: {reason}.")
+        self.reason = reason
