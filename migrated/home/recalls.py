@@ -97,7 +97,7 @@ class HomeRecalls:
         """Bring the process home whenever `recall_needed` is set."""
         home = self._home
         recall = _Recall(
-            attempt=lambda: _ask_daemon(home, "input waited for it that cannot be relayed", home.pid),
+            attempt=lambda: _ask_daemon(home, "input waited for it that cannot be relayed", home.pid, "input"),
             is_over=self._can_read_input,
             retry_s=RETRY_TIMEOUT_S,
             pause_s=_INPUT_PAUSE_S,
@@ -172,7 +172,7 @@ class HomeRecalls:
             return MosixError("too-soon", "an attempt has just failed")
         self.is_under_way = True
         try:
-            failure = await _ask_daemon(self._home, why, wanted.pid)
+            failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name)
             if failure is not None and failure.code == "no-daemon" and wanted.cause is Cause.MAPPED:
                 failure = await _without_daemon(self._home)
         finally:
@@ -182,9 +182,10 @@ class HomeRecalls:
         return failure
 
 
-async def _ask_daemon(home: HomeState, why: str, caller: int) -> MosixError | None:
+async def _ask_daemon(home: HomeState, why: str, caller: int, cause: str, name: str = "") -> MosixError | None:
     """Have the daemon bring the process home, so that it knows of the move and its reason.  Returns the failure."""
-    order = {"pid": home.pid, "to": "home", "recall": {"why": why, "pid": caller}}
+    recall = {"why": why, "pid": caller, "cause": cause, "name": name[:_NAME_CHARACTERS]}
+    order = {"pid": home.pid, "to": "home", "recall": recall}
     try:
         await asyncio.to_thread(control.request, "migrate", order, None, REQUEST_TIMEOUT_S, Paths(run_dir=home.run_dir))
     except MosixError as error:

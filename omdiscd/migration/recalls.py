@@ -6,20 +6,33 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from migrated.core.reasons.released import names_semaphore
+from migrated.probe.maps import SEMAPHORE_PREFIX
+
 REST_S = 60.0
 """The time at home after the first recall; it doubles with each further one."""
 SEMAPHORE_REST_S = 1.0
 """The same if the process came home to open a semaphore, with which it can then move."""
 LONGEST_REST_S = 3600.0
 REMEMBERED = 4096
-_SEMAPHORE = "/dev/shm/sem."
 
 
 class RecallOrder(msgspec.Struct, frozen=True):
-    """A home shim's `recall` argument to `migrate`: the reason, and the PID in the tree that caused it."""
+    """A home shim's `recall` argument to `migrate`: the reason, and the PID in the tree that caused it.
+
+    `cause` is a value of `migrated.core.recall.Cause`, or "input"; `name` is the file or command that it is about.  The
+    shims of release 0.2.0 send neither.
+    """
 
     why: Annotated[str, msgspec.Meta(max_length=1000)]
     pid: int
+    cause: str = ""
+    name: str = ""
+
+    @property
+    def is_for_semaphore(self) -> bool:
+        """Whether the process comes home to open a semaphore, with which it can then move."""
+        return self.name.startswith(SEMAPHORE_PREFIX) if self.cause else names_semaphore(self.why)
 
 
 class _Recall(NamedTuple):
@@ -42,26 +55,28 @@ class Recalls:
         self._last: dict[tuple[int, int], _Recall] = {}
         self._programs: dict[str, _Recall] = {}
 
-    def note(self, pid: int, start_ticks: int, why: str, now: float, program: str = "") -> None:
+    def note(self, pid: int, start_ticks: int, why: str | RecallOrder, now: float, program: str = "") -> None:
         """Record that the process was brought home, and why."""
-        self.note_program(program, why, now)
+        order = _as_order(why)
+        self.note_program(program, order, now)
         before = self._last.pop((pid, start_ticks), None)
-        least_s = SEMAPHORE_REST_S if _SEMAPHORE in why else REST_S
+        least_s = SEMAPHORE_REST_S if order.is_for_semaphore else REST_S
         rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
-        self._last[pid, start_ticks] = _Recall(why, now, rest_s)
+        self._last[pid, start_ticks] = _Recall(order.why, now, rest_s)
         if len(self._last) > REMEMBERED:
             del self._last[next(iter(self._last))]
 
-    def note_program(self, program: str, why: str, now: float) -> None:
+    def note_program(self, program: str, why: str | RecallOrder, now: float) -> None:
         """Record that a run of the program is recalled. One that only opens a semaphore was no mistake."""
-        if not program or _SEMAPHORE in why:
+        order = _as_order(why)
+        if not program or order.is_for_semaphore:
             return
         before, rest_s = self._programs.pop(program, None), REST_S
         if before is not None and now < before.until:
             rest_s = before.rest_s  # runs that were away together are one mistake
         elif before is not None and now < before.until + LONGEST_REST_S:
             rest_s = min(2 * before.rest_s, LONGEST_REST_S)
-        self._programs[program] = _Recall(why, now, rest_s)
+        self._programs[program] = _Recall(order.why, now, rest_s)
         if len(self._programs) > REMEMBERED:
             del self._programs[next(iter(self._programs))]
 
@@ -81,3 +96,7 @@ class Recalls:
         """A sentence about its last recall, if there was one."""
         last = self._last.get((pid, start_ticks))
         return [] if last is None else [f"It was brought home {now - last.at:.0f} s ago because {last.why}."]
+
+
+def _as_order(why: str | RecallOrder) -> RecallOrder:
+    return RecallOrder(why, 0) if isinstance(why, str) else why

@@ -250,7 +250,7 @@ class Migration:
             raise MosixError("bad-request", f"The reason for the recall cannot be read: {error}.", 255) from None
         if recall is not None:  # already now: other runs may be about to leave, and this one may end once it is back
             for pid in {facts.pid, recall.pid}:
-                self.recalls.note_program(program_of(pid), recall.why, time.monotonic())
+                self.recalls.note_program(program_of(pid), recall, time.monotonic())
         with self._cancellable(facts.pid):
             report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
         if recall is not None and (report.get("in_place") or report["origin"] != report["target"]):
@@ -288,7 +288,7 @@ class Migration:
         log.info("process.recalled", extra={"pid": root, "why": recall.why})
         for pid in {root, recall.pid}:
             with contextlib.suppress(ProcessVanished):
-                self.recalls.note(pid, read_facts(pid).start_ticks, recall.why, time.monotonic(), program_of(pid))
+                self.recalls.note(pid, read_facts(pid).start_ticks, recall, time.monotonic(), program_of(pid))
 
     async def _where(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts = find_process_or_deputy(args.get("pid"))

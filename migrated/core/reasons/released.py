@@ -35,6 +35,11 @@ def causes_of(message: str) -> list[Reason]:
     return [Why.STARTED_32_BIT()] if message.endswith(_RUNS_32_BIT) else []
 
 
+def names_semaphore(why: str) -> bool:
+    """Whether the recall with this explanation was for a POSIX semaphore."""
+    return "/dev/shm/sem." in why
+
+
 def from_text(text: str, pid: int) -> Reason:
     """The reason `text` of the process `pid`, with the code "unknown" if no sentence of today is like it."""
     parts = _OF_A_CHILD.fullmatch(text)

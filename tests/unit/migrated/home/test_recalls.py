@@ -6,7 +6,7 @@ from migrated.core.x86 import ERESTARTNOINTR, ERESTARTSYS, WORD, Registers
 from migrated.linux.seccomp_notify import EXECVE, MMAP
 from migrated.ptrace.process_state import ThreadState
 from migrated.ptrace.restart_registers import resumable
-from omdiscd.migration.recalls import Recalls
+from omdiscd.migration.recalls import RecallOrder, Recalls
 
 READ = 0
 
@@ -19,6 +19,14 @@ def test_the_time_at_home_doubles_with_each_recall_up_to_an_hour() -> None:
         now += rest_s
         assert recalls.rest(40, 7, now) == ""
     assert recalls.history(40, 7, now) == ["It was brought home 3600 s ago because it was about to create an io_uring."]
+
+
+def test_the_name_decides_whether_a_recall_was_for_a_semaphore_unless_the_shim_sends_only_text() -> None:
+    recalls = Recalls()
+    recalls.note(1, 7, RecallOrder("in any words", 1, "mapping", "/dev/shm/sem.pool"), 0.0)
+    recalls.note(2, 7, RecallOrder("it was about to map /dev/shm/sem.pool", 2), 0.0)
+    recalls.note(3, 7, RecallOrder("it was about to map /old/dev/shm/sem.x", 3, "mapping", "/old/dev/shm/sem.x"), 0.0)
+    assert [bool(recalls.rest(pid, 7, 2.0)) for pid in (1, 2, 3)] == [False, False, True]
 
 
 def test_a_reused_pid_is_not_kept_at_home() -> None:
