@@ -107,7 +107,7 @@ class ReniceResult(TypedDict):
     nice: int
 
 
-class SignalResult(TypedDict):
+class SignalSentResult(TypedDict):
     pid: int
     signal: str
 
@@ -224,7 +224,7 @@ FORMS = {
         _STEERED | {"value": VerbArgument(int, "-20 to 19", True)},
     ),
     "process.signal": VerbForm(
-        "Sends a signal.", SignalResult, _STEERED | {"name": VerbArgument(str, f"one of {_names(SIGNALS)}", True)}
+        "Sends a signal.", SignalSentResult, _STEERED | {"name": VerbArgument(str, f"one of {_names(SIGNALS)}", True)}
     ),
     "guest.send": VerbForm(
         "Starts to send a guest away. Returns at once.",

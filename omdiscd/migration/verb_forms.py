@@ -32,7 +32,7 @@ class WhereResult(TypedDict):
     rss_bytes: NotRequired[Annotated[int, "if it is away: the resident memory, likewise"]]
 
 
-class Cause(TypedDict):
+class PlainReason(TypedDict):
     """A reason as a value. Programs decide by `code` and `details`, never by the words."""
 
     code: Annotated[str, "stable; `unknown` if an earlier release sent only text"]
@@ -45,7 +45,7 @@ class Cause(TypedDict):
 class CantmoveResult(TypedDict):
     pid: int
     reasons: Annotated[list[str], "the lines of the hpc file `cantmove`; empty if it can move"]
-    causes: Annotated[list[Cause], "the same as values"]
+    causes: Annotated[list[PlainReason], "the same as values"]
 
 
 class AwayResult(TypedDict):
