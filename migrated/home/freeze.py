@@ -6,7 +6,6 @@ import time
 
 from migrated.core.reasons.staying import Why
 from migrated.home.tree_locks import TreeLocks
-from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.relatives import is_exiting
 from migrated.probe.status import descendants
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
@@ -14,7 +13,7 @@ from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.survey.retry import SETTLING_S, until_settled
-from migrated.survey.transient_states import COMPARING_TRIES, may_compare_files, transient_reason
+from migrated.survey.transient_states import COMPARING_TRIES, is_unsettled, may_compare_files, transient_reason
 from omprotocol.timeouts import scaled
 
 FREEZE_TIMEOUT_S = scaled(5.0)
@@ -42,8 +41,8 @@ async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[W
             freezer.freeze(FREEZE_TIMEOUT_S)
         transient = _ENDING if any(map(is_exiting, tree_pids)) else transient_reason(tree_pids)
         compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
-        if not (transient or compares) and (time.monotonic() > soon_s or not has_transient_socket(tree_pids)):
+        if not (transient or compares) and (time.monotonic() > soon_s or not is_unsettled(tree_pids)):
             return waits
         thaw_and_resume(tree_pids, freezer, waits)
-        await until_settled(has_transient_socket, tree_pids)
+        await until_settled(is_unsettled, tree_pids)
     raise CannotMove(pid, [transient])

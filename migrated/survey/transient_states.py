@@ -57,6 +57,12 @@ def transient_reason(pids: Iterable[int]) -> Reason:
     return NO_REASON
 
 
+def is_unsettled(pids: Iterable[int]) -> bool:
+    """Whether a kind of resource would rather have these processes frozen a moment later."""
+    tree = set(pids)
+    return any(resource.check(tree).is_unsettled() for resource in RESOURCES)
+
+
 def zombie_status_reason(pids: Iterable[int]) -> Reason:
     """Like `transient_reason`, for a tree with its own seccomp filters: finds a zombie with an exit status above 127.
 

@@ -33,6 +33,10 @@ class Check:
         """Reasons to refuse the tree as a whole.  The root comes first."""
         return []
 
+    def is_unsettled(self) -> bool:
+        """At home: whether a slightly later moment would be better for a freeze.  The move waits only briefly."""
+        return False
+
     def acquired_reasons(self, pid: int) -> list[Reason]:
         """On a host: what this process has acquired there that would have kept it at home."""
         return []

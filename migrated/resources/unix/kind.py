@@ -5,6 +5,7 @@ from __future__ import annotations
 from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
 from migrated.probe.other_holders import held_elsewhere
+from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.socket_state import unix_reasons
 from migrated.probe.tree import Survey
 from migrated.probe.unix_diag import UnixSocket
@@ -47,6 +48,9 @@ class UnixCheck(Check):
             return None
         is_abstract = has_abstract_name(pid, entry.fd)
         return [Why.ABSTRACT_SELF_CONNECTION(fd=entry.fd)] if is_abstract else []
+
+    def is_unsettled(self) -> bool:
+        return has_transient_socket(self.pids)
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         reasons = name_reasons([entry for one in tree for entry in one.descriptors], self._known)
