@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 
 from migrated.core.x86 import Call
 from migrated.deputy.stops import stop_restored
 from migrated.guest.state import GuestState
-from migrated.images.seccomp import NAME as GUESTS_FILTERS
 from migrated.probe.sched_attributes import needs_other_personality
 from migrated.probe.status import parent_of
 from migrated.probe.timed_waits import innermost_tid
@@ -33,11 +31,9 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
     held = seize_tree(guest.pids(), jail)
     threads = [tracee for tracees in held.values() for tracee in tracees]
     try:
-        # Its own seccomp filters may kill a process for the calls that are injected here.
-        is_confined = os.path.exists(os.path.join(jail.spec.images_dir, GUESTS_FILTERS))
         # First: any injected call would deliver the stop signal that CRIU has queued, and the parent would hear of it.
         for pid, one in attributes.items():
-            if one.is_stopped and not is_confined and arrival.host_pids.get(pid) in held:
+            if one.is_stopped and not arrival.is_confined and arrival.host_pids.get(pid) in held:
                 _stop_again(held, arrival.host_pids[pid], pid, is_told=one.is_stop_told)
         if needs_other_personality(jail.spec.personality, attributes):
             for tracee in threads:
@@ -46,7 +42,7 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
                 tracee.call(Call.PERSONALITY, wanted.personality if wanted is not None else 0)
                 tracee.put_back()
         for kind in guest.kinds:
-            kind.adjust(arrival, held, is_confined=is_confined)
+            kind.adjust(arrival, held)
     finally:
         release_all(threads)
 

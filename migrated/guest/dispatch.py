@@ -58,7 +58,8 @@ class GuestDispatcher:
                 self._handle(message)
             elif kinds := self._kinds.get(type(message)):
                 for kind in kinds:
-                    await kind.obey(message)
+                    if (work := kind.handle(message)) is not None:
+                        await work
             else:
                 return message
 

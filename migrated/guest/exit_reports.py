@@ -7,14 +7,13 @@ import signal
 from typing import Any
 
 from migrated.deputy.core_dump import writes_core_to_cwd
-from migrated.guest.root import GuestRoot
 from migrated.guest.state import GuestState
 from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped
 
 _log = logging.getLogger(__name__)
 
 
-async def report(event: dict[str, Any], guest: GuestState, root: GuestRoot) -> int | None:
+async def report(event: dict[str, Any], guest: GuestState) -> int | None:
     """Tell home of an event of the jail.  Returns how many descendants outlive the body; None while it lives.
 
     On an exit, also waits until home has the body's writes, since the file system ends with the guest.  Raises
@@ -23,12 +22,12 @@ async def report(event: dict[str, Any], guest: GuestState, root: GuestRoot) -> i
     link = guest.link
     match event["ev"]:
         case "stopped":
-            guest.drain_output()
+            guest.relays.drain_all()
             await link.send(BodyStopped(signo=event["signo"], turn=event["turn"]))
         case "continued":
             await link.send(BodyContinued())
         case "exit" | "signaled" as how:
-            guest.drain_output()
+            guest.relays.drain_all()
             guest.relays.return_shared_input(link.post, has_orphans=bool(event["others"]))
             ended = BodyEnded(
                 how="exit" if how == "exit" else "core" if event["core"] and writes_core_to_cwd() else "signal",
@@ -38,12 +37,12 @@ async def report(event: dict[str, Any], guest: GuestState, root: GuestRoot) -> i
             )
             for kind in guest.kinds:
                 await kind.exited(ended, (event["user_s"], event["system_s"]))
-            await root.all_closed()
+            await guest.root.all_closed()
             await link.send(ended)
             await link.caught_up()
             return len(event["others"])
         case "gone":
-            guest.drain_output()
+            guest.relays.drain_all()
             await link.send(BodyEnded(how="signal", status=signal.SIGKILL, offsets={}))
             await link.caught_up()
             return 0

@@ -25,8 +25,10 @@ import msgspec
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.criu.page_server import start_page_server
 from migrated.guest.reconnect import accept_reconnection
+from migrated.guest.restore import CriuBodyMaker
 from migrated.guest.root import GuestRoot
 from migrated.guest.shim import GuestShim
+from migrated.guest.state import GuestState
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.jail.init_process import InitProcess
 from migrated.linux.fork_child import Child, fork_child
@@ -164,7 +166,8 @@ async def _serve(
     screening = asyncio.create_task(_admit_strays(listeners["pages"], memory), name="pages port")
     try:
         if (await asyncio.wait({first}, timeout=CONNECT_TIMEOUT_S))[0]:
-            await GuestShim(spec, identity, directory, first.result(), files, memory, listeners["pages"]).run()
+            guest = GuestState(spec, first.result(), directory, files)
+            await GuestShim(guest, CriuBodyMaker(guest, memory), listeners["pages"]).run()
         else:
             _log.warning("guest.home_never_came", extra={"home": spec.home, "pid": spec.pid})
             first.cancel()

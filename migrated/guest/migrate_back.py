@@ -14,13 +14,14 @@ from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.recall import RUNS_32_BIT
 from migrated.core.refusals import listed
-from migrated.guest.migrate_on import freeze_settled, offsets_of
-from migrated.guest.signal_delivery import until_signals_delivered
+from migrated.guest.dump import offsets_of
+from migrated.guest.freeze import freeze_for_capture
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.dfsa_files import read_dfsa_files
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot
+from migrated.jail.signal_delivery import until_signals_delivered
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
 from migrated.memory.check import flag_reasons
@@ -42,13 +43,9 @@ from migrated.ptrace.restart_registers import with_time_left
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Departure
-from migrated.survey.retry import until_settled
 from migrated.wire.link import Link
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE
 from migrated.wire.messages import Captured, Failed, Pages, PagesEnd, WantPages
-
-_CALL_TRIES = 5
-"""Attempts to freeze the tree while it has no connection waiting to be accepted, which home could not recreate."""
 
 
 class GuestCapture:
@@ -67,20 +64,13 @@ class GuestCapture:
         Raises MosixError, OSError or TimeoutError, and the tree then stays here.
         """
         jail = guest.jail
-        for kind in guest.kinds:
-            await kind.before_capture()
+        await guest.relays.wait_for_reads()
         await calls.settle()
         body = jail.host_pids_with_guest()[guest.spec.pid]
         if not kernel_features.has(Feature.PAGEMAP_SCAN) and (why := reserved_reason(jail.pids(), PAGEMAP_LIMIT_BYTES)):
             raise Stays(why)
         await until_signals_delivered(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
-        waits = await freeze_settled(jail, body, calls)
-        for _ in range(_CALL_TRIES):
-            if calls.recalls.should_stay_frozen or not guest.is_unsettled(jail.pids()):
-                break
-            thaw_and_resume(jail.pids(), jail, waits)
-            await until_settled(guest.is_unsettled, jail.pids())
-            waits = await freeze_settled(jail, body, calls)
+        waits = await freeze_for_capture(guest, body, calls)
         all_pids = [body, *(pid for pid in jail.pids() if pid != body)]
         living = [pid for pid in all_pids if read_stat(pid)[0] not in "ZX"]
         # Reading the state of a 32-bit program takes 64-bit system calls, which would kill it.
@@ -111,9 +101,8 @@ class GuestCapture:
         answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
         answer.offsets = offsets_of(departure.pids[0])
         answer.attributes = read_attributes(states, self._guest.affinities)
-        for kind in self._guest.kinds:
-            await kind.save(departure)
-        return answer
+        async with self._guest.saving(departure):
+            return answer
 
     async def send_pages(self, link: Link, order: WantPages, precopy: Precopy, listener: socket.socket) -> None:
         """Send the memory, or Failed.  `listener`: where home has connected for the page stream.  Raises LinkLost."""
@@ -156,8 +145,7 @@ class GuestCapture:
         return kept
 
     def release(self) -> None:
-        """Resume the tree on this host."""
-        self._guest.reattach()
+        """Resume the tree on this host, after `GuestState.reattach`."""
         self._end(kill=False)
 
     def kill(self) -> None:

@@ -1,4 +1,4 @@
-"""Helpers for a restore on the host: receiving the images, sending heartbeats, and watching the link."""
+"""The link during an arrival: receives home's orders and images, sends heartbeats, and notices a hang-up."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from migrated.guest.migrate_on import freeze_jail, freeze_settled
+from migrated.guest.freeze import freeze_jail, freeze_settled
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.memory.layout import inspect_memory

@@ -3,42 +3,74 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
 
 from migrated.core.recall import Cause
+from migrated.guest.descendants import GuestDescendants
 from migrated.guest.recalls import GuestRecalls
+from migrated.guest.root import GuestRoot
+from migrated.jail.events import JailEvents
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.status import state_of
-from migrated.registry.table import RESOURCES
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import Data
-from migrated.resources.interface.guest_side import Departure
+from migrated.resources.interface.guest_side import Departure, GuestSide, Severity
+from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
 from migrated.wire.messages import Message
+from omprotocol.timeouts import scaled
+
+BARRIER_TIMEOUT_S = scaled(30.0)
 
 
 class GuestState:
-    """The state of this shim's guest, shared by all steps of a move."""
+    """The state of this shim's guest, shared by all steps of a move.  `directory`: the guest's, with its record."""
 
-    def __init__(self, spec: GuestSpec, link: Link) -> None:
+    def __init__(self, spec: GuestSpec, link: Link, directory: Path, root: GuestRoot) -> None:
         self.spec = spec
         self.link = link
+        self.directory = directory
+        self.images = directory / "images"
+        self.root = root
         self.relays = GuestRelays()
         self.started_jail: Jail | None = None
+        self.started_events: JailEvents | None = None
         self.body = 0
+        self.descendants = GuestDescendants()
         self.affinities: dict[int, list[int]] = {}
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
         self.home_revision = 0
         self.recalls = GuestRecalls(link.post)
-        self.kinds = [resource.guest(self) for resource in RESOURCES]
+        self.kinds: list[GuestSide] = []
+        self.cleanup = contextlib.ExitStack()
 
     @property
     def jail(self) -> Jail:
         assert self.started_jail is not None
         return self.started_jail
+
+    @property
+    def events(self) -> JailEvents:
+        """The events of the jail."""
+        assert self.started_events is not None
+        return self.started_events
+
+    @property
+    def served_jail(self) -> int | None:
+        """A process of the jail if its root is served by home; otherwise None."""
+        return self.jail.init_pid if self.spec.root == "mfs" else None
+
+    async def expect(self, event: str) -> None:
+        """Wait for the jail's next event, which must be this one.  Raises MosixError, TimeoutError."""
+        await self.events.expect(event, BARRIER_TIMEOUT_S * 2)
+
+    async def at(self, step: str) -> None:
+        """Pass a fault point."""
+        await fault_point(self.spec.run_dir, step)
 
     def pids(self) -> list[int]:
         """The tree by PIDs on this machine, the root first."""
@@ -61,27 +93,36 @@ class GuestState:
     def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
         self.recalls.hold(listener, call, cause, name)
 
-    def drain_output(self) -> None:
-        """Post all that the stopped or ended body has written."""
-        for kind in self.kinds:
-            kind.drain()
-        self.relays.drain_output()
+    def updates(self) -> Iterable[Message]:
+        """The messages that must precede the next observable one."""
+        return *(one for kind in self.kinds for one in kind.updates()), *self.descendants.new_child_reports()
 
-    def is_unsettled(self, pids: Collection[int]) -> bool:
-        """Whether a slightly later moment would be better for a move."""
-        return any(kind.is_unsettled(pids) for kind in self.kinds)
+    async def obstacles(self, pids: list[int], *, for_dump: bool) -> dict[Severity, str]:
+        """For each severity, the first reason that a resource kind gives against a move now."""
+        found: dict[Severity, str] = {}
+        for kind in self.kinds:
+            for why, severity in await kind.obstacles(pids, for_dump=for_dump):
+                found.setdefault(severity, why)
+        return found
 
     async def detach(self, departure: Departure) -> None:
         """Send all output of the frozen tree, and put its unread input into the answer."""
-        for kind in self.kinds:
-            await kind.quiesce(departure)
-        self.drain_output()
-        for kind in self.kinds:
-            kind.detach(departure)
+        async with contextlib.AsyncExitStack() as entered:
+            for kind in self.kinds:
+                await entered.enter_async_context(kind.detaching(departure))
+            self.relays.drain_all()
         departure.answer.unread = self.relays.take_unread(departure.pids)
 
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        """Have the resource kinds add their sections to the answer.  A dump happens inside this context."""
+        async with contextlib.AsyncExitStack() as entered:
+            for kind in self.kinds:
+                await entered.enter_async_context(kind.saving(departure))
+            yield
+
     def reattach(self) -> None:
-        """Undo a complete or partial `detach`, because the body stays."""
+        """Undo a complete or partial `detach` and `saving`, because the body stays."""
         self.relays.give_back()
         for kind in self.kinds:
-            kind.cancel()
+            kind.resume()

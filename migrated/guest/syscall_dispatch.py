@@ -18,6 +18,7 @@ from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.state import GuestState
 from migrated.jail.jail import Jail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
+from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -39,8 +40,9 @@ class GuestCalls:
         self._listener = listener
         self.accept()
 
-    async def cover_hpc(self, jail: Jail, path: Path) -> None:
+    async def cover_hpc(self) -> None:
         """Have the guest recalled when it enters the hpc tree, which home does not export."""
+        jail, path = self._guest.jail, Paths(run_dir=Path(self._guest.spec.run_dir)).hpc_dir
         if jail.spec.root == "mfs":
             try:
                 await self._hpc.mount(jail.init_pid, path)
@@ -71,7 +73,7 @@ class GuestCalls:
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
         async with asyncio.timeout(_SETTLE_S):
-            while self.recalls.is_busy or any(kind.is_busy for kind in self._guest.kinds):
+            while self.recalls.is_busy or any(one.is_busy for kind in self._guest.kinds for one in kind.emulators):
                 await asyncio.sleep(_POLL_S)
 
     async def serve_for(self, seconds: float) -> None:

@@ -15,7 +15,7 @@ import signal
 import socket
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -25,12 +25,14 @@ from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import CriuInstallation, find_criu
 from migrated.jail.criu_runtime import prepare_runtime
 from migrated.jail.init_process import BuildOrder, InitProcess
+from migrated.jail.needs import JailNeeds
 from migrated.jail.spec import JailSpec
 from migrated.linux import seqpacket
 from migrated.linux.cgroup_limits import GuestLimits
 from migrated.linux.guest_cgroup import GuestCgroup
 from migrated.linux.poll import readable
 from migrated.linux.procfs import innermost_id
+from migrated.probe.sched_attributes import Attributes
 from omprotocol.errors import EXIT_FAILED, EXIT_TIMEOUT, MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
@@ -82,6 +84,7 @@ class Jail:
         self._why_ended = ""
         self.mounted = False  # whether the FUSE root is mounted; until then its descriptor cannot be read
         self.tty_master_fd: int | None = None  # closed by `kill`; to take ownership, set this to None
+        self.terminal_fd = -1  # the master of the guest's terminal until it hangs up; set and owned by the caller
         self._init_pidfd = os.pidfd_open(init_pid)  # -1 after `kill` has succeeded
         self._cgroup: GuestCgroup | None = None
         self._limits = GuestLimits()
@@ -137,6 +140,20 @@ class Jail:
             seqpacket.send(self.sock, {"op": op, **arguments}, list(fds))
         except OSError as error:
             raise MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.", EXIT_FAILED) from error
+
+    def restore(self, inherited: Mapping[str, int], attributes: Mapping[int, Attributes], needs: JailNeeds) -> None:
+        """Send the request "restore", with interception.  `inherited`: descriptors by CRIU's key.  Raises as `send`."""
+        self.send(
+            "restore",
+            [*inherited.values()],
+            keys=[*inherited],
+            tty_keys=needs.terminal_keys,
+            track=needs.tracked,
+            attributes=msgspec.to_builtins(attributes, str_keys=True),
+            heard=True,
+            stats=needs.intercepts_stats,
+            polls=needs.intercepts_polls,
+        )
 
     def receive(self, timeout_s: float | None = None) -> tuple[dict[str, Any], list[int]]:
         """Wait for the next event and return it with its descriptors.

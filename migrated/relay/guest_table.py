@@ -7,8 +7,11 @@ noticed.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Protocol
 
 from migrated.probe.fds import read_descriptors
 from migrated.ptrace.process_state import OpenFile
@@ -17,6 +20,17 @@ from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Broken, Data, EndOfInput, InputAvailable, InputPeeked, Taken
 from migrated.relay.read_on_demand import SharedInput
 from migrated.wire.messages import Message
+from omprotocol.timeouts import scaled
+
+_READ_TIMEOUT_S = scaled(0.5)
+_POLL_S = 0.001
+
+
+class Acceptor(Protocol):
+    """Holds connections of the body that are not in the table yet."""
+
+    def collect_connections(self) -> None:
+        """Add a relay for each of them."""
 
 
 class GuestRelays:
@@ -26,6 +40,7 @@ class GuestRelays:
 
     def __init__(self) -> None:
         self.by_number: dict[int, GuestRelay] = {}
+        self.acceptors: list[Acceptor] = []
         self.shared_input = SharedInput()
         self.slave = -1
         self.master = -1
@@ -109,8 +124,18 @@ class GuestRelays:
                 if relay is not None and relay.source is not None and not relay.spec.is_terminal:
                     relay.source.hang_up()
 
+    def drain_all(self) -> None:
+        """Post all that the stopped or ended body has written, also to connections that have no relay yet."""
+        self.collect_connections()
+        self.drain_output()
+
+    def collect_connections(self) -> None:
+        """Give a relay to every connection that the body has made or accepted."""
+        for acceptor in self.acceptors:
+            acceptor.collect_connections()
+
     def drain_output(self) -> None:
-        """Post all that the stopped or ended body has written."""
+        """Post all that the body has written to the present relays."""
         for relay in self:
             if relay.source is not None:
                 relay.source.drain()
@@ -120,6 +145,16 @@ class GuestRelays:
         for relay in self:
             if relay.peeked is not None:
                 relay.peeked.report_read()
+
+    async def wait_for_reads(self) -> None:
+        """Give the running body a moment to read the input that could not be put back at home.
+
+        That is the datagrams of named sockets, each of which carries its sender's address.
+        """
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_READ_TIMEOUT_S):
+                while any(map(_has_unread_datagrams, self)):
+                    await asyncio.sleep(_POLL_S)
 
     def take_unread(self, pids: Collection[int]) -> dict[int, bytes]:
         """Take back all input that the stopped processes `pids` have not read, by relay."""
@@ -153,3 +188,9 @@ class GuestRelays:
                 os.close(relay.body_fd)
         self.by_number.clear()
         self.slave = self.master = -1
+
+
+def _has_unread_datagrams(relay: GuestRelay) -> bool:
+    if relay.is_filled is None:
+        return False
+    return (relay.sink is not None and not relay.sink.is_written) or relay.is_filled()

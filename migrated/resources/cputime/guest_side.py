@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Mapping, Sequence
 
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.tracee import Tracee
@@ -15,21 +16,21 @@ from migrated.wire.messages import BodyEnded
 
 
 class GuestCpuTime(GuestSide):
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         self._accounts: dict[int, Account] = {}
-
-    def prepare(self, arrival: Arrival) -> None:
         if arrival.prepare.section(UsedTime).used:
-            arrival.needs_adjusting()
+            arrival.needs.adjusting = True
 
-    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         self._accounts = accounts_for(self.guest.body, arrival.prepare.section(UsedTime).used)
         for pid, tracees in held.items():
             if (number := innermost_tid(f"/proc/{pid}")) in self._accounts and tracees[0].is_64_bit:
-                write_account(tracees[0], number, self._accounts[number], may_hook=not is_confined)
+                write_account(tracees[0], number, self._accounts[number], may_hook=not arrival.is_confined)
 
-    async def save(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        yield
         if self._accounts:
             departure.answer.add(UsedTime(tree_usage(self.guest.body, self._accounts)))
 

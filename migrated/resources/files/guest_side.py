@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Awaitable, Iterable
+from functools import partial
 
 from migrated.linux.seccomp_notify import FSTATFS, InterceptedCall
 from migrated.mfs.server.shared_descriptions import FILES_MAX
@@ -25,52 +26,48 @@ class GuestFiles(GuestSide):
     relayed = ("file",)
     syscalls = (FSTATFS,)
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
-        self._offsets = GuestOffsets()
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
+        self._offsets = guest.cleanup.enter_context(contextlib.closing(GuestOffsets()))
         self._file_systems = FstatfsEmulator()
-
-    def prepare(self, arrival: Arrival) -> None:
+        self.emulators.append(self._file_systems)
         plan = arrival.prepare.section(FilePlan)
         self._file_systems.kinds = plan.file_systems
-        arrival.options |= {"track": plan.tracked}
+        arrival.needs.tracked = plan.tracked
 
-    async def before_restore(self, arrival: Arrival) -> None:
+    async def before_body(self, arrival: Arrival) -> None:
         is_at_home = self.guest.spec.root == "local"
         for spec in arrival.prepare.relays:
             if spec.kind == "file":
                 self.guest.relays.by_number[spec.relay] = GuestRelay.of_file(spec, is_at_home=is_at_home)
 
-    async def at_barrier(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         plan = arrival.prepare.section(FilePlan)
         self._offsets.take(self.guest.body, plan.followed)
         if plan.has_tmpfiles and self.guest.spec.root == "mfs":
-            await asyncio.to_thread(_open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root")
+            arrival.in_background(partial(asyncio.to_thread, _open_tmpfiles, f"/proc/{self.guest.jail.init_pid}/root"))
 
-    async def obey(self, message: Message) -> None:
+    def handle(self, message: Message) -> Awaitable[None]:
         assert isinstance(message, OffsetMoved)
-        await self._offsets.apply(message, self.guest.link.post)
+        return self._offsets.apply(message, self.guest.link.post)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         self._file_systems.take(listener, call)
         return True
 
-    @property
-    def is_busy(self) -> bool:
-        return self._file_systems.is_busy
-
     def updates(self) -> Iterable[Message]:
         return self._offsets.changes()
 
-    async def quiesce(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def detaching(self, departure: Departure) -> AsyncIterator[None]:
         await asyncio.to_thread(write_back, departure.pids)
+        yield
 
-    async def save(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
         if departure.states is not None:
             departure.answer.add(MemoryFiles(read_memfds(departure.states, departure.room_bytes)))
-
-    def close(self) -> None:
-        self._offsets.close()
+        yield
 
 
 def _open_tmpfiles(root: str) -> None:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-import os
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
 from migrated.core.devices import Identities, KnownDevices
 from migrated.core.errors import ProcessGone
-from migrated.images.seccomp import NAME as GUESTS_FILTERS
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
 from migrated.probe.fds import has_directory_open
@@ -32,56 +31,53 @@ _log = logging.getLogger(__name__)
 class GuestIdentity(GuestSide):
     syscalls = (*STATS, SET_TID_ADDRESS)
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         self._translates = False
         self._identities = Identities()
         self._copies: HomeCopies | None = None
         self._prompt: frozenset[int] = frozenset()
         self._untagged: KnownDevices | None = None
         """What the tree must go on seeing in place of `_identities`, after a shim that knows no tags."""
-        self._knows_tags = False
         self._emulator: StatEmulator | None = None
         """None while the callers are CRIU's."""
         self._programs = NewPrograms()
-
-    def prepare(self, arrival: Arrival) -> None:
+        self.emulators.append(self._programs)
         seen = arrival.prepare.section(SeenDevices).devices
         self._knows_tags = bool(arrival.prepare.section(HomeNumbers).places)
         if seen is not None and (seen.instead or not self._knows_tags):
             self._untagged = seen
-            arrival.prepare.jail["identical"] = {}  # the host's copies (DFSA) would show other device numbers
+            arrival.needs.allows_dfsa = False  # the host's copies would show other device numbers
+            self._identities = Identities(asks=True)  # hooks that it has brought along leave every call to us
         elif self._knows_tags:
             self._translates = self.guest.spec.root == "mfs"
         if self._knows_tags:
-            arrival.needs_adjusting()
-        arrival.options["stats"] = self._translates or self._untagged is not None
-
-    async def configure(self, arrival: Arrival) -> None:
+            arrival.needs.adjusting = True
+        arrival.needs.intercepts_stats = self._translates or self._untagged is not None
         if self._translates:
-            await asyncio.to_thread(self._pair, arrival.prepare.section(HomeNumbers))
-        elif self._untagged is not None:
-            self._identities = Identities(asks=True)  # hooks that it has brought along leave every call to us
+            arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
 
     def _pair(self, home: HomeNumbers) -> None:
         self._identities = pair_with_home(home, self.guest.jail, Path(self.guest.spec.run_dir))
         if self._identities.asks:
-            self._copies = HomeCopies(self.guest.jail)
+            self._copies = self.guest.cleanup.enter_context(contextlib.closing(HomeCopies(self.guest.jail)))
         else:
             self._prompt = copied_devices(self.guest.jail)
 
-    async def before_restore(self, arrival: Arrival) -> None:
-        if self._translates and os.path.exists(os.path.join(arrival.images_dir, GUESTS_FILTERS)):
+    async def before_body(self, arrival: Arrival) -> None:
+        if self._translates and arrival.is_confined:
             raise ValueError("it has a seccomp filter of its own, so its system calls cannot be intercepted")
 
-    def before_start(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         if self._untagged is not None:
             served = stat_cached(self._root).st_dev if self.guest.spec.root == "mfs" else 0
             self._emulator = StatEmulator(self._root, partial(translate_by_path, self._untagged, served))
+            self.emulators.append(self._emulator)
 
-    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         if self._translates:
             self._emulator = StatEmulator(self._root, self._translate, self._prompt)
+            self.emulators.append(self._emulator)
         for pid, (main, *_) in held.items() if self._knows_tags else ():
             try:
                 mappings = read_layout(pid)
@@ -99,19 +95,12 @@ class GuestIdentity(GuestSide):
             answer(listener, call, None)
         return True
 
-    @property
-    def is_busy(self) -> bool:
-        return self._programs.is_busy or (self._emulator is not None and self._emulator.is_busy)
-
-    async def save(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        yield
         if has_directory_open(departure.pids) or compares_devices(departure.pids):  # the next shim may know no tags
             instead = 0 if self._knows_tags else stat_cached(self._root).st_dev
             departure.answer.add(SeenDevices(self._untagged or KnownDevices({}, instead)))
-
-    def close(self) -> None:
-        if self._copies is not None:
-            self._copies.close()
-            self._copies = None
 
     @property
     def _root(self) -> str:

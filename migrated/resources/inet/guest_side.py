@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterable
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Iterable
+from functools import partial
 
 from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
@@ -28,7 +28,7 @@ from migrated.resources.inet.messages import (
 )
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
 from migrated.resources.inet.uncarried import uncarried_reasons
-from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 from migrated.wire.messages import BodyEnded, Message
 from omprotocol.reason import Reason
 
@@ -37,23 +37,24 @@ class GuestInet(GuestSide):
     handles = (Frame, PortReply, SocketInputReady)
     syscalls = (BIND, LISTEN)
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
-        self._network = GuestNetwork(guest.link)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
+        self._network = guest.cleanup.enter_context(contextlib.closing(GuestNetwork(guest.link)))
         self._ports = BindEmulator(self._network)
+        self.emulators.append(self._ports)
+        self._configured = arrival.in_background(partial(self._configure, arrival.prepare.section(NetworkPlan)))
 
-    async def configure(self, arrival: Arrival) -> None:
-        if (addresses := arrival.prepare.section(NetworkPlan).addresses) is not None:
-            await self._network.configure(self.guest.jail.init_pid, addresses)
+    async def _configure(self, plan: NetworkPlan) -> None:
+        if plan.addresses is not None:
+            await self._network.configure(self.guest.jail.init_pid, plan.addresses)
 
-    async def before_restore(self, arrival: Arrival) -> None:
-        if uses_network(arrival.images_dir):  # otherwise the restore need not wait for the interfaces
-            await arrival.configured
+    async def before_body(self, arrival: Arrival) -> None:
+        """Only the restore of a socket has to wait for the interfaces."""
+        if arrival.images_dir is not None and uses_network(arrival.images_dir):
+            await self._configured
 
-    def restored(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         apply_socket_states(arrival.prepare.section(SocketStates).socket_states, arrival.host_pids)
-
-    def before_start(self, arrival: Arrival) -> None:
         self._network.prepare_port_report()
         self._network.add_shortcuts()
 
@@ -73,48 +74,46 @@ class GuestInet(GuestSide):
         take = self._ports.take if call.number == BIND else self._ports.take_listen
         return take(listener, call, self.guest.jail.pids())
 
-    @property
-    def is_busy(self) -> bool:
-        return self._ports.is_busy
-
     def updates(self) -> Iterable[Message]:
         self._network.report_ports_before_output()  # the next message may say that the body has closed a port
         return ()
-
-    def reason_to_stay(self) -> str:
-        return next(iter(self._uncarried(self.guest.jail.pids())), "")
 
     def _uncarried(self, pids: Iterable[int]) -> list[Reason]:
         """Why a local guest's sockets cannot move.  On a host, setting such an option causes a recall."""
         return [] if self.guest.spec.root == "mfs" else uncarried_reasons(pids)
 
-    async def obstacle(self, pids: list[int]) -> str:
-        await self._network.drain()
-        if self._network.has_unowned_self_connection or has_pending_self_connect(
-            pids, self._network.diag_socket
-        ):  # home cannot reopen those
-            return Why.UNREAD_SELF_CONNECTION()
-        return ""
+    async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
+        network, found = self._network, []
+        if for_dump:
+            await network.drain()
+            if network.has_unowned_self_connection or has_pending_self_connect(pids, network.diag_socket):
+                return [Obstacle(Why.UNREAD_SELF_CONNECTION(), Severity.TRANSIENT)]  # home cannot reopen it
+            found += [Obstacle(why, Severity.LASTING) for why in self._uncarried(pids)]
+        if network.is_unsettled(pids):
+            found.append(Obstacle(Why.CONNECTIONS_UNSETTLED(), Severity.UNSETTLED))
+        return found
 
-    def is_unsettled(self, pids: Collection[int]) -> bool:
-        return self._network.is_unsettled(pids)
-
-    async def quiesce(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def detaching(self, departure: Departure) -> AsyncIterator[None]:
         if departure.states is None:
             self._network.stop()
             self._network.return_unaccepted(departure.pids)
         else:
             await self._network.drain()
         departure.answer.add(UnreadDatagrams(self._network.take_datagrams(departure.pids)))
+        yield
 
-    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
-        departure.answer.add(SocketStates(socket_states(departure.host_pids)))
-        return contextlib.nullcontext()
-
-    async def save(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
         if departure.states is None:
+            departure.answer.add(SocketStates(socket_states(departure.host_pids)))
+            yield
             departure.answer.add(InternalConnections(self._network.inside))
-            return
+        else:
+            self._save_for_return(departure)
+            yield
+
+    def _save_for_return(self, departure: Departure) -> None:
         waiting = self._network.count_unaccepted() + has_pending_connections(departure.pids, self._network.diag_socket)
         idle, options = IdleSockets(calls=waiting), SocketOptions()
         for pid, files in departure.files.items():
@@ -129,6 +128,3 @@ class GuestInet(GuestSide):
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
         await self._network.flush()
-
-    def close(self) -> None:
-        self._network.close()

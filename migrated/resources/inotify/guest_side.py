@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import AsyncIterator
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
 from migrated.resources.inotify.overflow import queue_overflow
 from migrated.resources.inotify.watches import GuestWatches
-from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 
 WATCHES_AS_LOCAL_GUEST = Why.WATCHES_AS_LOCAL_GUEST()
 
@@ -18,12 +19,12 @@ WATCHES_AS_LOCAL_GUEST = Why.WATCHES_AS_LOCAL_GUEST()
 class GuestInotify(GuestSide):
     """Runs the event replayer.  A local guest needs none, since it watches home's files directly."""
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
-        self._watches = GuestWatches()
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
+        self._watches = guest.cleanup.enter_context(contextlib.closing(GuestWatches()))
         self._is_served = guest.spec.root == "mfs"
 
-    def restored(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         """A local guest's new instances lack the events that were unread, and those of the move."""
         for pid in () if self._is_served else arrival.host_pids.values():
             for number in inotify_descriptors(pid):
@@ -36,12 +37,15 @@ class GuestInotify(GuestSide):
         if self._is_served:
             await self._watches.run(self.guest.body, self.guest.jail.pids)
 
-    def reason_to_stay(self) -> str:
-        watches = not self._is_served and any(map(inotify_descriptors, self.guest.jail.pids()))
-        return WATCHES_AS_LOCAL_GUEST if watches else ""
+    async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
+        watches = for_dump and not self._is_served and any(map(inotify_descriptors, pids))
+        return [Obstacle(WATCHES_AS_LOCAL_GUEST, Severity.LASTING)] if watches else []
 
-    async def save(self, departure: Departure) -> None:
-        await self._watches.catch_up()
-
-    def close(self) -> None:
-        self._watches.close()
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        """Reports the events that were read: after a dump, and on a return before `inet` counts what is pending."""
+        if departure.states is not None:
+            await self._watches.catch_up()
+        yield
+        if departure.states is None:
+            await self._watches.catch_up()

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+import enum
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Protocol
+from typing import ClassVar, NamedTuple, Protocol
 
 from migrated.core.recall import Cause
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.jail import Jail
+from migrated.jail.needs import JailNeeds
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.tracee import Tracee
@@ -36,15 +38,19 @@ class Guest(Protocol):
 
     @property
     def jail(self) -> Jail:
-        """The guest's jail.  Available after `prepare`."""
+        """The guest's jail.  Available after the kinds' constructors."""
 
     @property
     def body(self) -> int:
-        """The root's PID on this machine, from `restored` on."""
+        """The root's PID on this machine, from `at_barrier` on."""
 
     @property
     def home_revision(self) -> int:
-        """The home shim's `core.compatibility.REVISION`, from `prepare` on."""
+        """The home shim's `core.compatibility.REVISION`."""
+
+    @property
+    def cleanup(self) -> contextlib.ExitStack:
+        """Holds what the kinds have opened.  It is closed when the jail is gone."""
 
     def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
         """Hold an intercepted call until the process is at home, where it starts over.  Raises ProcessGone."""
@@ -55,19 +61,61 @@ class Guest(Protocol):
 
 @dataclass
 class Arrival:
-    """One restore on a host.  `configured` completes when every kind's `configure` has."""
+    """The making of one body on a host."""
 
     prepare: Prepare
-    images_dir: str
-    configured: Awaitable[None] = field(init=False)
+    tasks: list[asyncio.Task[None]]
+    """The background work, in order.  The first task ends when the jail is built."""
+    needs: JailNeeds = field(default_factory=JailNeeds)
+    """For the kinds' constructors to fill in.  `adjust` may not be called unless `needs.adjusting` is set."""
+    images_dir: str | None = None
+    """From `before_body` on: CRIU's images, or None if the body is made in another way."""
+    is_confined: bool = False
+    """From `before_body` on: whether the tree has seccomp filters of its own.  An injected call may kill it."""
     host_pids: dict[int, int] = field(default_factory=dict)
-    """From `restored` on: PID in the jail -> PID on this machine."""
-    options: dict[str, Any] = field(default_factory=dict)
-    """Further arguments of the jail's restore request."""
+    """From `at_barrier` on: PID in the jail -> PID on this machine."""
+    streamed_bytes: int = 0
+    """What the last pass of the page stream has carried."""
 
-    def needs_adjusting(self) -> None:
-        """In `prepare`: ask for `adjust` to be called, which otherwise it may not be."""
-        self.prepare.jail["lacks_state"] = True
+    def in_background(self, work: Callable[[], Awaitable[None]]) -> Awaitable[None]:
+        """Run `work` once the jail is built and all earlier work has ended, while the body is being made.
+
+        Work that a constructor begins has ended before `at_barrier`, and all work before home can commit.
+        """
+        earlier = self.tasks[-1]
+
+        async def run() -> None:
+            await earlier
+            await work()
+
+        self.tasks.append(asyncio.create_task(run(), name="set-up of a resource"))
+        return self.tasks[-1]
+
+
+class Severity(enum.Enum):
+    """What an obstacle means for a move."""
+
+    UNSETTLED = enum.auto()
+    """A slightly later moment would be better, as while a socket is connecting.  The move waits only briefly."""
+    TRANSIENT = enum.auto()
+    """No dump is possible at this moment.  The tree runs briefly and is frozen again."""
+    LASTING = enum.auto()
+    """No dump is possible, and waiting does not help."""
+
+
+class Obstacle(NamedTuple):
+    """A reason not to move a tree now."""
+
+    why: str
+    severity: Severity
+
+
+class Emulator(Protocol):
+    """Answers intercepted system calls, not all of them at once."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a call still waits for its answer."""
 
 
 @dataclass
@@ -80,15 +128,20 @@ class Departure:
     pids: list[int]
     answer: Captured | Dumped
     host_pids: dict[int, int] = field(default_factory=dict)
-    """For `dumping`: PID in the jail -> PID on this machine."""
+    """While `saving` a dump: PID in the jail -> PID on this machine."""
     states: dict[int, BodyState] | None = None
     room_bytes: int = 8 << 20
-    """What `save` may still put into the answer, which is one frame."""
+    """What the kinds may still put into the answer, which is one frame."""
 
     @property
     def files(self) -> dict[int, list[OpenFile]]:
         """The captured descriptors, by PID."""
         return {pid: state.files for pid, state in (self.states or {}).items()}
+
+    @property
+    def tree(self) -> dict[int, int]:
+        """`host_pids` without the jail's own processes."""
+        return {inner: pid for inner, pid in self.host_pids.items() if pid in self.pids}
 
     def reserve(self, parts: Iterable[bytes]) -> bool:
         """Reserve room for `parts` in the answer to home, and return whether they fit.
@@ -112,103 +165,69 @@ class GuestSide:
     syscalls: ClassVar[Collection[int]] = ()
     """The intercepted system calls that `intercept` gets."""
 
-    def __init__(self, guest: Guest) -> None:
-        self.guest = guest
-
     # Arriving, in this order.  ValueError and KeyError also fail the move cleanly.
 
-    def prepare(self, arrival: Arrival) -> None:
-        """Read this kind's section.  The jail does not exist yet, and `arrival.prepare.jail` can be changed."""
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        """Read this kind's section, and fill in `arrival.needs`.  The jail does not exist yet."""
+        self.guest = guest
+        self.emulators: list[Emulator] = []
+        """Where the calls that `intercept` has taken wait.  No freeze begins while one of them is busy."""
 
-    async def configure(self, arrival: Arrival) -> None:
-        """Set up this kind's part of the jail, which is now built.  Runs concurrently with the dump and the restore."""
+    async def before_body(self, arrival: Arrival) -> None:
+        """The jail is built: create the relays that the body is to inherit."""
 
-    async def before_restore(self, arrival: Arrival) -> None:
-        """The images are there: create the relays that CRIU is to inherit."""
+    def at_barrier(self, arrival: Arrival) -> None:
+        """The body is complete, with all its descriptors, and has not run.  This is the last chance to refuse."""
 
-    def restored(self, arrival: Arrival) -> None:
-        """The processes exist, with all their descriptors."""
-
-    async def at_barrier(self, arrival: Arrival) -> None:
-        """The copy is complete: the last chance to refuse."""
-
-    def before_start(self, arrival: Arrival) -> None:
-        """Home has committed the move, and the copy is about to start."""
-
-    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
-        """Inject system calls into the threads `held` by PID.  `is_confined`: the tree has seccomp filters."""
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
+        """Home has committed the move: inject system calls into the threads `held` by PID."""
 
     def resume(self) -> None:
-        """The body runs, for the first time or after a failed move."""
+        """The body runs: for the first time, or after a departure, which this undoes however far it has got."""
 
     # While it runs.
 
     async def run(self) -> None:
         """The kind's background task, until it is cancelled."""
 
-    def handle(self, message: Message) -> None:
-        """Act on a message of a type in `handles`, without blocking."""
+    def handle(self, message: Message) -> Awaitable[None] | None:
+        """Act on a message of a type in `handles`, without blocking.
 
-    async def obey(self, message: Message) -> None:
-        """Like `handle`, for a message that is delivered as an order: the next order waits until this returns."""
-        self.handle(message)
+        Only for a message that is delivered as an order, it may return work that the next order must wait for.
+        """
+        return None
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         """Return True if this kind will answer the intercepted call.  If no kind does, the kernel runs the call."""
-        return False
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether an intercepted call still waits for its answer.  No freeze begins meanwhile."""
         return False
 
     def updates(self) -> Iterable[Message]:
         """Messages, such as changed file offsets, to send home before the next one that a program there can observe."""
         return ()
 
-    def drain(self) -> None:
-        """The body has stopped or ended, and its remaining output is about to be sent."""
+    # Leaving, in this order.  Contexts are entered in the order of the kinds, and left in reverse.
 
-    def poll(self) -> None:
-        """Look for changes that no event announces.  Called between two renewals of the lease."""
+    async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
+        """Why the tree should not move now.
 
-    # Leaving, in this order.
+        `for_dump`: it is frozen, and CRIU is to dump it.  Otherwise it may be running, and only UNSETTLED applies.
+        """
+        return []
 
-    async def before_capture(self) -> None:
-        """Home sends no more input, and the tree still runs.  Only for a return in place."""
+    @contextlib.asynccontextmanager
+    async def detaching(self, departure: Departure) -> AsyncIterator[None]:
+        """Encloses the sending of the frozen tree's last output.
 
-    async def obstacle(self, pids: list[int]) -> str:
-        """Why CRIU cannot dump the frozen tree at this moment; it then runs briefly and is frozen again."""
-        return ""
+        Before it, bring home up to date.  After it, give every descriptor its relay; unread input is taken back next.
+        """
+        yield
 
-    def is_unsettled(self, pids: Collection[int]) -> bool:
-        """Whether a slightly later moment would be better for a move, as while a socket is connecting."""
-        return False
-
-    def reason_to_stay(self) -> str:
-        """Why the frozen tree cannot be moved by CRIU at all."""
-        return ""
-
-    async def quiesce(self, departure: Departure) -> None:
-        """The tree is frozen: bring home up to date."""
-
-    def detach(self, departure: Departure) -> None:
-        """All output is sent, and unread input is about to be taken back: give every descriptor its relay."""
-
-    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
-        """Read the state that CRIU's images will lack.  Returns a context that stays entered while CRIU dumps."""
-        return contextlib.nullcontext()
-
-    async def save(self, departure: Departure) -> None:
-        """Add this kind's sections to the answer."""
-
-    def cancel(self) -> None:
-        """The body stays: undo `detach` and `save`."""
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        """Encloses CRIU's dump, or nothing for a return in place: add this kind's sections to the answer."""
+        yield
 
     # The end.
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
         """The root has ended: add to `ended` before it is sent home.  `cpu_s`: its user and system time here."""
-
-    def close(self) -> None:
-        """The jail is gone: release everything."""

@@ -11,18 +11,19 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface.guest_side import Arrival, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.locks.messages import LocksAtHome
 
 
 class LocalGuestLocks(GuestSide):
-    def prepare(self, arrival: Arrival) -> None:
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         if arrival.prepare.section(LocksAtHome).record_locks:
             if self.guest.spec.root != "local":  # only then is the sender a shim of this node
                 raise ValueError("only a local guest can take over locks")
-            arrival.needs_adjusting()
+            arrival.needs.adjusting = True
 
-    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         section = arrival.prepare.section(LocksAtHome)
         with contextlib.ExitStack() as cleanup:
             taken: list[TakenLock] = []

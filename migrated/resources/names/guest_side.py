@@ -21,12 +21,12 @@ _ARGUMENTS = slice(45, 49)
 class GuestNames(GuestSide):
     """Polls the names of the processes that have deputies."""
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         self._bodies: dict[int, int] = {}
         """PID at home -> PID on this machine."""
 
-    def restored(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         present = arrival.host_pids
         self._bodies = {pid: present[pid] for pid in (self.guest.spec.pid, *arrival.prepare.members) if pid in present}
 

@@ -6,10 +6,10 @@ machine's kernel; the shim then opens the other end of that.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
-from collections.abc import Mapping
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Collection, Mapping
 
 from migrated.linux.seccomp_notify import OPEN, OPENAT, InterceptedCall
 from migrated.probe.tree import PIPES
@@ -31,21 +31,23 @@ class GuestPipes(GuestSide):
     relayed = PIPES
     syscalls = (OPEN, OPENAT)
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         self._relays = guest.relays.by_number
         self._fifos = GuestFifos(self._relays)
-
-    def prepare(self, arrival: Arrival) -> None:
+        self.emulators.append(self._fifos)
         for spec in arrival.prepare.relays:
             if spec.kind == "pipe":
                 self._relays[spec.relay] = _pipe_relay(spec, self.guest.post_output)
 
-    def restored(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         restore_packets(arrival.prepare.section(PacketPipes).packet_pipes, arrival.host_pids)
         for spec in arrival.prepare.relays:
             if spec.kind == "fifo":
                 self._relays[spec.relay] = _fifo_relay(spec, arrival.host_pids, self.guest.post_output)
+
+    def resume(self) -> None:
+        self._fifos.resume()
 
     async def run(self) -> None:
         await self._fifos.run(self.guest.jail, self.guest.link.post)
@@ -58,27 +60,27 @@ class GuestPipes(GuestSide):
         self._fifos.take(listener, call, self.guest.jail.pids())
         return True
 
-    @property
-    def is_busy(self) -> bool:
-        return self._fifos.is_busy
-
-    def detach(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def detaching(self, departure: Departure) -> AsyncIterator[None]:
+        yield
         self._fifos.stop(departure.pids)
 
-    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
-        departure.answer.add(section := PacketPipes(packet_pipes_of(departure.host_pids)))
-        return without_packet_mode(section.packet_pipes, departure.host_pids)
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        if isinstance(departure.answer, Captured):
+            departure.answer.add(_internal_pipes(departure, departure.answer.links.values()))
+            yield
+        else:
+            departure.answer.add(section := PacketPipes(packet_pipes_of(departure.host_pids)))
+            with without_packet_mode(section.packet_pipes, departure.host_pids):
+                yield
 
-    async def save(self, departure: Departure) -> None:
-        if not isinstance(departure.answer, Captured):
-            return
-        filled = {link for pid, files in departure.files.items() for link in filled_pipes(pid, files)}
-        pipes = read_pipes(departure.files, departure.answer.links.values())
-        fits = departure.reserve(part for pipe in pipes for part in pipe.parts)
-        departure.answer.add(InternalPipes(pipes if fits else [], sorted(filled)))
 
-    def cancel(self) -> None:
-        self._fifos.resume()
+def _internal_pipes(departure: Departure, relayed: Collection[str]) -> InternalPipes:
+    filled = {link for pid, files in departure.files.items() for link in filled_pipes(pid, files)}
+    pipes = read_pipes(departure.files, relayed)
+    fits = departure.reserve(part for pipe in pipes for part in pipe.parts)
+    return InternalPipes(pipes if fits else [], sorted(filled))
 
 
 def _pipe_relay(spec: RelaySpec, post: Post) -> GuestRelay:

@@ -16,7 +16,7 @@ from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, Intercep
 from migrated.probe.blocked_reads import awaited_files
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
-from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide, Obstacle, Severity
 from migrated.resources.semaphores.guarded_pipes import GuardedPipe
 from migrated.resources.semaphores.messages import (
     RELAY_KIND,
@@ -37,29 +37,27 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
     relayed = (RELAY_KIND,)
     syscalls = (GETSID, *POLLS)
 
-    def __init__(self, guest: Guest) -> None:
-        GuestSide.__init__(self, guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        GuestSide.__init__(self, guest, arrival)
         PendingSyscalls.__init__(self)
-        self._is_used = False
+        self.emulators.append(self)
         self._pipes: dict[int, GuardedPipe] = {}
         self._results: dict[int, asyncio.Future[int]] = {}
         self._sleepers: dict[int, dict[tuple[int, Operation], int]] = defaultdict(dict)
         """By semaphore: each thread and call that may sleep on a substitute -> its address.  Handlers nest calls."""
-
-    def prepare(self, arrival: Arrival) -> None:
         section = arrival.prepare.section(SemaphoresAtHome)
         self._is_used = any(spec.kind == RELAY_KIND for spec in arrival.prepare.relays)
         if section.semaphores:
-            arrival.needs_adjusting()
+            arrival.needs.adjusting = True
         if section.guarded_pipes:
-            arrival.options["polls"] = True
+            arrival.needs.intercepts_polls = True
 
-    def restored(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         guest = self.guest
         for number in arrival.prepare.section(SemaphoresAtHome).guarded_pipes:
             self._pipes[number] = GuardedPipe(guest.relays.by_number[number], guest.jail.pids, guest.link.post)
 
-    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         for pid, numbers in arrival.prepare.section(SemaphoresAtHome).semaphores.items():
             if (threads := held.get(arrival.host_pids[pid])) is not None:
                 map_substitutes(threads[0], numbers)
@@ -99,14 +97,11 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
             self._begin(listener, partial(self._forward, call, number), "semaphore")
         return True
 
-    @property
-    def is_busy(self) -> bool:
-        return bool(self._tasks)
-
-    def reason_to_stay(self) -> str:
-        """Such a tree is restored without the jail's filter, and its requests would reach nobody."""
-        is_cut_off = self._is_used and restricted_ids(self.guest.jail.pids()) and self._substitutes()
-        return Why.SEMAPHORE_SECCOMP() if is_cut_off else ""
+    async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
+        """A tree with its own filter is restored without the jail's, and its requests would reach nobody."""
+        if for_dump and self._is_used and restricted_ids(pids) and self._substitutes():
+            return [Obstacle(Why.SEMAPHORE_SECCOMP(), Severity.LASTING)]
+        return []
 
     async def _forward(self, call: InterceptedCall, number: int, listener: int) -> None:
         operation = Operation(call.words[1])

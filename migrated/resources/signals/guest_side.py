@@ -19,7 +19,7 @@ from migrated.linux.seccomp_notify import KILL, QUEUE, InterceptedCall, answer, 
 from migrated.probe.maps import own_id, read_status
 from migrated.probe.status import children_or_empty
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface.guest_side import Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.signals.messages import SendSignal, SignalResult
 from migrated.wire.messages import Message
 
@@ -47,8 +47,10 @@ class GuestSignals(GuestSide):
     handles = (SignalResult,)
     syscalls = (KILL, QUEUE)
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
+        self.emulators.append(self)
+        self._arrival = arrival
         self._listener = -1
         self._pending: dict[int, _Request] = {}
         self._number = 0
@@ -105,7 +107,8 @@ class GuestSignals(GuestSide):
 
         A process that is to become a zombie exits with its recorded status; see migrated.images.zombie_status.
         """
-        status = marked_status(self.guest.jail.spec.images_dir, sender)
+        images_dir = self._arrival.images_dir
+        status = None if images_dir is None else marked_status(images_dir, sender)
         if status is None:
             answer(self._listener, call, None)
             return

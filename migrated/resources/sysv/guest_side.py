@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Mapping, Sequence
 
 from migrated.probe.sysv_ipc import objects, would_lose_objects
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface.guest_side import Arrival, Departure, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.sysv.messages import ObjectsInUse, SemaphoreUndo
 from migrated.resources.sysv.sem_undo import read_undo, restore_undo
 from omprotocol.timeouts import scaled
@@ -17,24 +16,24 @@ _FREEZE_TIMEOUT_S = scaled(10.0)
 
 
 class GuestSystemV(GuestSide):
-    def prepare(self, arrival: Arrival) -> None:
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         if arrival.prepare.section(SemaphoreUndo).undo:
-            arrival.needs_adjusting()
+            arrival.needs.adjusting = True
 
-    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         for pid, changes in arrival.prepare.section(SemaphoreUndo).undo.items():
             if arrival.host_pids.get(pid) in held:
                 restore_undo(held[arrival.host_pids[pid]][0], changes)
 
-    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
         jail = self.guest.jail
-        if sets := objects("sem", self.guest.body):
+        if departure.states is not None:
+            departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids)))
+        elif sets := objects("sem", self.guest.body):
             found = read_undo(departure.pids, jail, sets)
             jail.freeze(_FREEZE_TIMEOUT_S)
             undo = {pid: found[host_pid] for pid, host_pid in departure.host_pids.items() if host_pid in found}
             departure.answer.add(SemaphoreUndo(undo))
-        return contextlib.nullcontext()
-
-    async def save(self, departure: Departure) -> None:
-        if departure.states is not None:
-            departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids)))
+        yield

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Mapping, Sequence
 
 from migrated.probe.maps import own_id, read_status
 from migrated.ptrace.tracee import Tracee
@@ -35,22 +34,21 @@ class GuestTerminal(GuestSide):
     handles = (TerminalSet, EndOfInput, Broken)
     relayed = ("tty",)
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         self._relays = guest.relays
         self._terminal: RelayTerminal | None = None
         self._emptied: dict[str, InternalTerminal] = {}
         self._emptied_of: list[int] = []
-
-    def prepare(self, arrival: Arrival) -> None:
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "tty"]
-        arrival.options["tty_keys"] = [spec.key for spec in specs]
+        arrival.needs.terminal_keys = [spec.key for spec in specs]
         if arrival.prepare.section(TerminalFlags).terminal_flags:
-            arrival.needs_adjusting()
+            arrival.needs.adjusting = True
         if specs and arrival.prepare.jail.get("tty_index") is None:
             self._adopt(arrival, *open_relay())
+            arrival.needs.terminal_fd = self._relays.slave
 
-    async def before_restore(self, arrival: Arrival) -> None:
+    async def before_body(self, arrival: Arrival) -> None:
         jail = self.guest.jail
         if jail.spec.tty_index is not None:
             master, jail.tty_master_fd = jail.tty_master_fd, None
@@ -58,20 +56,27 @@ class GuestTerminal(GuestSide):
                 raise MosixError("no-terminal", "its terminal could not be made")
             packet_mode(master)
             self._adopt(arrival, master, peer_of(master))
+        jail.terminal_fd = self._relays.master
 
-    async def at_barrier(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         state = arrival.prepare.section(RelayedTerminal).terminal
         if state is not None and self._terminal is not None:
             self._terminal.set_modes(state)
 
-    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]], *, is_confined: bool) -> None:
+    def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         spec = self.guest.jail.spec
         if spec.leads_terminal:
             take_terminal(held[self.guest.body][0], self._relays.slave, spec.foreground_pgid)
-        if not is_confined and (unusual := arrival.prepare.section(TerminalFlags).terminal_flags):
+        if not arrival.is_confined and (unusual := arrival.prepare.section(TerminalFlags).terminal_flags):
             os.fchown(self._relays.slave, spec.uid, -1)
             for pid, flags in unusual.items():
                 reopen_terminal(held[arrival.host_pids[pid]][0], flags)
+
+    def resume(self) -> None:
+        emptied, self._emptied = self._emptied, {}
+        for pid in self._emptied_of if emptied else ():
+            with contextlib.suppress(MosixError, OSError):  # it loses the terminal's contents, but runs on
+                fill_internal_terminals(pid, emptied)
 
     def handle(self, message: Message) -> None:
         terminal, master = self._terminal, self._relays.master
@@ -85,18 +90,19 @@ class GuestTerminal(GuestSide):
                     self.guest.jail.send("foreground", value=foreground)
             case EndOfInput() | Broken() if terminal is not None and message.relay == terminal.sink.relay:
                 terminal.hang_up()
-                self._relays.master = -1
+                self._relays.master = self.guest.jail.terminal_fd = -1
 
-    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
-        tree = {inner: pid for inner, pid in departure.host_pids.items() if pid in departure.pids}
-        for relay in self._relays:
-            if relay.spec.kind == "tty":
-                departure.answer.add(TerminalFlags(unusual_flags(tree, relay.identity)))
-        return contextlib.nullcontext()
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        if departure.states is not None:
+            self._save_for_return(departure)
+        else:
+            for relay in self._relays:
+                if relay.spec.kind == "tty":
+                    departure.answer.add(TerminalFlags(unusual_flags(departure.tree, relay.identity)))
+        yield
 
-    async def save(self, departure: Departure) -> None:
-        if departure.states is None:
-            return
+    def _save_for_return(self, departure: Departure) -> None:
         groups = {os.getpgid(pid): own_id(read_status(pid), "NSpgid") for pid in departure.pids}
         holders = [pid for pid, files in departure.files.items() if any(file.link in MASTERS for file in files)]
         self._emptied, self._emptied_of = take_internal_terminals(holders, groups), departure.pids
@@ -104,12 +110,6 @@ class GuestTerminal(GuestSide):
         departure.answer.add(
             InternalTerminals(self._emptied, groups.get(os.tcgetpgrp(master), 0) if master >= 0 else 0)
         )
-
-    def cancel(self) -> None:
-        emptied, self._emptied = self._emptied, {}
-        for pid in self._emptied_of if emptied else ():
-            with contextlib.suppress(MosixError, OSError):  # it loses the terminal's contents, but runs on
-                fill_internal_terminals(pid, emptied)
 
     def _adopt(self, arrival: Arrival, master: int, slave: int) -> None:
         """Use this pseudo terminal, which is in packet mode, as the relay terminal.  Owns both descriptors."""

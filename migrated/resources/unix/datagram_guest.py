@@ -135,15 +135,6 @@ class GuestDatagrams:
             return Why.DATAGRAM_CONNECTED()
         return ""
 
-    def has_unread(self) -> bool:
-        """Whether the body has unread datagrams from home."""
-        relays = [self._relays[number] for number in self._inodes]
-        return any(
-            (relay.sink is not None and not relay.sink.is_written)
-            or (relay.is_filled is not None and relay.is_filled())
-            for relay in relays
-        )
-
     def report_closed(self) -> None:
         """Tell home which of these sockets the body has closed."""
         known = self._sockets.known() if self._inodes else {}

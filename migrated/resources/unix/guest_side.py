@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import socket
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 from migrated.core.recall import Cause
@@ -24,7 +23,7 @@ from migrated.relay.pending_syscalls import socket_of_call
 from migrated.relay.socket_ends import SocketSink, SocketSource, attach_descriptors
 from migrated.relay.socket_pairs import JailSockets
 from migrated.resources.interface.errors import Stays
-from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 from migrated.resources.unix.bind_emulation import BindEmulation
 from migrated.resources.unix.connect_guest import GuestProxies
 from migrated.resources.unix.datagram_guest import GuestDatagrams
@@ -47,25 +46,25 @@ from migrated.resources.unix.peer_emulation import GETSOCKOPT, PeerEmulation
 from migrated.resources.unix.sent_descriptors import sent_descriptors
 from migrated.wire.messages import Captured, Message
 from migrated.wire.relay_spec import RelaySpec
-from omprotocol.timeouts import scaled
+from omprotocol.rhythm import BEAT_S, next_beat
 
-_READ_TIMEOUT_S = scaled(0.5)
-_POLL_S = 0.001
+_CLOSED_POLL_S = 10 * BEAT_S
 _ENDS_SENDING = 2
 
 
 class _Namespace:
     """The shim's sockets in the jail's network namespace, created once that exists.  Raises OSError."""
 
-    def __init__(self, guest: Guest, images_dir: str, channel: DescriptorChannel | None) -> None:
+    def __init__(self, guest: Guest, channel: DescriptorChannel | None) -> None:
         self._relays, self._post = guest.relays.by_number, guest.post_output
         jail_pid, is_at_home = guest.jail.init_pid, guest.spec.root == "local"
         self._tree_pids = guest.jail.pids
         self.sockets = JailSockets(jail_pid, channel)
         self.proxies = GuestProxies(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
         self.listeners = GuestListeners(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
-        names = Path(images_dir).with_name("names")
+        names = Path(guest.jail.spec.work_dir).with_name("names")
         self.datagrams = GuestDatagrams(self.sockets, self._relays, names, self._post, self.proxies)
+        guest.relays.acceptors += [self.proxies, self.listeners]
 
     async def add_relay(self, spec: RelaySpec, before: SocketSettings | None) -> None:
         """Create the body's socket as it was `before` the dump, and the shim's end.  Raises OSError, ValueError."""
@@ -142,8 +141,8 @@ class GuestUnix(GuestSide):
     relayed = ("unix",)
     syscalls = (BIND, LISTEN, SENDMSG, SENDMMSG, GETSOCKOPT)
 
-    def __init__(self, guest: Guest) -> None:
-        super().__init__(guest)
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        super().__init__(guest, arrival)
         self._made: _Namespace | None = None
         self._channel: DescriptorChannel | None = None
         self._passed: PassedFiles | None = None
@@ -151,32 +150,54 @@ class GuestUnix(GuestSide):
         self._peers = PeerEmulation(guest.link.post)
         self._bindings = BindEmulation()
         self._bindings.is_at_home = guest.spec.root == "local"
+        self.emulators += [self._bindings, self._peers]
+        offer = arrival.prepare.section(ChannelOffered).descriptor_channel
+        if offer is not None and self.guest.spec.root == "local":
+            self._channel = DescriptorChannel(copy_socket(*offer))
+            guest.cleanup.callback(self._channel.close)
+            self._channel.send([])
 
     @property
     def _namespace(self) -> _Namespace:
         assert self._made is not None
         return self._made
 
-    def prepare(self, arrival: Arrival) -> None:
-        offer = arrival.prepare.section(ChannelOffered).descriptor_channel
-        if offer is not None and self.guest.spec.root == "local":
-            self._channel = DescriptorChannel(copy_socket(*offer))
-            self._channel.send([])
-
-    async def before_restore(self, arrival: Arrival) -> None:
-        self._made = _Namespace(self.guest, arrival.images_dir, self._channel)
+    async def before_body(self, arrival: Arrival) -> None:
+        self._made = _Namespace(self.guest, self._channel)
+        self.guest.cleanup.callback(self._made.close)
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "unix"]
-        dumped = socket_settings(arrival.images_dir) if specs else {}
+        dumped = socket_settings(arrival.images_dir) if specs and arrival.images_dir is not None else {}
         for spec in sorted(specs, key=lambda spec: spec.listens):  # a connection borrows its listener's abstract name
             await self._made.add_relay(spec, dumped.get(spec.key))
 
-    def restored(self, arrival: Arrival) -> None:
+    def at_barrier(self, arrival: Arrival) -> None:
         details = arrival.prepare.section(SocketDetails).socket_details
         self._peers.known = apply_details(details, arrival.host_pids, self._namespace.datagrams.hidden)
-
-    def before_start(self, arrival: Arrival) -> None:
         if self._channel is not None:
             self._passed = PassedFiles(list(arrival.host_pids.values()))
+
+    def resume(self) -> None:
+        self._namespace.proxies.release_external()
+
+    async def run(self) -> None:
+        while True:
+            self._report_closed()
+            await next_beat(_CLOSED_POLL_S)
+
+    def _report_closed(self) -> None:
+        """Tell home which listeners, datagram sockets and shut-down connections the body has closed."""
+        self._namespace.listeners.report_closed()
+        self._namespace.datagrams.report_closed()
+        for relay in self.guest.relays:
+            source, sink = relay.source, relay.sink
+            if (
+                isinstance(source, SocketSource)
+                and isinstance(sink, SocketSink)
+                and source.ended
+                and source.report_if_closed()
+            ):
+                source.close()
+                sink.close()
 
     def handle(self, message: Message) -> None:
         relays = self.guest.relays.by_number
@@ -221,7 +242,7 @@ class GuestUnix(GuestSide):
             return False
         with found[1] as sock:
             link = f"socket:[{os.fstat(sock.fileno()).st_ino}]"
-        self.drain()
+        self.guest.relays.collect_connections()
         relay = next((one.spec.relay for one in self.guest.relays if one.identity == link and one.source), None)
         return self._peers.take(listener, call, link, relay)
 
@@ -253,44 +274,19 @@ class GuestUnix(GuestSide):
         ends = {relay.identity for relay in self.guest.relays if relay.spec.kind != "file"}
         return any(entry.fd in fds and entry.key in ends for entry in read_descriptors(tid))
 
-    @property
-    def is_busy(self) -> bool:
-        return self._bindings.is_busy or self._peers.is_busy
+    async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
+        why = self._namespace.datagrams.reason_to_stay() if for_dump else ""
+        return [Obstacle(why, Severity.LASTING)] if why else []
 
-    def drain(self) -> None:
-        self._namespace.proxies.collect_connections()
-        self._namespace.listeners.collect_connections()
-
-    def poll(self) -> None:
-        """Tell home which listeners, datagram sockets and shut-down connections the body has closed."""
-        self._namespace.listeners.report_closed()
-        self._namespace.datagrams.report_closed()
-        for relay in self.guest.relays:
-            source, sink = relay.source, relay.sink
-            if (
-                isinstance(source, SocketSource)
-                and isinstance(sink, SocketSink)
-                and source.ended
-                and source.report_if_closed()
-            ):
-                source.close()
-                sink.close()
-
-    async def before_capture(self) -> None:
-        """Give the body a moment to read its datagrams, which could not be put back into its socket at home."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_READ_TIMEOUT_S):
-                while self._namespace.datagrams.has_unread():
-                    await asyncio.sleep(_POLL_S)
-
-    def reason_to_stay(self) -> str:
-        return self._namespace.datagrams.reason_to_stay()
-
-    async def quiesce(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def detaching(self, departure: Departure) -> AsyncIterator[None]:
         if self._passed is not None and (
             self._has_unread_descriptors(departure.pids) or self._passed.is_any_shared(departure.pids)
         ):
             raise Stays(SHARES_PASSED_FILE)
+        yield
+        self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
+        self._namespace.proxies.adopt_external(departure.pids)
 
     def _has_unread_descriptors(self, pids: list[int]) -> bool:
         """Whether a relay has passed descriptors that the stopped tree has not received."""
@@ -300,26 +296,12 @@ class GuestUnix(GuestSide):
         links = (os.readlink(f"/proc/{pid}/fd/{fd}") for pid in pids for fd in sockets_with_descriptors(pid))
         return not relayed.isdisjoint(links)
 
-    def detach(self, departure: Departure) -> None:
-        self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
-        self._namespace.proxies.adopt_external(departure.pids)
-
-    def dumping(self, departure: Departure) -> AbstractContextManager[None]:
-        tree = {inner: pid for inner, pid in departure.host_pids.items() if pid in departure.pids}
-        departure.answer.add(SocketDetails(read_details(tree, self._peers.known)))
-        return contextlib.nullcontext()
-
-    async def save(self, departure: Departure) -> None:
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
         if isinstance(departure.answer, Captured):
             sockets = read_sockets(departure.files, departure.answer.links.values(), self._namespace.sockets.known())
             if departure.reserve(part for one in sockets for part in one.parts):
                 departure.answer.add(InternalSockets(sockets))
-
-    def cancel(self) -> None:
-        self._namespace.proxies.release_external()
-
-    def close(self) -> None:
-        if self._made is not None:
-            self._made.close()
-        if self._channel is not None:
-            self._channel.close()
+        else:
+            departure.answer.add(SocketDetails(read_details(departure.tree, self._peers.known)))
+        yield

@@ -21,18 +21,18 @@ _SI_TKILL = -6
 _DELIVERY_TIMEOUT_S, _POLL_S = 10.0, 0.001
 
 
-def pass_signal(jail: Jail, message: Signal, body: int, master: int) -> None:
+def pass_signal(jail: Jail, message: Signal, body: int) -> None:
     """Have the jail deliver the signal: with its siginfo if a process sent it, without if the kernel did.
 
     A terminal signal goes to the foreground group, and a job's SIGCONT to its whole group, including children unknown
-    to home.  `body`: the root's PID on this machine.  `master`: the pty master, if there is one.
+    to home.  `body`: the root's PID on this machine.
     """
     if message.group and message.signo == signal.SIGCONT:
         jail.send("signal", signo=message.signo, pid=message.pid or jail.spec.pid, group=True, turn=message.turn)
         return
     if message.group and jail.spec.pgid:
         with contextlib.suppress(OSError):  # it has ended, or its terminal is hung up
-            group = os.tcgetpgrp(master) if jail.spec.leads_terminal else _group_of_job(jail, body)
+            group = os.tcgetpgrp(jail.terminal_fd) if jail.spec.leads_terminal else _group_of_job(jail, body)
             if group > 1:
                 os.killpg(group, message.signo)
         return

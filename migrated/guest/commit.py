@@ -1,0 +1,60 @@
+"""The second step of an arrival: waits at the post-restore barrier for home's commit, and then starts the body.
+
+A host never starts a body on its own.  See docs/dev/commit-protocol.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable
+
+from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.core.lease import GuestLease, LeaseAction
+from migrated.guest.before_resume import adjust
+from migrated.guest.body import BodyMaker
+from migrated.guest.reconnect import until_given_up
+from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
+from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.jail.guest_records import write_guest
+from migrated.linux.clock import now
+from migrated.resources.interface.guest_side import Arrival
+from migrated.wire.messages import AtBarrier, Go, Message, Running
+
+
+async def wait_for_commit(guest: GuestState, arrival: Arrival, decision: Awaitable[Message]) -> GuestLease | None:
+    """Tell home that the body is complete, and return its first lease; None if it must not run.
+
+    Raises LinkLost, TimeoutError.
+    """
+    await guest.at("guest-gate")
+    ready_at_s = now()
+    await guest.link.send(AtBarrier(arrival.streamed_bytes))
+    async with asyncio.timeout(BARRIER_TIMEOUT_S):
+        go = await decision
+    if not isinstance(go, Go):
+        return None
+    await guest.at("guest-go")
+    lease = GuestLease(ready_at_s, go.lease_s, go.grace_s)
+    return lease if lease.standing(now()) is LeaseAction.RUN else None  # home may have given an old copy up
+
+
+async def start_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:
+    """After the commit: record that the body has run, start it, and tell home.
+
+    Raises MosixError, OSError, TimeoutError.
+    """
+    guest.link.survive_outages(lambda: until_given_up(guest.spec))
+    write_guest(guest.directory, guest.spec, os.getpid(), guest.body)
+    (guest.directory / "ran").touch()
+    await guest.at("guest-ran")
+    if guest.spec.protocol > FIRST_PROTOCOL:
+        calls.begin_recalls()
+    await maker.start()
+    if guest.jail.spec.starts_frozen:
+        adjust(guest, arrival)
+    guest.relays.handed_over()
+    for kind in guest.kinds:
+        kind.resume()
+    await guest.at("guest-running")
+    await guest.link.send(Running())

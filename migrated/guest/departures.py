@@ -1,0 +1,152 @@
+"""Stops a running guest for a move or a dump, and lets it run again unless its lease has lapsed."""
+
+from __future__ import annotations
+
+import logging
+import socket
+
+from migrated.guest.dump import DumpSink, GuestDump
+from migrated.guest.migrate_back import GuestCapture
+from migrated.guest.migrate_on import sink_for
+from migrated.guest.precopy import GuestPrecopy
+from migrated.guest.state import GuestState
+from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.ptrace.short_transfers import thaw_and_resume
+from migrated.resources.interface.errors import Stays
+from migrated.wire.memory_messages import StartRounds
+from migrated.wire.messages import (
+    Dumped,
+    Failed,
+    SendOn,
+    WantPages,
+)
+
+_log = logging.getLogger(__name__)
+
+
+class GuestDepartures:
+    """The departures of one guest, one at a time.  `pages`: the listener of its port for pages.
+
+    The methods that carry out an order of home send the answer.  After a failure the body runs on.
+    """
+
+    def __init__(self, guest: GuestState, calls: GuestCalls, pages: socket.socket) -> None:
+        self._guest = guest
+        self._calls = calls
+        self._pages = pages
+        self.rounds = GuestPrecopy(guest, calls, pages)
+        self._captured: GuestCapture | None = None
+        self._dump: GuestDump | None = None
+        self._is_leased = True
+
+    async def dump(self, sink: DumpSink, *, leave_running: bool) -> Dumped:
+        """Dump the tree by CRIU into `sink`, and return the state that the images lack.
+
+        With `leave_running`, the sink must have everything when its `write_images` returns.  Otherwise the tree stays
+        frozen until `resume`.  Raises Stays, MosixError, OSError, TimeoutError, ValueError, and the tree then runs on.
+        """
+        self._dump = GuestDump(self._guest, self._calls, sink)
+        try:
+            dumped = await self._dump.save()
+        except Exception:
+            self.resume()
+            raise
+        if leave_running:
+            self.resume()
+        return dumped
+
+    async def send_on(self, order: SendOn) -> None:
+        """Dump the tree to the next host.  It stays frozen until home sends Finish or Resume."""
+        guest = self._guest
+        try:
+            answer = await self.dump(sink_for(order, guest, self.rounds.precopy), leave_running=False)
+        except Exception as error:
+            await self._report_failure(error, f"Process {guest.spec.pid} could not be sent on")
+            return
+        await guest.link.send(answer)
+
+    async def start_rounds(self, order: StartRounds) -> None:
+        """Begin to copy the memory of the running tree."""
+        try:
+            self.thaw_if_leased()
+            await self.rounds.start(order)
+        except Exception as error:
+            self.resume()
+            await self._report_failure(error, f"The memory of process {self._guest.spec.pid} cannot be copied")
+            return
+        self._calls.accept()
+        self.thaw_if_leased()
+
+    async def capture(self) -> None:
+        """Stop the tree and send its state, for a restore in place."""
+        try:
+            self.thaw_if_leased()
+            self._captured = await GuestCapture.take(self._guest, self._calls)
+            await self._guest.at("guest-captured")
+            captured = await self._captured.message()
+        except Exception as error:
+            self.resume()
+            await self._report_failure(error, f"The body of process {self._guest.spec.pid} cannot be captured")
+            return
+        await self._guest.link.send(captured)
+
+    @property
+    def is_captured(self) -> bool:
+        """Whether `capture` holds the tree."""
+        return self._captured is not None
+
+    async def send_pages(self, order: WantPages) -> None:
+        """Send the memory of the captured tree."""
+        assert self._captured is not None
+        await self._captured.send_pages(self._guest.link, order, self.rounds.precopy, self._pages)
+
+    def kill_captured(self) -> None:
+        """Kill the tree if it is held by ptrace."""
+        if self._captured is not None:
+            self._captured.kill()
+
+    def resume(self) -> None:
+        """Undo the departure, however far it has got, and let the body run if it has a lease.  Idempotent."""
+        self._calls.accept()
+        self._guest.reattach()
+        if self._dump is not None:
+            self._dump.undo()
+            self._dump = None
+        if self._captured is not None:
+            self._captured.release()
+            self._captured = None
+        self.thaw_if_leased()  # also when it was frozen and then not captured
+        self.rounds.end()
+
+    def lease_lapsed(self) -> None:
+        """Freeze the body until `lease_renewed`."""
+        self._is_leased = False
+        self.hold()
+
+    def lease_renewed(self) -> None:
+        """Let the body run again, unless it is departing."""
+        self._is_leased = True
+        self.thaw_if_leased()
+
+    def hold(self) -> None:
+        """Begin to freeze the tree, without waiting."""
+        if self._dump is None:  # during a dump it is already frozen, and CRIU must be able to thaw it
+            self._guest.jail.hold()
+            self._calls.recalls.restart(for_a_move=False)
+
+    def thaw_if_leased(self) -> None:
+        """Thaw the tree, or keep it frozen if the lease has lapsed."""
+        jail = self._guest.jail
+        if not self._is_leased:
+            self.hold()
+        elif self._dump is None:
+            thaw_and_resume(jail.pids() if jail.is_frozen else (), jail)
+
+    async def _report_failure(self, error: Exception, what: str) -> None:
+        """Tell home why the move has failed."""
+        pid = self._guest.spec.pid
+        if isinstance(error, Stays):
+            what = f"Process #{pid} is unmovable"
+        else:
+            _log.error("guest.not_moved", exc_info=error, extra={"pid": pid})
+        await self._guest.link.send(Failed.by(error, f"{what}: {error}"))

@@ -1,0 +1,140 @@
+"""Dumps a guest by CRIU inside its jail, and writes the images and pages to a sink.  The body is not harmed."""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import contextlib
+import secrets
+import shutil
+import socket
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+from migrated.core.page_runs import Run
+from migrated.core.refusals import listed
+from migrated.guest.freeze import freeze_for_dump
+from migrated.guest.state import GuestState
+from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.images.image import read_images
+from migrated.jail.events import failure_of
+from migrated.linux.procfs import file_position
+from migrated.memory.check import flag_reasons
+from migrated.probe.fds import external_name
+from migrated.probe.same_files import list_files
+from migrated.probe.sched_attributes import read_attributes
+from migrated.probe.status import personality_of
+from migrated.probe.thread_activity import until_asleep
+from migrated.probe.timed_waits import Wait
+from migrated.ptrace.short_transfers import prepare_resume
+from migrated.registry.refresh_images import refresh_images
+from migrated.resources.interface.errors import Stays
+from migrated.resources.interface.guest_side import Departure
+from migrated.wire.messages import Dumped
+from omprotocol.timeouts import scaled
+
+DUMP_TIMEOUT_S = scaled(120.0)
+
+
+class PageRoute(NamedTuple):
+    """Where CRIU puts the pages.
+
+    `page_server`: a socket that leads to a page server; the dump closes it.  `unscanned`: if not None, private memory
+    is left in the tree for the sink to read, and CRIU skips these ranges (see DumpRequest).
+    """
+
+    page_server: socket.socket
+    unscanned: dict[int, list[Run]] | None = None
+
+
+class DumpSink(abc.ABC):
+    """Where one dump goes.  The methods are called in this order."""
+
+    def check(self) -> None:
+        """Raise Stays if the tree, which still runs, is of no use at this destination."""
+        return
+
+    @abc.abstractmethod
+    def taking_pages(self, images: Path, dumped: Dumped) -> contextlib.AbstractAsyncContextManager[PageRoute]:
+        """Encloses CRIU's run.  Afterwards the sink may edit the directory `images`, and add to `dumped`."""
+
+    @abc.abstractmethod
+    async def write_images(self, images: Mapping[str, bytes]) -> None:
+        """Take the finished images, by file name.  They hold no pages."""
+
+    def close(self) -> None:
+        """The tree is about to run again: stop reading its memory."""
+        return
+
+
+class GuestDump:
+    """One dump of the guest into `sink`."""
+
+    def __init__(self, guest: GuestState, calls: GuestCalls, sink: DumpSink) -> None:
+        self._guest = guest
+        self._calls = calls
+        self._sink = sink
+        # A new directory, so that late results of an earlier attempt are not mistaken for this one's.
+        self._images = guest.directory / "jail" / f"dump-{secrets.token_hex(4)}"
+        self._waits: list[Wait] | None = None
+
+    async def save(self) -> Dumped:
+        """Freeze and dump the tree, which stays frozen.  The sink may still be reading its memory.
+
+        Raises Stays, MosixError, OSError, TimeoutError, ValueError.
+        """
+        guest, jail = self._guest, self._guest.jail
+        await self._calls.settle()
+        self._sink.check()
+        self._waits, lasting = await freeze_for_dump(guest, self._calls)
+        if why := listed(flag_reasons(jail.pids())) or lasting:
+            raise Stays(why)
+        answer = Dumped(keys={}, unread={}, offsets={})
+        departure = Departure(guest.pids(), answer)
+        await guest.detach(departure)
+        departure.host_pids = jail.host_pids()
+        answer.keys = guest.relays.keys(departure.host_pids)
+        async with guest.saving(departure):
+            until_asleep(jail.pids())
+            # Just after the dump a stop is not visible.
+            answer.attributes = read_attributes(jail.pids(), guest.affinities)
+            async with self._sink.taking_pages(self._images, answer) as route:
+                await self._run_criu(route, answer.keys)
+        refresh_images(self._images, jail.pids(), self._waits)
+        pids = set(jail.pids())
+        living = {inner: pid for inner, pid in departure.host_pids.items() if pid in pids}
+        files = list_files(living, guest.served_jail, jail.spec.dfsa)
+        await self._sink.write_images(read_images(self._images) | files)
+        answer.offsets, answer.personality = offsets_of(guest.body), personality_of(guest.body)
+        return answer
+
+    def undo(self) -> None:
+        """After `save`, however it has ended: prepare the body to resume when it is thawed."""
+        self._sink.close()
+        if self._waits is not None:
+            prepare_resume(self._guest.jail.pids(), self._guest.jail, self._waits)
+        shutil.rmtree(self._images, ignore_errors=True)
+
+    async def _run_criu(self, route: PageRoute, keys: dict[int, str]) -> None:
+        guest, name = self._guest, self._images.name
+        with route.page_server as pages:
+            external = [one for key in keys.values() if (one := external_name(key))]
+            options = {} if route.unscanned is None else {"unscanned": route.unscanned}
+            self._calls.accept()  # CRIU maps its parasite with a system call that is intercepted
+            guest.jail.send("dump", [pages.fileno()], name=name, external=external, **options)
+        await guest.at("guest-dumping")
+        async with asyncio.timeout(DUMP_TIMEOUT_S):
+            while (event := await guest.events.dumps.get()).get("name", name) != name:
+                pass
+        if event["ev"] != "dumped":
+            raise failure_of(event, "dump-failed")
+
+
+def offsets_of(pid: int) -> dict[str, int]:
+    """The position of every open descriptor, by number."""
+    offsets: dict[str, int] = {}
+    for entry in Path(f"/proc/{pid}/fdinfo").iterdir():
+        with contextlib.suppress(OSError, ValueError, IndexError):
+            offsets[entry.name] = file_position(pid, entry.name)
+    return offsets

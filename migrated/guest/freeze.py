@@ -1,0 +1,124 @@
+"""Freezes a guest's tree at a moment when it can move."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from migrated.core.reasons.staying import Why
+from migrated.criu.syscall_overrides import restricted_ids
+from migrated.guest.state import GuestState
+from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.jail.jail import Jail
+from migrated.probe.relatives import waits_in_vfork
+from migrated.probe.status import children_or_empty, descendants, read_comm
+from migrated.probe.timed_waits import Wait, read_waits, write_time_left
+from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
+from migrated.resources.interface.errors import Stays
+from migrated.resources.interface.guest_side import Severity
+from migrated.survey.retry import SETTLING_S
+from migrated.survey.transient_states import (
+    COMPARING_TRIES,
+    may_compare_files,
+    transient_reason,
+    zombie_status_reason,
+)
+from omprotocol.timeouts import scaled
+
+FREEZE_TIMEOUT_S = scaled(10.0)
+_TRIES, _PAUSE_S, _POLL_S = 100, 0.01, 0.001
+_SETTLE_TRIES, _CAPTURE_TRIES = 20, 5
+
+
+async def freeze_for_dump(guest: GuestState, calls: GuestCalls) -> tuple[list[Wait], str]:
+    """Like `freeze_settled`, but also avoid transient states and the obstacles that the resource kinds report.
+
+    What is merely unsettled gets up to SETTLING_S.  Also returns why the tree cannot be dumped at all, or "".
+    """
+    loop, jail = asyncio.get_running_loop(), guest.jail
+    soon_s = loop.time() + SETTLING_S
+    for _ in range(_TRIES):
+        waits = await freeze_settled(jail, guest.body, calls)
+        tree_pids = jail.pids()
+        if not (why := _transient_reason(tree_pids)):
+            found = await guest.obstacles(tree_pids, for_dump=True)
+            why = found.get(Severity.TRANSIENT) or (found.get(Severity.UNSETTLED, "") if loop.time() < soon_s else "")
+            if not why:
+                return waits, found.get(Severity.LASTING, "")
+        thaw_and_resume(tree_pids, jail, waits)
+        await _until_settled(guest, tree_pids)
+    raise Stays(why)
+
+
+async def freeze_for_capture(guest: GuestState, body: int, calls: GuestCalls) -> list[Wait]:
+    """Like `freeze_settled`, but try a few times more while a resource kind is unsettled."""
+    jail = guest.jail
+    waits = await freeze_settled(jail, body, calls)
+    for _ in range(_CAPTURE_TRIES):
+        if calls.recalls.should_stay_frozen or not await guest.obstacles(jail.pids(), for_dump=False):
+            break
+        thaw_and_resume(jail.pids(), jail, waits)
+        await _until_settled(guest, jail.pids())
+        waits = await freeze_settled(jail, body, calls)
+    return waits
+
+
+def _transient_reason(tree_pids: list[int]) -> str:
+    with_zombies = [*tree_pids, *(child for pid in tree_pids for child in children_or_empty(pid))]
+    return transient_reason(with_zombies) or (zombie_status_reason(with_zombies) if restricted_ids(tree_pids) else "")
+
+
+async def _until_settled(guest: GuestState, tree_pids: list[int]) -> None:
+    """Let the tree run until no resource kind is unsettled, but only for some milliseconds."""
+    for _ in range(_SETTLE_TRIES):
+        await asyncio.sleep(_POLL_S)
+        if not await guest.obstacles(tree_pids, for_dump=False):
+            return
+
+
+async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]:
+    """Freeze the tree of `body` at a moment when it can move, and return the timed waits that this interrupted.
+
+    It cannot move during a vfork, whose parent cannot be stopped, or while it has an orphan, which would be left
+    behind.  Intercepted system calls are answered first.  Raises Stays, MosixError, TimeoutError.
+    """
+    for attempt in range(_TRIES):
+        # Check before freezing too, since the obstacle may last long.
+        if not (why := _why_not_now(jail.pids(), body)):
+            waits = read_waits(jail.pids())
+            await freeze_jail(jail, calls)
+            waits = write_time_left(waits)
+            why = _why_not_now(jail.pids(), body)
+            may_wait = attempt < COMPARING_TRIES and not calls.recalls.should_stay_frozen
+            if not why and not (may_wait and may_compare_files(jail.pids())):
+                if finish_transfers([body, *(pid for pid in jail.pids() if pid != body)], jail):
+                    await freeze_jail(jail, calls)
+                return waits
+            thaw_and_resume(jail.pids(), jail, waits)
+        await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_POLL_S))
+    raise Stays(why)
+
+
+def _why_not_now(tree_pids: list[int], body: int) -> str:
+    """Why these processes cannot move at this moment; empty if they can."""
+    if any(map(waits_in_vfork, tree_pids)):
+        return Why.CHILD_IN_VFORK()
+    left = set(tree_pids) - {body, *descendants(body)}
+    names = set()
+    for pid in left:
+        with contextlib.suppress(OSError):  # it has ended
+            names.add(read_comm(pid).decode(errors="replace").strip())
+    return Why.ORPHANS(names=", ".join(sorted(names))) if names else ""
+
+
+async def freeze_jail(jail: Jail, calls: GuestCalls) -> None:
+    """Freeze the tree, whatever it is doing.  Raises TimeoutError, and it is then thawed."""
+    jail.hold()
+    try:
+        async with asyncio.timeout(FREEZE_TIMEOUT_S):
+            while not jail.is_frozen:
+                calls.recalls.restart(for_a_move=True)
+                await asyncio.sleep(_POLL_S)
+    except BaseException:
+        jail.thaw()
+        raise

@@ -1,0 +1,65 @@
+"""Makes a body by CRIU's restore, from the images that home sends and the memory that the last node sends."""
+
+from __future__ import annotations
+
+import asyncio
+
+from migrated.guest.body import BodyMaker
+from migrated.guest.migrate_in import next_order
+from migrated.guest.state import GuestState
+from migrated.images.droppable import adapt_droppable
+from migrated.images.pagemap import remove_pages
+from migrated.images.seccomp import NAME as GUESTS_FILTERS
+from migrated.memory.receive import Memory
+from migrated.probe.same_files import check_files
+from migrated.ptrace.vdso import complete_proxy
+from migrated.resources.interface.guest_side import Arrival
+from migrated.wire.messages import Images
+from omprotocol.timeouts import scaled
+
+_PAGES_TIMEOUT_S = scaled(120.0)
+
+
+class CriuBodyMaker(BodyMaker):
+    """Restores one body.  Owns `memory`."""
+
+    def __init__(self, guest: GuestState, memory: Memory) -> None:
+        self._guest = guest
+        self._images = guest.images
+        self._memory = memory
+
+    async def receive(self, arrival: Arrival) -> None:
+        self._memory.begin(_PAGES_TIMEOUT_S)
+        await next_order(self._guest.link, Images, self._images)
+        adapt_droppable(str(self._images))
+        arrival.images_dir = str(self._images)
+        arrival.is_confined = (self._images / GUESTS_FILTERS).exists()
+
+    async def wait_for_input(self) -> None:
+        await self._memory.before_restore(self._images, _PAGES_TIMEOUT_S)
+
+    async def make(self, arrival: Arrival) -> None:
+        guest = self._guest
+        guest.jail.restore(guest.relays.inherited, arrival.prepare.attributes, arrival.needs)
+        await guest.expect("made")
+        arrival.host_pids = guest.jail.host_pids_with_guest()
+        await asyncio.gather(guest.expect("gate"), self._memory.received(arrival.host_pids))
+        await self._memory.at_barrier(arrival.host_pids)
+        arrival.streamed_bytes = self._memory.streamed_bytes
+
+    def check(self, arrival: Arrival) -> None:
+        jail = self._guest.jail
+        check_files(self._images, arrival.host_pids, self._guest.served_jail, jail.spec.dfsa)
+        for pid in jail.pids():
+            complete_proxy(pid)
+
+    async def start(self) -> None:
+        self._guest.jail.send("go")
+        await self._guest.expect("restored")
+
+    async def free(self) -> None:
+        self._memory.end()
+        await asyncio.to_thread(remove_pages, self._images)
+
+    def close(self) -> None:
+        self._memory.end()

@@ -1,0 +1,157 @@
+"""Serves a running guest, however its body was made: keeps its lease, reports its events, and obeys home's orders.
+
+The body is frozen when the lease lapses.  Serving ends after the grace time, or when home has given the guest up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import signal
+from typing import Any
+
+from migrated.core.lease import GuestLease
+from migrated.deputy.renice import apply_settings
+from migrated.guest.departures import GuestDepartures
+from migrated.guest.dispatch import GuestDispatcher
+from migrated.guest.exit_reports import report
+from migrated.guest.lease import LeaseKeeper
+from migrated.guest.state import GuestState
+from migrated.guest.usage import usage_of
+from migrated.jail.signal_delivery import pass_signal
+from migrated.resources.interface.guest_side import GuestSide
+from migrated.wire.memory_messages import InspectMemory, StartRounds
+from migrated.wire.messages import (
+    BadMessage,
+    Capture,
+    Finish,
+    LeaseGranted,
+    Message,
+    Orphaned,
+    Refuse,
+    Resume,
+    Resumed,
+    SendOn,
+    Signal,
+    WantPages,
+)
+from migrated.wire.recall_messages import RecallDeclined
+
+_log = logging.getLogger(__name__)
+
+
+class GuestSupervisor:
+    """Serves one guest, whose body runs under `lease`."""
+
+    def __init__(self, guest: GuestState, departures: GuestDepartures, lease: GuestLease) -> None:
+        self._guest = guest
+        self._spec = guest.spec
+        self._link = guest.link
+        self._departures = departures
+        self._keeper = LeaseKeeper(guest.spec.pid, lease, guest.link, departures.lease_lapsed, departures.lease_renewed)
+        self._orphaned = self._was_killed = False
+        self._leaving: asyncio.Task[None] | None = None
+
+    async def run(self) -> None:
+        """Serve the guest until it has ended or left.  Raises LinkLost, BadMessage, MosixError, OSError."""
+        dispatcher = GuestDispatcher(self._guest, self._lease_granted)
+        tasks: set[asyncio.Task[Any]] = {
+            asyncio.create_task(self._keeper.run(self._tick), name="lease"),
+            asyncio.create_task(self._guest.descendants.watch(self._link.post), name="descendants"),
+            asyncio.create_task(dispatcher.run(), name="from home"),
+            asyncio.create_task(
+                self._guest.relays.shared_input.run(self._guest.jail.pids, self._link.post), name="shared input"
+            ),
+            *(asyncio.create_task(self._run_kind(kind), name=type(kind).__name__) for kind in self._guest.kinds),
+        }
+        order = asyncio.create_task(dispatcher.order(), name="order")
+        event = asyncio.create_task(self._guest.events.next(), name="from the jail")
+        try:
+            while True:
+                await asyncio.wait({order, event}, return_when=asyncio.FIRST_COMPLETED)
+                if event.done():
+                    if await self._jail_event(event.result()):
+                        return
+                    event = asyncio.create_task(self._guest.events.next(), name="from the jail")
+                if order.done():
+                    if not await self._from_home(order.result()):
+                        return
+                    order = asyncio.create_task(dispatcher.order(), name="order")
+        finally:
+            tasks |= {task for task in (order, event, self._leaving) if task is not None}
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    async def _run_kind(self, kind: GuestSide) -> None:
+        try:
+            await kind.run()
+        except Exception:  # the body is better off without this task than killed
+            _log.exception("guest.task_failed", extra={"pid": self._spec.pid, "kind": type(kind).__name__})
+
+    def _tick(self) -> bool:
+        """Between two lease renewals: report the body's resource usage.  Returns False if the guest must end."""
+        if self._was_killed and self._keeper.held and not self._guest.jail.pids():
+            return False  # home reports SIGKILL for a guest that is gone, so nothing is left to tell it
+        if self._orphaned and self._leaving is None and not self._guest.jail.pids():
+            self._leaving = asyncio.create_task(self._leave(), name="last orphan has ended")
+        if self._guest.root.lost(self._guest.body):
+            _log.error("guest.files_lost", extra={"pid": self._spec.pid, "home": self._spec.home})
+            return False
+        if self._link.is_connected:
+            self._link.post(usage_of(self._guest.body, self._guest.descendants.host_pids))
+        return True
+
+    async def _leave(self) -> None:
+        await self._link.delivered()
+        self._link.close()
+
+    async def _jail_event(self, event: dict[str, Any]) -> bool:
+        """Report an event of the body to home.  Returns True if the body has ended and left no descendants."""
+        if event["ev"] in ("told", "refused-op"):
+            self._departures.thaw_if_leased()
+        self._was_killed |= event["ev"] == "gone" or (event["ev"] == "signaled" and event["signo"] == signal.SIGKILL)
+        left = await report(event, self._guest)
+        if left is not None:
+            self._orphaned = left > 0
+        if left == 0:
+            await self._link.delivered()
+        return left == 0
+
+    async def _from_home(self, message: Message) -> bool:
+        """Carry out an order from home.  Returns False if the guest is to end."""
+        match message:
+            case Signal():
+                if self._guest.descendants.continues_job(message) and self._guest.jail.pids():
+                    # Continue the job as a whole, or a background reader could stop it again halfway.
+                    self._departures.hold()
+                for one in self._guest.descendants.addressed(message):
+                    pass_signal(self._guest.jail, one, self._guest.body)
+            case RecallDeclined():
+                self._guest.recalls.declined(message)
+            case Orphaned():
+                self._guest.jail.send("leave")
+            case InspectMemory():
+                await self._link.send(await self._departures.rounds.inspect())
+            case StartRounds():
+                await self._departures.start_rounds(message)
+            case Capture():
+                await self._departures.capture()
+            case WantPages() if self._departures.is_captured:
+                await self._departures.send_pages(message)
+            case SendOn():
+                await self._departures.send_on(message)
+            case Resume():
+                self._departures.resume()
+                await self._link.send(Resumed())
+            case Finish() | Refuse():
+                return False
+            case _:
+                raise BadMessage(f"{type(message).__name__} out of turn")
+        return True
+
+    def _lease_granted(self, lease: LeaseGranted) -> None:
+        self._keeper.granted(lease.number)
+        apply_settings({self._spec.pid: self._guest.body, **self._guest.descendants.host_pids}, lease.changes)
+        for settings in lease.changes.values():
+            self._guest.affinities |= settings.processors

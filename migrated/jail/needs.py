@@ -1,0 +1,23 @@
+"""What the resource kinds ask of a jail, beyond home's description of the process.  Plain data."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass
+class JailNeeds:
+    """The needs of one guest.  They are decided on the host, before its jail is built."""
+
+    adjusting: bool = False
+    """Whether the body must start frozen, so that system calls can be injected before it runs."""
+    allows_dfsa: bool = True
+    """Whether the jail may use the host's copies of directories that are identical to home's."""
+    intercepts_stats: bool = False
+    intercepts_polls: bool = False
+    tracked: dict[str, int] = field(default_factory=dict)
+    """The root's descriptors whose file offsets the jail reports, by the key to report them under."""
+    terminal_fd: int | None = None
+    """The slave of the terminal, unless the jail makes its own.  The caller keeps ownership."""
+    terminal_keys: list[str] = field(default_factory=list)
+    """CRIU's keys of the descriptors that get the terminal."""
