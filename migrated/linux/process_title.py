@@ -19,6 +19,7 @@ NAMES: Final = frozenset(
     for role in (
         *("zygote", "home", "guest", "hold", "jail", "files", "pages", "dump", "teller", "limits"),
         *("mfs-client", "mfs-server", "mfs-files", "mfs-digests"),
+        *("catcher", "placer", "standing", "spawner"),
     )
 )
 """The names of all helpers."""

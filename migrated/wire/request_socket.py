@@ -1,4 +1,4 @@
-"""A home shim's request socket: the encoding of its lines, and the client.
+"""The request socket of a home shim or a placer: the encoding of its lines, the client, and a placer's server.
 
 A line is one JSON object.  It passes through the `json` module, because msgspec's own codec rejects the lone surrogates
 that stand for the bytes of a name which is not UTF-8.
@@ -9,15 +9,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncGenerator
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from migrated.wire.requests import AnswerLine, Progress, ProgressLine, ShimRequest
+from migrated.wire.requests import AnswerLine, MoveProgress, Progress, ProgressLine, ShimRequest
+from migrated.wire.standing_requests import PlacerRequest
+from omprotocol.errors import MosixError
 from omprotocol.reason import as_text
 
+_log = logging.getLogger(__name__)
 SOCKET_NAME: Final = "control"
 """The socket's name in the shim's directory."""
 _ANSWER_BYTES: Final = 1 << 20
@@ -49,7 +53,7 @@ def decode_reply(line: bytes, result: type[_Result]) -> ProgressLine | AnswerLin
 
 
 async def send_request(
-    work_dir: Path, request: ShimRequest, result: type[_Result], progress: Progress | None = None
+    work_dir: Path, request: ShimRequest | PlacerRequest, result: type[_Result], progress: Progress | None = None
 ) -> AnswerLine[_Result] | None:
     """Send `request` to the shim in `work_dir`.  Returns None if there is no shim or it exits without an answer.
 
@@ -73,3 +77,39 @@ async def lines_from_shim(work_dir: Path, sent: bytes) -> AsyncGenerator[bytes, 
             writer.write(sent)
             while line := await reader.readline():
                 yield line
+
+
+async def serve_placer_requests(
+    directory: Path, handle: Callable[[PlacerRequest, Progress], Awaitable[msgspec.Struct]]
+) -> asyncio.Server:
+    """Listen in `directory`.  `handle` returns a request's result or raises MosixError; requests run side by side."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def progress(step: MoveProgress) -> None:
+            writer.write(encode_line(ProgressLine(step)))
+
+        # An error here means that the client has gone, or was not the daemon.
+        with contextlib.closing(writer), contextlib.suppress(OSError, ValueError):
+            fields = json.loads(await reader.readline())
+            result, failure = None, None
+            try:
+                result = await handle(_placer_request(fields), progress)
+            except MosixError as error:
+                failure = error.to_wire()
+            except Exception as error:
+                _log.exception("placer.request_failed")
+                failure = MosixError("internal", f"The placer failed ({error}); see the system log.", 255).to_wire()
+            writer.write(encode_line(AnswerLine(ok=failure is None, over=False, result=result, error=failure)))
+            await writer.drain()
+
+    server = await asyncio.start_unix_server(serve, directory / SOCKET_NAME)
+    (directory / SOCKET_NAME).chmod(0o600)
+    return server
+
+
+def _placer_request(fields: object) -> PlacerRequest:
+    try:
+        request: PlacerRequest = msgspec.convert(fields, PlacerRequest)
+    except msgspec.ValidationError as error:
+        raise MosixError("bad-request", f"The placer knows no such request: {error}.") from None
+    return request

@@ -1,0 +1,64 @@
+"""The messages between the daemon and a placer.  Answers and rules are those of `migrated.wire.requests`."""
+
+from __future__ import annotations
+
+import msgspec
+
+from migrated.catch.description import JobOwner
+from migrated.core.compatibility import Profile
+from migrated.core.lease import GRACE_S, LEASE_S
+from migrated.wire.requests import Destination
+from omprotocol.certificates import Identity
+
+
+class PlacerSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """What the daemon tells a new placer."""
+
+    owner: JobOwner
+    node: int
+    run_dir: str
+    state_dir: str
+    identity: Identity
+    lease_s: float = LEASE_S
+    grace_s: float = GRACE_S
+    carry_cpu_time: bool = True
+    profile: Profile = Profile()
+    waived: tuple[str, ...] = ()
+
+
+class LinkRequest(msgspec.Struct, frozen=True, tag_field="op", tag="link"):
+    """Have a standing jail at `destination`, unless there is one.  The result, NoResult, comes once it can start jobs.
+
+    A placer of another owner with the same label must refuse.
+    """
+
+    owner: JobOwner
+    destination: Destination
+
+
+class JobHomeRequest(msgspec.Struct, frozen=True, tag_field="op", tag="job-home"):
+    """Restore the placed process `pid` in place.  The result is a MoveReport.
+
+    The error is "at-home" if the placer has no such job, or the job ends first.
+    """
+
+    pid: int
+
+
+class JobStatusRequest(msgspec.Struct, frozen=True, tag_field="op", tag="job-status"):
+    """The result is the ShimStatus of the placed process `pid`; the error is "at-home" if there is no such job."""
+
+    pid: int
+
+
+class LinksRequest(msgspec.Struct, frozen=True, tag_field="op", tag="links"):
+    """The result is StandingLinks."""
+
+
+class StandingLinks(msgspec.Struct, frozen=True):
+    """The ids of the standing jails that the placer serves, or will again after an outage."""
+
+    migrations: list[str]
+
+
+PlacerRequest = LinkRequest | JobHomeRequest | JobStatusRequest | LinksRequest
