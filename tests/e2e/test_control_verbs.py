@@ -12,7 +12,6 @@ from omlab.node import Node
 from omlab.process import PIPE
 from omprotocol.control import request
 from omprotocol.paths import Paths
-from tests.e2e.conftest import members
 from tests.support.paths import CHECKOUT
 
 sys.path.insert(0, str(CHECKOUT / "packaging"))
@@ -58,7 +57,7 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
     with Cluster(2, name=f"{run_label}-verbs") as cluster:
         home, host = cluster.nodes.values()
         for node in home, host:
-            node.wait_for(lambda node=node: len(members(node)) == 2, "two nodes in the map")
+            node.wait_for(lambda node=node: len(call(node, "showmap")["entries"]) == 2, "two nodes in the map")
             call(node, "admin.set", name="stay", value=True)
         with home.popen(["sh", "-c", "read line; exec sleep 600"], user="om", stdin=PIPE) as job:
             pid = job.pid
