@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -10,6 +11,8 @@ import msgspec
 FIRST_VERSION: Final = 1
 """The version of release 0.1.0, whose records have no version field."""
 _Record = TypeVar("_Record")
+_decoding: Final = threading.Lock()
+"""msgspec 0.22 crashes if a thread decodes a type that another thread is still preparing for its first use."""
 
 
 class UnreadableRecord(Exception):
@@ -27,10 +30,11 @@ def read_record(path: Path, form: type[_Record], newest_version: int) -> _Record
     """The record in that file; None when there is no such file.  Raises UnreadableRecord."""
     try:
         raw = path.read_bytes()
-        version = msgspec.json.decode(raw, type=_Versioned).version
-        if version > newest_version:
-            raise UnreadableRecord(path, f"it has version {version}, from a newer release")
-        return msgspec.json.decode(raw, type=form)
+        with _decoding:
+            version = msgspec.json.decode(raw, type=_Versioned).version
+            if version > newest_version:
+                raise UnreadableRecord(path, f"it has version {version}, from a newer release")
+            return msgspec.json.decode(raw, type=form)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
