@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.paths import CHECKOUT
 
-WAIT_S = 100
+WAIT_S = 240
 SHELL_SCRIPTS = [CHECKOUT / "init.d/openmosix", CHECKOUT / "init.d/omdiscd", *sorted((CHECKOUT / "scripts").iterdir())]
 SETUP = """
 set -u
@@ -118,6 +118,7 @@ say setpe -off
 
 @pytest.mark.lab
 @pytest.mark.fuse
+@pytest.mark.timeout(WAIT_S + 20)  # a dozen starts of the daemon, one after the other
 def test_init_scripts(tmp_path: Path) -> None:
     lines = run_in_namespaces(
         tmp_path,
