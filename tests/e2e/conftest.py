@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +17,7 @@ from tests.support.shell_screen import Screen
 
 PROGRAMS = Path(__file__).parent / "programs"
 PYTHON = "/usr/bin/python3"
+_ENDING_S = 3.0
 
 
 @pytest.fixture(scope="session")
@@ -29,10 +32,31 @@ def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def cluster(whole_run_cluster: Cluster) -> Cluster:
-    """The cluster, once all nodes see each other: an earlier test may have restarted a daemon."""
+def cluster(whole_run_cluster: Cluster) -> Iterator[Cluster]:
+    """The cluster, once all nodes see each other: an earlier test may have restarted a daemon.
+
+    No process is away when a test begins, whichever test came before it.
+    """
     wait_for_map(whole_run_cluster)
-    return whole_run_cluster
+    yield whole_run_cluster
+    _end_guests(whole_run_cluster)
+
+
+def _end_guests(cluster: Cluster) -> None:
+    """Wait until no shim is left.  Kill the guests that do not end by themselves, such as sleeping orphans."""
+    kill_at_s = time.monotonic() + _ENDING_S
+
+    def is_empty(node: Node) -> bool:
+        run_dir = node.path_of("/run/openmosix")
+        guests = list(run_dir.glob("guests/*/guest.json"))
+        if guests and time.monotonic() > kill_at_s:
+            shims = [str(json.loads(guest.read_text())["shim_pid"]) for guest in guests]
+            node.run(["kill", "-KILL", *shims], check=False)
+        return not guests and not list(run_dir.glob("away/*"))
+
+    cluster.wait_for(
+        lambda: not [node for node in cluster.nodes.values() if not is_empty(node)], "the end of all shims"
+    )
 
 
 @pytest.fixture
