@@ -1,13 +1,18 @@
 """What the interface of the resource kinds promises to the moves."""
 
+import contextlib
 import inspect
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
+import pytest
+
+from migrated.home.kind_contexts import KindContexts
 from migrated.mfs.server.server import serve
 from migrated.relay.home_table import HomeRelays
-from migrated.resources.interface.errors import Pinned
-from migrated.resources.interface.home_side import FileServerArguments
+from migrated.resources.interface.errors import CannotMove, Pinned
+from migrated.resources.interface.file_server import FileServerArguments
 from migrated.resources.locks.home_side import HoldsLock
 from migrated.resources.unix.home_side import HomeUnix
 
@@ -25,6 +30,26 @@ def test_the_unix_sockets_of_a_tree_are_one_object() -> None:
     unused: Any = None
     home: Any = SimpleNamespace(pid=7, user=SimpleNamespace(uid=1000, gid=100), relays=HomeRelays())
     kind = HomeUnix(home)
-    kind.take(unused)
-    first = kind._sockets
-    assert kind._sockets is first
+    with kind.holding(unused):
+        first = kind._sockets
+        assert kind._sockets is first
+
+
+def test_the_contexts_of_the_kinds_are_left_in_order_and_see_a_refusal() -> None:
+    left = []
+
+    @contextlib.contextmanager
+    def kind(name: str) -> Iterator[None]:
+        try:
+            yield
+        except CannotMove:
+            left.append(f"{name} after the refusal")
+            raise
+        left.append(name)
+        if name == "second":
+            raise CannotMove(7, [])
+
+    with pytest.raises(CannotMove), KindContexts() as contexts:
+        contexts.enter(map(kind, ("first", "second", "third")))
+    contexts.close()
+    assert left == ["first", "second", "third after the refusal"]
