@@ -83,8 +83,7 @@ def _start_jail(guest: GuestState, calls: GuestCalls, arrival: Arrival) -> None:
     guest.affinities = {tid: one.processors for tid, one in prepare.attributes.items()}
     needs.adjusting = needs_adjusting(prepare)
     guest.kinds = [resource.guest(guest, arrival) for resource in RESOURCES]
-    facts = {**prepare.jail, "lacks_state": needs.adjusting} | ({} if needs.allows_dfsa else {"identical": {}})
-    spec = jail_spec(guest.spec, facts, str(guest.directory / "jail"), str(guest.images))
+    spec = jail_spec(guest.spec, prepare.jail, needs, str(guest.directory / "jail"), str(guest.images))
     guest.started_jail = Jail.start(spec, root.device, needs.terminal_fd, init=root.init)
     root.close_device()
     guest.started_events = JailEvents(guest.jail, root.mounted, calls.listen)

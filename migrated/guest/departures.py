@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import socket
 
-from migrated.guest.dump import DumpSink, GuestDump
+from migrated.guest.dump import GuestDump, SaveSink
 from migrated.guest.migrate_back import GuestCapture
 from migrated.guest.migrate_on import sink_for
 from migrated.guest.precopy import GuestPrecopy
@@ -39,7 +39,7 @@ class GuestDepartures:
         self._dump: GuestDump | None = None
         self._is_leased = True
 
-    async def dump(self, sink: DumpSink, *, leave_running: bool) -> Dumped:
+    async def dump(self, sink: SaveSink, *, leave_running: bool) -> Dumped:
         """Dump the tree by CRIU into `sink`, and return the state that the images lack.
 
         With `leave_running`, the sink must have everything when its `write_images` returns.  Otherwise the tree stays

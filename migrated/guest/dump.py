@@ -48,7 +48,7 @@ class PageRoute(NamedTuple):
     unscanned: dict[int, list[Run]] | None = None
 
 
-class DumpSink(abc.ABC):
+class SaveSink(abc.ABC):
     """Where one dump goes.  The methods are called in this order."""
 
     def check(self) -> None:
@@ -71,7 +71,7 @@ class DumpSink(abc.ABC):
 class GuestDump:
     """One dump of the guest into `sink`."""
 
-    def __init__(self, guest: GuestState, calls: GuestCalls, sink: DumpSink) -> None:
+    def __init__(self, guest: GuestState, calls: GuestCalls, sink: SaveSink) -> None:
         self._guest = guest
         self._calls = calls
         self._sink = sink

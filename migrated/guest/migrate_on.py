@@ -9,7 +9,7 @@ import socket
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 
-from migrated.guest.dump import DumpSink, PageRoute
+from migrated.guest.dump import PageRoute, SaveSink
 from migrated.guest.state import GuestState
 from migrated.linux.fork_child import fork_child
 from migrated.memory.last_pass import LastPass
@@ -25,12 +25,12 @@ from omprotocol.timeouts import scaled
 PAGES_TIMEOUT_S = scaled(60.0)
 
 
-def sink_for(order: SendOn, guest: GuestState, precopy: Precopy) -> DumpSink:
+def sink_for(order: SendOn, guest: GuestState, precopy: Precopy) -> SaveSink:
     """The sink that carries out `order`.  `precopy`: what the rounds have sent."""
     return _StreamSink(order, guest, precopy) if order.streamed else _PageServerSink(order, guest)
 
 
-class _OnwardSink(DumpSink):
+class _OnwardSink(SaveSink):
     def __init__(self, order: SendOn, guest: GuestState) -> None:
         self._order = order
         self._guest = guest

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import os
-from typing import Any
-
-import msgspec
 
 from migrated.core.compatibility import REVISION
 from migrated.home.state import HomeState
@@ -16,7 +13,7 @@ from migrated.probe.job_limits import limits_of
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import personality_of
 from migrated.resources.interface.home_side import Move
-from migrated.wire.messages import Prepare
+from migrated.wire.messages import JailFacts, Prepare
 
 
 def preparation(home: HomeState, move: Move) -> Prepare:
@@ -34,7 +31,7 @@ def preparation(home: HomeState, move: Move) -> Prepare:
     return prepare
 
 
-def _jail_facts(home: HomeState) -> dict[str, Any]:
+def _jail_facts(home: HomeState) -> JailFacts:
     """The fields of a JailSpec that home supplies."""
     facts = home.tree.facts
     groups = {one.facts.pgid for one in home.tree.all_processes}
@@ -54,5 +51,5 @@ def _jail_facts(home: HomeState) -> dict[str, Any]:
         "clocks_ns": uptimes_ns(),
         "children_from": home.remote_pids.start,
         "children_until": home.remote_pids.stop,
-        "limits": msgspec.to_builtins(limits_of(facts.pid)),
+        "limits": limits_of(facts.pid),
     }

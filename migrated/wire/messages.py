@@ -10,12 +10,13 @@ needs a default.
 from __future__ import annotations
 
 import enum
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, TypedDict, TypeVar, cast
 
 import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.reasons.released import causes_of
+from migrated.linux.cgroup_limits import JobLimits
 from migrated.probe.sched_attributes import Attributes, SchedulerSettings
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.errors import MosixError
@@ -95,14 +96,44 @@ class Hello(Message, tag="Hello"):
     protocol: int = FIRST_PROTOCOL
 
 
+class JailFacts(TypedDict, total=False):
+    """What home tells a host about a process.  `migrated.jail.spec.JailSpec` explains the fields of the same names.
+
+    The host requires the four process IDs and `clocks_ns`.  Keys that are not listed here are dropped on decoding.
+    """
+
+    pid: int
+    ppid: int
+    pgid: int
+    sid: int
+    uid: int
+    gid: int
+    groups: list[int]
+    hostname: str
+    parents_names: dict[str, bytes]
+    personality: int
+    ctty: bool
+    foreground: bool
+    foreground_pgid: int
+    tty_index: int | None
+    children_from: int
+    children_until: int
+    limits: JobLimits
+    has_ipv6: bool
+    identical: dict[str, str]
+    """The fingerprints of home's DFSA directories, by path."""
+    clocks_ns: tuple[int, int]
+    """Home's CLOCK_MONOTONIC and CLOCK_BOOTTIME."""
+
+
 class Prepare(Sectioned, tag="Prepare"):
     """From home: build a jail for this process while it is being dumped.
 
-    `jail`: the fields of a JailSpec that home decides; `members`: the descendants that have deputies; `attributes`: by
-    thread, the scheduling state that CRIU's images lack; `revision`: see `core.compatibility.REVISION`.
+    `members`: the descendants that have deputies; `attributes`: by thread, the scheduling state that CRIU's images
+    lack; `revision`: see `core.compatibility.REVISION`.
     """
 
-    jail: dict[str, Any]
+    jail: JailFacts
     relays: list[RelaySpec]
     members: list[int] = []
     attributes: dict[int, Attributes] = {}

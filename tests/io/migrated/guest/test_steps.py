@@ -17,7 +17,7 @@ import pytest
 
 from migrated.core.compatibility import PROTOCOL, REVISION
 from migrated.criu.page_server import start_page_server
-from migrated.guest.dump import DumpSink, PageRoute
+from migrated.guest.dump import PageRoute, SaveSink
 from migrated.guest.restore import CriuBodyMaker
 from migrated.guest.root import GuestRoot
 from migrated.guest.shim import GuestShim
@@ -39,7 +39,7 @@ INPUT, OUTPUT = 0, 1
 _Message = TypeVar("_Message", bound=Message)
 
 
-class DirectorySink(DumpSink):
+class DirectorySink(SaveSink):
     """Writes a complete set of images, with the pages, into a new directory."""
 
     def __init__(self, directory: Path) -> None:

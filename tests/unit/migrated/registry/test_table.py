@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from migrated.linux.cgroup_limits import JobLimits
 from migrated.registry.table import RESOURCES
 from migrated.resources.cputime.messages import TotalTime
 from migrated.resources.cputime.times import Times
@@ -44,13 +45,22 @@ def test_every_field_of_the_first_release_has_its_place():
 
 
 def test_a_section_stands_beside_the_fields_of_its_message():
-    prepare = Prepare({"name": "caf\udce9"}, [])
+    prepare = Prepare({"hostname": "caf\udce9"}, [])
     prepare.add(SemaphoreUndo({7: {1: {0: -1}}}))
     received = unpack(pack(prepare)[4:])
     assert (received, received.section(SemaphoreUndo)) == (prepare, SemaphoreUndo({7: {1: {0: -1}}}))
     ended = BodyEnded("exit", 0, {})
     ended.add(TotalTime(Times(1, 2)))
     assert set(msgspec.msgpack.decode(pack(ended)[4:])) == {"t", "how", "status", "offsets", "orphans", "used"}
+
+
+def test_the_facts_for_a_jail_keep_the_wire_form_of_the_second_release():
+    plain = {"pid": 7, "parents_names": {"comm": b"sh"}, "tty_index": None, "clocks_ns": [1, 2], "limits": {"tasks": 5}}
+    received = unpack(msgspec.msgpack.encode({"t": "Prepare", "jail": plain, "relays": []}))
+    assert received.jail == plain | {"clocks_ns": (1, 2), "limits": JobLimits(tasks=5)}
+    assert msgspec.msgpack.decode(pack(received)[4:])["jail"] == plain
+    with pytest.raises(BadMessage):
+        unpack(msgspec.msgpack.encode({"t": "Prepare", "jail": {"pid": "seven"}, "relays": []}))
 
 
 def test_a_malformed_section_is_a_bad_message():
