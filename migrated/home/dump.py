@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from migrated.criu.dump import DumpRequest, run_dump
+from migrated.criu.error import CriuError
 from migrated.criu.prefork import PreforkedHelper
 from migrated.home.remote_session import clear_directory
 from migrated.home.state import HomeState
@@ -24,6 +26,8 @@ from omprotocol.timeouts import scaled
 
 DUMP_TIMEOUT_S: Final = scaled(10)
 RunDump = Callable[[], Coroutine[Any, Any, object]]
+
+_log = logging.getLogger(__name__)
 
 
 class DumpSink(Protocol):
@@ -61,6 +65,9 @@ async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, si
         home.stopped_in_image = {pid for pid in (home.pid, *home.descendants.members) if is_stopped(str(images), pid)}
         files = list_files({one.facts.pid: one.facts.pid for one in home.tree.all_processes})
         return read_images(images) | files
+    except CriuError as error:
+        _log.warning("criu.failed", extra={"lines": " | ".join(error.log_tail)})
+        raise
     finally:
         after_dump(stopped_of(home))
         clear_directory(images)

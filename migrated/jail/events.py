@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Callable
 from typing import Any
@@ -11,11 +12,14 @@ from migrated.jail.jail import Jail
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 
+_log = logging.getLogger(__name__)
 _DUMP_EVENTS = ("dumped", "dump-failed")
 
 
 def failure_of(event: dict[str, Any], code: str) -> MosixError:
-    """The error `code` for an event that reports a failure, with its causes."""
+    """The error `code` for an event that reports a failure, with its causes.  Logs what CRIU has logged."""
+    if lines := event.get("log"):
+        _log.warning("criu.failed", extra={"lines": " | ".join(lines)})
     causes = map(Reason.from_wire, event.get("causes", ()))
     return MosixError(code, str(event.get("message") or event["ev"])).because(*causes)
 
