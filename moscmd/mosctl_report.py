@@ -73,6 +73,13 @@ def as_text(totals: Mapping[str, Any]) -> list[str]:
         ("NODE", "MOVES", "FAILED", "CPU HOURS AWAY", "GUESTS TAKEN", "NOT TAKEN", "CPU HOURS OF GUESTS"),
         [(str(node["node"]), *_cells(node["as_home"]), *_cells(node["as_host"])) for node in totals["nodes"]],
     )
+    hosts = [
+        (str(node["node"]), node["as_home"].get("placed"), node["as_host"].get("placed")) for node in totals["nodes"]
+    ]
+    lines += _table(
+        ("NODE", "PROGRAMS STARTED AWAY", "STARTED FOR OTHERS"),
+        [(node, str(away), str(here)) for node, away, here in hosts if away or here],
+    )
     causes = Counter(totals["total"]["failures"]).most_common()
     if causes:
         lines += ["", "FAILED  CAUSE"]
@@ -95,7 +102,8 @@ def _sum(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     for row in rows:
         failures.update(row["failures"])
     cpu_s = round(sum(row["cpu_s"] for row in rows), 2)
-    return {"moves": sum(row["moves"] for row in rows), "failures": dict(failures), "cpu_s": cpu_s}
+    placed = sum(row.get("placed", 0) for row in rows)  # release 0.2.0 has no such count
+    return {"moves": sum(row["moves"] for row in rows), "failures": dict(failures), "cpu_s": cpu_s, "placed": placed}
 
 
 def _cells(counts: Mapping[str, Any]) -> tuple[str, str, str]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from migrated.jail.guest_records import GuestRecord, read_guests
+from migrated.jail.placed_processes import placed_guests
 from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
@@ -39,7 +40,7 @@ def _guest_of(pid: int, run_dir: Path) -> GuestRecord | None:
             return None
     except OSError:
         return None
-    for guest in read_guests(run_dir):
+    for guest in (*read_guests(run_dir), *placed_guests(run_dir)):
         try:
             if os.stat(f"/proc/{guest.host_pid}/ns/pid").st_ino == namespace:
                 return guest

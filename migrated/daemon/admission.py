@@ -32,13 +32,19 @@ class _Conditions(msgspec.Struct):
 
 async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> None:
     """Raise MosixError unless `node`, whose profile is `own`, can run the process that `home` offers."""
+    if why := await obstacle_to_offer(offer, home, node, own):
+        raise Incompatible(offer.get("pid"), node, why)
+
+
+async def obstacle_to_offer(offer: dict[str, Any], home: int, node: int, own: Profile) -> str:
+    """Return why `node` cannot run what `home` offers, or "".  Raises MosixError if the offer is malformed."""
     protocol = offer.get("protocol", FIRST_PROTOCOL)
     if not isinstance(protocol, int):
         raise MosixError("bad-request", "The offer names no valid protocol.", 255)
     if protocol == FIRST_PROTOCOL and home == node:
-        return  # a process that left before the upgrade is coming home
+        return ""  # a process that left before the upgrade is coming home
     if protocol != PROTOCOL:
-        raise Incompatible(offer.get("pid"), node, protocol_obstacle(home, protocol, node, PROTOCOL))
+        return protocol_obstacle(home, protocol, node, PROTOCOL)
     try:
         conditions = msgspec.convert(offer, _Conditions)
     except msgspec.ValidationError as error:
@@ -48,8 +54,7 @@ async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> No
         why = f"its memory has guard regions, for which node {node} needs Linux 6.15 or later"
     if not why and home != node:
         why = await asyncio.to_thread(_account_conflict, conditions.users, home, node)
-    if why:
-        raise Incompatible(offer.get("pid"), node, why)
+    return why
 
 
 def offered_uids(offer: Mapping[str, Any]) -> list[object]:

@@ -34,10 +34,15 @@ def forget_guest(directory: Path) -> None:
         with contextlib.suppress(OSError):
             directory.with_suffix(".fate").write_text(RAN if (directory / "ran").exists() else NEVER_RAN)
         shutil.rmtree(directory, ignore_errors=True)
-    with contextlib.suppress(OSError):
-        if not guest_cgroup.end(directory.name, _CGROUP_TIMEOUT_S):
-            _log.error("guest.cgroup_busy", extra={"migration": directory.name})
+    end_cgroups(directory.name)
     shutil.rmtree(directory, ignore_errors=True)  # the jail may have written there until it was killed
+
+
+def end_cgroups(migration_id: str) -> None:
+    """Kill what is left in the jail of a shim that is gone, and remove its cgroups."""
+    with contextlib.suppress(OSError):
+        if not guest_cgroup.end(migration_id, _CGROUP_TIMEOUT_S):
+            _log.error("guest.cgroup_busy", extra={"migration": migration_id})
 
 
 def guest_names(run_dir: Path) -> set[str]:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile
 from migrated.core.lease import LeaseTerms
 from migrated.home.state import HomeSpec
 from migrated.probe.status import ProcessStatus
+from migrated.wire.standing_requests import PlacerSpec
 from omprotocol.certificates import Identity
 from omprotocol.paths import Paths
 
@@ -55,6 +57,22 @@ def home_spec(node: LocalNode, terms: LeaseTerms, facts: ProcessStatus) -> HomeS
     return HomeSpec(
         pid=facts.pid,
         start_ticks=facts.start_ticks,
+        node=node.number,
+        run_dir=str(node.paths.run_dir),
+        state_dir=str(node.paths.state_dir),
+        identity=node.identity,
+        lease_s=terms.lease_s,
+        grace_s=terms.grace_s,
+        carry_cpu_time=terms.carry_cpu_time,
+        profile=node.profile,
+        waived=node.waived,
+    )
+
+
+def placer_spec(node: LocalNode, terms: LeaseTerms, owner: JobOwner) -> PlacerSpec:
+    """Build the parameters for the placer of `owner`."""
+    return PlacerSpec(
+        owner=owner,
         node=node.number,
         run_dir=str(node.paths.run_dir),
         state_dir=str(node.paths.state_dir),

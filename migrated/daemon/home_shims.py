@@ -79,6 +79,7 @@ class HomeShims:
         self._outcomes: dict[int, str] = {}
         self._recovering: set[int] = set()
         self._background: asyncio.TaskGroup | None = None
+        self._has_adopted = False
 
     async def run(self) -> None:
         """Adopt or clean up what an earlier daemon left, then run background tasks until cancelled."""
@@ -92,6 +93,7 @@ class HomeShims:
                         group.create_task(self._run_recovery(record), name=f"put right {record.pid}")
                 await asyncio.gather(*(self._adopt_without_record(pid, why) for pid, why in unreadable.items()))
                 sweep_away(self._node.paths.run_dir, {record.pid for record in records} | unreadable.keys())
+                self._has_adopted = True
                 await asyncio.Event().wait()
         finally:
             self._background = None
@@ -115,6 +117,19 @@ class HomeShims:
     def root_of(self, pid: int) -> int:
         """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
         return next((entry.pid for entry in self._away.values() if pid in entry.members and pid in entry.living()), pid)
+
+    def add_moves(self, facts: ProcessStatus, moves: int) -> None:
+        """Count moves that no home shim has made."""
+        key = facts.pid, facts.start_ticks
+        self._moves[key] = self._moves.get(key, 0) + moves
+
+    def recover_orphans(self) -> None:
+        """Recover each process with a journal record but no home shim: a placer may have died during its return."""
+        if self._background is None or not self._has_adopted:
+            return  # `run` looks at every record
+        for record in self._journal.records():
+            if record.pid not in self._shim_of:
+                self._background.create_task(self._run_recovery(record), name=f"put right {record.pid}")
 
     def is_of_other_release(self, pid: int) -> bool:
         """Whether `pid` has a shim whose protocol is not this daemon's."""
@@ -274,6 +289,8 @@ class HomeShims:
 
     async def _run_recovery(self, record: Record) -> None:
         """Recover a process whose shim is gone.  If the shim turns out to be only slow, adopt it instead."""
+        if record.pid in self._recovering:
+            return
         self._recovering.add(record.pid)
         try:
             await self._recover(record)

@@ -59,12 +59,15 @@ class Hosting:
         """Return the guests that run on this node."""
         return read_guests(self._node.paths.run_dir)
 
-    async def accept(self, home: int, offer: dict[str, Any], home_address: str) -> dict[str, Any]:
-        """Start a guest shim for the process that node `home` offers, and return its ports.  Raises MosixError."""
+    async def accept(self, home: int, offer: dict[str, Any], home_address: str, guests: int) -> dict[str, Any]:
+        """Start a guest shim for the process that node `home` offers, and return its ports.
+
+        `guests`: how many this node has, placed ones included.  Raises MosixError.
+        """
         refusal = None if home == self._node.number else self._veto(offer)  # a process may always come home
         if refusal is not None:
             raise MosixError("blocked", refusal, 255)
-        if len(self.guests()) >= MAX_GUESTS:
+        if guests >= MAX_GUESTS:
             raise MosixError("full", f"Node {self._node.number} has {MAX_GUESTS} guests and takes no more.", 255)
         await admit(offer, home, self._node.number, self._node.profile)
         paths = self._node.paths

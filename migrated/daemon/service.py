@@ -1,7 +1,7 @@
-"""The daemon's migration service: turns a move into a request to a home shim, and answers queries about processes.
+"""The daemon's migration service: turns a move into requests to shims, and answers queries about processes.
 
-The service performs no move itself; the process's home shim does, and outlives the daemon.  Runs in the daemon's event
-loop.  See docs/dev/requests.md.
+The service performs no move itself; the process's home shim or placer does, and outlives the daemon.  Runs in the
+daemon's event loop.  See docs/dev/requests.md.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from typing import Any
 
 import msgspec
 
+from migrated.catch.description import JobOwner
 from migrated.core.errors import Incompatible
 from migrated.core.hints import Hints
 from migrated.core.lease import LeaseTerms
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.daemon.home_shims import HomeShims, ShimExited
-from migrated.daemon.hosting import GUEST_PORTS, Hosting
+from migrated.daemon.hosting import GUEST_PORTS, MAX_GUESTS, Hosting
+from migrated.daemon.placers import Placers
+from migrated.daemon.standing_jails import JailAccount, StandingJails
 from migrated.home.requests.retries import Retries, RetryRule
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.linux.spawn import Shims
@@ -56,17 +59,22 @@ class MigrationService:
     ) -> None:
         self._node = node
         self.shims = Shims(lambda: node.identity)
-        self._homes = HomeShims(node, self.shims, terms or LeaseTerms())
+        terms = terms or LeaseTerms()
+        self._homes = HomeShims(node, self.shims, terms)
+        self._placers = Placers(node, self.shims, terms, self._homes.recover_orphans)
         self._hosting = Hosting(node, self.shims, veto, ports)
+        self._jails = StandingJails(node, self.shims, veto, lambda: MAX_GUESTS - len(self._hosting.guests()), ports)
         self._kinds = [resource.daemon() for resource in RESOURCES]
 
     async def run(self) -> None:
         """Adopt or clean up what an earlier daemon left, then run background tasks until cancelled."""
         self.shims.prepare()
         try:
+            self._placers.adopt()
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._homes.run(), name="home shims")
                 group.create_task(self._hosting.run(), name="guests")
+                group.create_task(self._jails.run(), name="standing jails")
                 for kind in self._kinds:
                     group.create_task(kind.run(), name=type(kind).__name__)
         finally:
@@ -74,15 +82,15 @@ class MigrationService:
 
     def away(self) -> list[Away]:
         """Return the processes of this node that run elsewhere, sorted by PID."""
-        return self._homes.away()
+        return sorted([*self._homes.away(), *self._placers.away()], key=lambda entry: entry.pid)
 
     def guests(self) -> list[GuestRecord]:
         """Return the guests that run on this node."""
-        return self._hosting.guests()
+        return sorted([*self._hosting.guests(), *self._jails.guests()], key=lambda guest: (guest.home, guest.pid))
 
     def moves(self, pid: int) -> int:
         """Return how often this process has moved since it started."""
-        return self._homes.moves(pid)
+        return self._homes.moves(pid) + (self._placers.entry(pid) is not None)
 
     def root_of(self, pid: int) -> int:
         """Return the root of the migrated tree that contains `pid`, or `pid` itself if it is in none."""
@@ -90,7 +98,7 @@ class MigrationService:
 
     def reasons(self, pid: int) -> list[Reason]:
         """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
-        if self._homes.entry(self.root_of(pid)) is not None:
+        if self._homes.entry(self.root_of(pid)) or self._placers.entry(pid):
             return []
         found = survey(pid)
         return found.reasons or quick_page_table_reasons(found)
@@ -124,15 +132,38 @@ class MigrationService:
 
     async def _move(self, pid: int, to: int, progress: Progress, hints: Hints) -> MoveReport | None:
         """Returns None if the process is there already."""
+        if (placed := self._placers.entry(pid)) is not None:
+            return await self._move_placed(placed, to, progress, hints) if placed.node != to else None
+        return await self._move_tree(pid, to, progress, hints)
+
+    async def _move_placed(self, placed: Away, to: int, progress: Progress, hints: Hints) -> MoveReport | None:
+        """A placed process has no move onward: it comes home, and leaves again like any other process."""
+        if to != self._node.number:
+            self._destination(placed.pid, to)  # refuse while it is still untouched
+        back = await self._bring_placed_home(placed.pid, progress)
+        out = await self._move_tree(placed.pid, to, progress, hints)
+        if back is None or out is None:
+            return back or out
+        out.origin, out.bytes = back.origin, back.bytes + out.bytes
+        out.frozen_ms, out.total_ms = back.frozen_ms + out.frozen_ms, back.total_ms + out.total_ms
+        return out
+
+    async def _bring_placed_home(self, pid: int, progress: Progress) -> MoveReport | None:
+        facts = read_facts(pid)
+        if (report := await self._placers.bring_home(pid, progress)) is not None:
+            self._homes.add_moves(facts, 2)  # its start, and this return
+            self._came_home(report)
+        return report
+
+    async def _move_tree(self, pid: int, to: int, progress: Progress, hints: Hints) -> MoveReport | None:
         facts, entry, node = read_facts(pid), self._homes.entry(pid), self._node
         if to == node.number:
             here = Destination(to, node.address, node.peer_port)
             return await self._ask_shim(facts, HomeRequest(here, hints), progress) if entry is not None else None
-        there = Destination(to, node.address_of(to), node.peer_port)
         if entry is not None and entry.node == to:
+            node.address_of(to)  # that the node is down is more important
             return None
-        if why := node.obstacle_to(to) or self._shim_obstacle(pid):
-            raise Incompatible(pid, to, why)
+        there = self._destination(pid, to)
         if entry is None:
             await self._bring_descendants_home(pid, progress)
             await self._homes.start(facts)
@@ -141,9 +172,19 @@ class MigrationService:
     async def _ask_shim(self, facts: ProcessStatus, request: MovingRequest, progress: Progress) -> MoveReport:
         report = await self._homes.move(facts, request, progress)
         if report.in_place and not isinstance(request, MoveRequest):
-            for kind in self._kinds:
-                kind.came_home(report)
+            self._came_home(report)
         return report
+
+    def _came_home(self, report: MoveReport) -> None:
+        for kind in self._kinds:
+            kind.came_home(report)
+
+    def _destination(self, pid: int, to: int) -> Destination:
+        """Raises MosixError if the node is down, or cannot run the process."""
+        destination = Destination(to, self._node.address_of(to), self._node.peer_port)
+        if why := self._node.obstacle_to(to) or self._shim_obstacle(pid):
+            raise Incompatible(pid, to, why)
+        return destination
 
     def _shim_obstacle(self, pid: int) -> str:
         if self._homes.entry(pid) is None or not self._homes.is_of_other_release(pid):
@@ -156,8 +197,10 @@ class MigrationService:
             try:
                 if self._homes.entry(pid) is not None:
                     await self._ask_shim(read_facts(pid), RejoinRequest(), progress)
+                elif self._placers.entry(pid) is not None:
+                    await self._bring_placed_home(pid, progress)
             except MosixError as error:
-                if not await has_ended_for(error, pid) and self._homes.entry(pid) is not None:
+                if not await has_ended_for(error, pid) and (self._homes.entry(pid) or self._placers.entry(pid)):
                     text = f"Process #{root} is unmovable: a child of it is away. {error.message}"
                     raise MosixError("unmovable", text, 255) from error
 
@@ -166,20 +209,35 @@ class MigrationService:
         await self._homes.cancel(pid)
 
     async def shim_status(self, pid: int) -> ShimStatus:
-        """Return the status that the home shim of `pid` reports.  Raises like `HomeShims.status`."""
-        return await self._homes.status(pid)
+        """Return the status that the shim of `pid` reports.  Raises like `HomeShims.status`."""
+        return await (self._placers if self._placers.entry(pid) else self._homes).status(pid)
 
     async def status(self, pid: int) -> dict[str, Any]:
         """`shim_status` as JSON."""
         return as_json(await self.shim_status(pid))
 
     async def wants(self, pid: int, migration_id: str) -> bool:
-        """Whether a guest that has lost its link should keep waiting for its home shim.  True when in doubt."""
-        return await self._homes.wants(pid, migration_id)
+        """Whether a guest that has lost its link should keep waiting.  `pid` is 0 for a standing jail."""
+        return await (self._homes.wants(pid, migration_id) if pid else self._placers.wants(migration_id))
 
     async def accept_guest(self, home: int, offer: dict[str, Any], home_address: str = "") -> dict[str, Any]:
         """Start a guest shim for the process that node `home` offers, and return its ports.  Raises MosixError."""
-        return await self._hosting.accept(home, offer, home_address)
+        return await self._hosting.accept(home, offer, home_address, len(self.guests()))
+
+    async def accept_standing(self, home: int, offer: dict[str, Any], home_address: str) -> dict[str, Any]:
+        """Start a standing shim for the StandingOffer of node `home`, and return its ports.  Raises MosixError."""
+        return await self._jails.accept(home, offer, home_address)
+
+    async def open_standing(self, owner: JobOwner, to: int) -> None:
+        """Return when programs of `owner` can be started on the other node `to`.  Raises MosixError."""
+        destination = Destination(to, self._node.address_of(to), self._node.peer_port)
+        if why := self._node.obstacle_to(to):
+            raise MosixError("incompatible", f"Programs cannot be started on node {to}: {why}.", 255)
+        await self._placers.link(owner, destination)
+
+    def standing_accounts(self) -> list[JailAccount]:
+        """Return what the jobs of each standing jail on this node have used."""
+        return self._jails.accounts()
 
     def outcome(self, migration_id: str) -> str:
         """Return the outcome of a migration to this node.  "running" and "pending" are not final."""

@@ -1,7 +1,7 @@
 """The counters of one node. Pure.
 
-A move is counted by the home node of the process, CPU time by the node that it ran on. Nothing is counted twice, so
-the rows of all nodes can simply be added up.
+A move is counted by the home node of the process, CPU time and placed processes by the node that they ran on.
+Nothing is counted twice, so the rows of all nodes can simply be added up.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ class CounterRow(msgspec.Struct):
     moves: int = 0
     failures: dict[str, int] = {}
     cpu_s: float = 0.0
+    placed: int = 0
 
 
 class Snapshot(msgspec.Struct):
@@ -43,6 +44,8 @@ class Snapshot(msgspec.Struct):
     since: float
     rows: list[CounterRow] = []
     charged: dict[str, float] = {}
+    placed: dict[str, int] = {}
+    """The jobs counted so far, by the id of their standing jail."""
 
 
 class Counters:
@@ -52,6 +55,7 @@ class Counters:
         self._since = stored.since
         self._rows = {CounterKey(row.uid, row.home, row.node): row for row in stored.rows}
         self._charged = stored.charged
+        self._placed = stored.placed
         self.changes = 0
 
     def count_move(self, key: CounterKey, failure: str = "") -> None:
@@ -71,9 +75,18 @@ class Counters:
                 self._row(key).cpu_s += cpu_s - counted_s
             self._charged[name] = max(cpu_s, counted_s)
 
+    def count_placed(self, jails: Mapping[str, tuple[CounterKey, int]]) -> None:
+        """Count new placed processes. `jails`: all standing jails by id, with the number of jobs that they have run."""
+        before, self._placed = self._placed, {}
+        for name, (key, jobs) in jails.items():
+            counted = before.get(name, 0)
+            if jobs > counted:
+                self._row(key).placed += jobs - counted
+            self._placed[name] = max(jobs, counted)
+
     def snapshot(self) -> Snapshot:
         """The present state; it shares its rows with the counters."""
-        return Snapshot(self._since, list(self._rows.values()), self._charged)
+        return Snapshot(self._since, list(self._rows.values()), self._charged, self._placed)
 
     def _row(self, key: CounterKey) -> CounterRow:
         self.changes += 1

@@ -9,9 +9,11 @@ from typing import Any
 
 import msgspec
 
+from migrated.jail.placed_processes import PlacedGuest
 from omdiscd.accounting import store
 from omdiscd.accounting.counters import CounterKey, CounterRow, Counters
 from omdiscd.balancing.guest_groups import guest_cpu_s
+from omdiscd.balancing.sampler import cpu_used_s
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
@@ -80,13 +82,19 @@ class Accounting:
 
     def _sample_guests(self) -> None:
         own = self._node.number
-        self._counters.charge(
-            {
-                guest.migration_id: (CounterKey(guest.uid, guest.home, own), guest_cpu_s(guest.host_pid))
-                for guest in self._migration.service.guests()
-                if guest.home != own and guest.host_pid
-            }
-        )
+        used = {
+            guest.migration_id: (CounterKey(guest.uid, guest.home, own), guest_cpu_s(guest.host_pid))
+            for guest in self._migration.service.guests()
+            if guest.home != own and guest.host_pid and not isinstance(guest, PlacedGuest)
+        }
+        placed = {}
+        for jail in self._migration.service.standing_accounts():
+            key = CounterKey(jail.uid, jail.home, own)
+            running_s = sum(cpu_used_s(pid, with_children=True) for pid in jail.running)
+            used[jail.migration_id] = key, jail.usage.cpu_s + running_s
+            placed[jail.migration_id] = key, jail.usage.jobs
+        self._counters.charge(used)
+        self._counters.count_placed(placed)
 
     def _save(self) -> None:
         if self._counters.changes != self._saved_changes:

@@ -33,6 +33,8 @@ class GuestHere:
     command: str = ""
     came_from: int = 0
     hints: Hints = NO_HINTS
+    is_placed: bool = False
+    """Its program was started here, in a standing jail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,8 @@ class ProcessAway:
     node: int
     nmigs: int = 1
     members: tuple[int, ...] = ()
+    is_placed: bool = False
+    """Its program was started there."""
 
     @property
     def tree(self) -> tuple[int, ...]:

@@ -37,7 +37,7 @@ class AwayWatch:
 
     def samples(self) -> tuple[AwaySample, ...]:
         """One sample per migrated process, holding its host's last report unless it has moved since."""
-        there = {entry.pid: entry.node for entry in self._migration.away()}
+        there = {entry.pid: entry.node for entry in self._migrated()}
         self._known = {pid: known for pid, known in self._known.items() if there.get(pid) == known.node}
         self._read_at = {pid: self._read_at[pid] for pid in self._known}
         now = time.monotonic()
@@ -56,7 +56,7 @@ class AwayWatch:
 
     async def ask(self) -> None:
         """Poll one round. A shim that does not answer delays it by at most its timeout."""
-        away = sorted(self._migration.away(), key=lambda entry: (entry.pid <= self._last_pid, entry.pid))[:MAX_ASKED]
+        away = sorted(self._migrated(), key=lambda entry: (entry.pid <= self._last_pid, entry.pid))[:MAX_ASKED]
         if not away:
             return
         self._last_pid = away[-1].pid
@@ -64,6 +64,10 @@ class AwayWatch:
         async with asyncio.TaskGroup() as asking:
             for entry in away:
                 asking.create_task(self._ask_one(entry, slots), name=f"usage of {entry.pid}")
+
+    def _migrated(self) -> list[ProcessAway]:
+        """Placed processes share a shim, so what it costs to serve one of them is not known."""
+        return [entry for entry in self._migration.away() if not entry.is_placed]
 
     async def _ask_one(self, entry: ProcessAway, slots: asyncio.Semaphore) -> None:
         async with slots:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import known_guests
+from migrated.jail.placed_processes import placed_away, placed_guests
 from migrated.probe.status import boot_id
 from omprotocol.errors import MosixError
 from omprotocol.map_files import boot_maps, deactivate, is_boot_link, read_map
@@ -76,7 +77,8 @@ def unused_maps(active: Path, why: str = "") -> list[str]:
 
 def _has_migrated_processes(paths: Paths) -> bool:
     records = Journal(paths.journal_dir).records()
-    return any(record.boot_id == boot_id() for record in records) or bool(known_guests(paths.run_dir))
+    others = (read(paths.run_dir) for read in (known_guests, placed_guests, placed_away))
+    return any(record.boot_id == boot_id() for record in records) or any(others)
 
 
 def _differ(one: Path, other: Path) -> bool:

@@ -18,6 +18,7 @@ import msgspec
 
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import known_guests
+from migrated.jail.placed_processes import placed_away, placed_guests
 from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, ThisNode
 from omdiscd.configuration.config import SEEDS_MAX, NetworkSection
 from omdiscd.configuration.settings import DaemonSettings
@@ -146,7 +147,8 @@ class Joining:
     def _require_no_migrated_process(self) -> None:
         paths, boot_id = self._node.paths, self._node.machine_boot_id
         away = sum(record.boot_id == boot_id for record in Journal(paths.journal_dir).records())
-        guests = len(known_guests(paths.run_dir))
+        away += len(placed_away(paths.run_dir))
+        guests = len(known_guests(paths.run_dir)) + len(placed_guests(paths.run_dir))
         if away or guests:
             raise _refused(
                 f"it has migrated processes ({away} away, {guests} as guests), which would be cut off. "

@@ -15,6 +15,7 @@ import threading
 import time
 
 from migrated.jail.guest_records import GuestRecord, known_guests
+from migrated.jail.placed_processes import placed_guests
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.io.sd_notify import extend_timeout
 from omdiscd.lifecycle import after_stop
@@ -91,13 +92,15 @@ class _Shutdown:
 
     def _guests(self) -> list[GuestRecord]:
         """The guests to expel. A process of this node that was restored here as a local guest is already home."""
-        return [guest for guest in known_guests(self._paths.run_dir) if guest.home != self._node]
+        guests = *known_guests(self._paths.run_dir), *placed_guests(self._paths.run_dir)
+        return [guest for guest in guests if guest.home != self._node]
 
     def _keep_expelling(self) -> None:
         """Retry until the main thread gives up, because many reasons for a failed move are transient."""
         while not self._is_over.is_set():
             try:
                 self._switch_on("block")
+                control.request("guests", {}, None, _ANSWER_S, self._paths)  # this closes the standing jails at once
                 self._has_tried.set()
                 if self._guests():
                     control.request("admin.expel", {}, None, PATIENCE_S + _LONGEST_COPY_S, self._paths)

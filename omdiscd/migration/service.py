@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
+from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import LeaseTerms
@@ -24,7 +25,9 @@ from migrated.daemon.refusal import refusal
 from migrated.daemon.service import MigrationService
 from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import GuestRecord
+from migrated.jail.placed_processes import PlacedAway, PlacedGuest
 from migrated.probe.status import ProcessStatus, ProcessVanished, read_facts
+from migrated.wire.standing_offer import STANDING_VERB
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.node import MemberView, ThisNode
@@ -129,6 +132,7 @@ class Migration:
         verbs.add("away", self._list_away, "anyone")
         verbs.add("guests", self._list_guests, "anyone")
         peer_verbs.add("guest-offer", self._guest_offer)
+        peer_verbs.add(STANDING_VERB, self._standing_offer)
         peer_verbs.add("guest-fate", self._guest_fate)
         peer_verbs.add("guest-wanted", self._guest_wanted)
         peer_verbs.add("move-guest", self._move_guest)
@@ -152,6 +156,14 @@ class Migration:
         """Why this node's processes cannot run on `node`, judging by its announced profile; empty if they can."""
         return self._facts.obstacle_to(node)
 
+    def can_start_programs(self) -> bool:
+        """Whether this node is able to host placed processes.  It may still be refusing guests."""
+        return not self._facts.profile.problem
+
+    async def open_standing(self, owner: JobOwner, node: int) -> None:
+        """Return when programs of `owner` can be started on the other node `node`.  Idempotent.  Raises MosixError."""
+        await self.service.open_standing(owner, self._target(node))
+
     def guests(self) -> Sequence[GuestHere]:
         """Guests on this node now."""
         return [_guest_here(guest) for guest in self.service.guests()]
@@ -159,7 +171,7 @@ class Migration:
     def away(self) -> Sequence[ProcessAway]:
         """Processes of this node that run elsewhere now."""
         return [
-            ProcessAway(pid=entry.pid, node=entry.node, nmigs=entry.moves, members=entry.living())
+            ProcessAway(entry.pid, entry.node, entry.moves, entry.living(), isinstance(entry, PlacedAway))
             for entry in self.service.away()
         ]
 
@@ -313,6 +325,9 @@ class Migration:
     async def _guest_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return await self.service.accept_guest(peer.node, args, peer.address)
 
+    async def _standing_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+        return await self.service.accept_standing(peer.node, args, peer.address)
+
     async def _guest_fate(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return {"fate": self.service.outcome(str(args.get("migration_id", "")))}
 
@@ -405,6 +420,7 @@ def _guest_here(guest: GuestRecord) -> GuestHere:
         command=guest.command,
         came_from=guest.came_from,
         hints=guest.hints,
+        is_placed=isinstance(guest, PlacedGuest),
     )
 
 

@@ -38,6 +38,17 @@ def test_cpu_time_is_counted_once_also_across_a_restart(tmp_path: Path) -> None:
     assert again.snapshot().charged == {"a": 5.0}
 
 
+def test_placed_processes_are_counted_once_and_reported(tmp_path: Path) -> None:
+    key = CounterKey(0, 1, 2)
+    counters = Counters(store.load(tmp_path))
+    counters.count_placed({"a": (key, 3)})
+    store.save(tmp_path, counters.snapshot())
+    again = Counters(store.load(tmp_path))
+    again.count_placed({"a": (key, 5), "b": (key, 2)})
+    lines = as_text(add_up({"nodes": {"2": msgspec.to_builtins(again.snapshot())}, "missing": {}}))
+    assert [line.split() for line in lines[-2:]] == [["1", "7", "0"], ["2", "0", "7"]]
+
+
 def test_a_damaged_file_starts_the_counts_again(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / store.FILE_NAME).write_text('{"since": 1, "rows": [')
     assert store.load(tmp_path).rows == []
@@ -54,7 +65,10 @@ def test_rows_beyond_the_limit_are_added_up() -> None:
 
 def test_the_report_per_user_node_and_cause() -> None:
     totals = add_up(two_nodes())
-    assert (totals["since"], totals["total"]) == (50.0, {"moves": 2, "failures": {"blocked": 1}, "cpu_s": 5400.0})
+    assert (totals["since"], totals["total"]) == (
+        50.0,
+        {"moves": 2, "failures": {"blocked": 1}, "cpu_s": 5400.0, "placed": 0},
+    )
     first, *rest = (" ".join(line.split()) for line in as_text(totals) if line)
     assert first.endswith(": 2 moves, 1 failed, 1.5000 CPU hours run away from home.")
     assert rest == [
