@@ -7,13 +7,10 @@ needs a default, and an unknown message is ignored.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
 from migrated.catch.description import JobOwner
-
-PACKET_LIMIT_BYTES: Final = 1 << 16
 
 
 def placer_socket(run_dir: Path, owner: JobOwner) -> Path:
@@ -26,12 +23,14 @@ class Caught(msgspec.Struct, tag="Caught"):
 
     `deadline_ns`: on CLOCK_MONOTONIC; after it the catcher releases the process unless the placer has committed.  It
     also tells this wait from any other of that PID.  `is_ordered`: its user has asked for that node.
+    `has_same_processor`: a compiler would detect the same processor there.
     """
 
     pid: int
     node: int
     deadline_ns: int
     is_ordered: bool = False
+    has_same_processor: bool = False
 
 
 class OpenHosts(msgspec.Struct, tag="OpenHosts"):
@@ -60,10 +59,10 @@ class RunsAtHome(msgspec.Struct, tag="RunsAtHome"):
 
 
 class RanAway(msgspec.Struct, tag="RanAway"):
-    """From the placer: the body has ended.  `cpu_s` includes its children."""
+    """From the placer: the body has ended.  `cpu_s` includes its children; None: the deputy was killed."""
 
     pid: int
-    cpu_s: float
+    cpu_s: float | None
 
 
 FromPlacer = OpenHosts | WasPlaced | RunsAtHome | RanAway

@@ -56,6 +56,8 @@ class Registers(ctypes.Structure):
     _fields_ = [(name, ctypes.c_ulong) for name in _NAMES]
 
     rax: int
+    rbx: int
+    rbp: int
     rip: int
     rsp: int
     rdi: int
@@ -64,8 +66,12 @@ class Registers(ctypes.Structure):
     r10: int
     r8: int
     r9: int
+    r13: int
+    r14: int
+    r15: int
     orig_rax: int
     cs: int
+    ss: int
     eflags: int
     fs_base: int
 

@@ -1,0 +1,204 @@
+"""Describes a waiting process, if everything about it can be given to a new process on another node.
+
+The list is closed: each kind of state that survives execve(2) is either part of the description or checked here.  The
+exceptions are in `migrated.catch.waiting`, since only the process itself can ask for them.  Source: execve(2).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import re
+import resource
+import time
+from collections.abc import Iterable
+from typing import Final
+
+from migrated.catch.command import read_exec_call
+from migrated.catch.description import JobOwner, ProgramStart
+from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.core.x86 import WORD
+from migrated.linux.cgroup_limits import JobLimits
+from migrated.linux.libc import libc
+from migrated.linux.procfs import cgroup_paths, read_proc, status_fields
+from migrated.probe.fdinfo import descriptor_locks
+from migrated.probe.fds import Descriptor, read_descriptors
+from migrated.probe.job_limits import limit_reasons, limits_of
+from migrated.probe.sched_attributes import Attributes, read_attributes
+from migrated.probe.status import ProcessVanished, children_or_empty, read_rlimits, stat_fields
+
+DESCRIPTORS_MAX: Final = 64
+_KINDS: Final = frozenset({"file", "pipe", "fifo", "tty", "null", "socket"})
+_NAMESPACES: Final = ("pid", "pid_for_children", "mnt", "net", "ipc", "uts", "user", "time", "cgroup")
+_CAPABILITIES: Final = ("CapInh", "CapPrm", "CapEff", "CapAmb")
+_POLICIES: Final = (os.SCHED_OTHER, os.SCHED_BATCH, os.SCHED_IDLE)
+_PERSONALITY: Final = 0x0020000 | 0x0040000 | 0x0200000  # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT
+_SYS_KCMP, _KCMP_FILE, _KCMP_FS = 312, 0, 3
+_SPARE_DESCRIPTORS: Final = 6  # for the deputy, after a recall
+_LIMITS_KEPT_S: Final = 2.0
+_NATIVE: Final = re.compile(rb"(-m(arch|tune|cpu)|target-cpu)=native|^-xHost$|^@", re.IGNORECASE)
+_limits_by_group: dict[tuple[str, ...], tuple[float, JobLimits]] = {}
+
+
+def owner_of(status: dict[str, str]) -> JobOwner:
+    """The owner of a process with these `status_fields`.  Raises StaysHome if its ids differ among themselves."""
+    uids, gids = set(status["Uid"].split()), set(status["Gid"].split())
+    if len(uids) > 1 or len(gids) > 1:
+        raise StaysHome(NotPlaced.START_PRIVILEGED())
+    return JobOwner(int(uids.pop()), int(gids.pop()), tuple(map(int, status["Groups"].split())))
+
+
+def check_processor_use(arguments: Iterable[bytes]) -> None:
+    """Raise StaysHome if the arguments ask a compiler to detect the processor, or name a file with more arguments."""
+    if native := next(filter(_NATIVE.search, arguments), None):
+        raise StaysHome(NotPlaced.START_NATIVE(argument=os.fsdecode(native[:64])))
+
+
+def describe(pid: int) -> ProgramStart:
+    """Describe the waiting process.  The caller is root.  Raises StaysHome."""
+    try:
+        return _describe(pid)
+    except (ProcessVanished, ProcessLookupError):
+        raise StaysHome(NotPlaced.START_ENDED()) from None
+    except OSError as error:
+        raise StaysHome(NotPlaced.START_UNREADABLE(error=error.strerror or str(error))) from None
+
+
+def _describe(pid: int) -> ProgramStart:
+    status, stat = status_fields(pid), stat_fields(pid)
+    if "Umask" not in status or stat[0] in "ZX":
+        raise ProcessVanished(pid)
+    owner = owner_of(status)
+    ppid, pgid, sid, tty_device, foreground_pgid = map(int, stat[1:6])
+    _check_privileges(pid, owner, status)
+    _check_confinement(pid, status)
+    if int(status["SigPnd"], 16) or int(status["ShdPnd"], 16) or stat[0] == "T":
+        raise StaysHome(NotPlaced.START_SIGNAL_PENDING())
+    if children_or_empty(pid):
+        raise StaysHome(NotPlaced.START_HAS_CHILDREN())
+    if libc.syscall(_SYS_KCMP, pid, ppid, _KCMP_FS, 0, 0) == 0:
+        raise StaysHome(NotPlaced.START_INHERITED_STATE(what="a working directory that it shares with its parent"))
+    if sid == pid and tty_device:
+        raise StaysHome(NotPlaced.START_LEADS_SESSION())
+    rlimits = read_rlimits(pid)
+    descriptors = _descriptors(pid, rlimits)
+    return ProgramStart(
+        pid=pid,
+        ppid=ppid,
+        pgid=pgid,
+        sid=sid,
+        start_ticks=int(stat[19]),
+        owner=owner,
+        **read_exec_call(pid, stat)._asdict(),
+        descriptors=descriptors,
+        duplicates=_duplicates(pid, descriptors),
+        tty_device=tty_device & 0xFFFFFFFF,
+        foreground_pgid=foreground_pgid,
+        umask=int(status["Umask"], 8),
+        nice=int(stat[16]),
+        blocked_signals=int(status["SigBlk"], 16),
+        ignored_signals=int(status["SigIgn"], 16),
+        rlimits=[(_signed(soft), _signed(hard)) for soft, hard in rlimits.values()],
+        no_new_privileges=status["NoNewPrivs"] != "0",
+        attributes=_attributes(pid),
+        limits=_limits(pid),
+    )
+
+
+def _check_privileges(pid: int, owner: JobOwner, status: dict[str, str]) -> None:
+    if owner.uid == 0:
+        is_plain = int(status["CapPrm"], 16) == int(status["CapBnd"], 16) >= int(_own_status()["CapBnd"], 16)
+    else:
+        # The files in /proc belong to root if the program may be executed but not read.
+        is_plain = not any(int(status[name], 16) for name in _CAPABILITIES) and os.stat(f"/proc/{pid}/mem").st_uid != 0
+    if not is_plain:
+        raise StaysHome(NotPlaced.START_PRIVILEGED())
+
+
+def _check_confinement(pid: int, status: dict[str, str]) -> None:
+    what = ""
+    if status.get("Seccomp", "0") != "0":
+        what = "a seccomp filter"
+    elif status["NoNewPrivs"] > _own_status()["NoNewPrivs"]:
+        what = "no_new_privs"  # the only visible sign of Landlock
+    elif os.readlink(f"/proc/{pid}/root") != "/":
+        what = "a changed root directory"
+    elif any(os.readlink(f"/proc/{pid}/ns/{name}") != own for name, own in _own_namespaces().items()):
+        what = "namespaces"
+    elif b"unconfined" not in (label := _security_label(pid)) and label != _security_label("self"):
+        what = "a security module"
+    if what:
+        raise StaysHome(NotPlaced.START_CONFINED(what=what))
+
+
+@functools.cache
+def _own_status() -> dict[str, str]:
+    return status_fields("self")
+
+
+@functools.cache
+def _own_namespaces() -> dict[str, str]:
+    present = (name for name in _NAMESPACES if os.path.exists(f"/proc/self/ns/{name}"))
+    return {name: os.readlink(f"/proc/self/ns/{name.removesuffix('_for_children')}") for name in present}
+
+
+def _security_label(task: int | str) -> bytes:
+    with contextlib.suppress(OSError):  # no security module has labels
+        return read_proc(task, "attr/current", 256)
+    return b"unconfined"
+
+
+def _descriptors(pid: int, rlimits: dict[int, tuple[int, int]]) -> list[Descriptor]:
+    descriptors = read_descriptors(pid)
+    if len(descriptors) > min(DESCRIPTORS_MAX, rlimits.get(resource.RLIMIT_NOFILE, (0, 0))[0] - _SPARE_DESCRIPTORS):
+        raise StaysHome(NotPlaced.START_TOO_LARGE(what="descriptors"))
+    for one in descriptors:
+        what = ""
+        if one.kind not in _KINDS or (one.kind == "file" and one.target.startswith(("/proc/", "/sys/"))):
+            what = one.target
+        elif one.flags & (os.O_PATH | os.O_ASYNC):
+            what = "open with O_PATH or O_ASYNC"
+        elif one.kind == "file" and any(descriptor_locks(pid, one.fd)):
+            what = "locked"
+        if what:
+            raise StaysHome(NotPlaced.START_DESCRIPTOR(fd=one.fd, what=what))
+    return descriptors
+
+
+def _duplicates(pid: int, descriptors: list[Descriptor]) -> dict[int, int]:
+    found = {}
+    for index, one in enumerate(descriptors):
+        for lower in descriptors[:index]:
+            if lower.inode == one.inode and libc.syscall(_SYS_KCMP, pid, pid, _KCMP_FILE, lower.fd, one.fd) == 0:
+                found[one.fd] = lower.fd
+                break
+    return found
+
+
+def _attributes(pid: int) -> Attributes:
+    attributes = read_attributes([pid]).get(pid)
+    if attributes is None:
+        raise ProcessVanished(pid)
+    if attributes.processors or attributes.policy not in _POLICIES:
+        raise StaysHome(NotPlaced.START_SCHEDULING())
+    if attributes.personality & ~_PERSONALITY:
+        raise StaysHome(NotPlaced.START_INHERITED_STATE(what=f"the personality {attributes.personality:#x}"))
+    return attributes
+
+
+def _limits(pid: int) -> JobLimits:
+    """Its cgroup limits.  The jobs of a build have the same, and reading them costs as much as all the rest."""
+    groups, now = tuple(cgroup_paths(pid).values()), time.monotonic()
+    read_at, limits = _limits_by_group.get(groups, (-_LIMITS_KEPT_S, JobLimits()))
+    if now - read_at >= _LIMITS_KEPT_S:
+        limits = limits_of(pid)
+        _limits_by_group.clear()
+        _limits_by_group[groups] = now, limits
+    if limits.deliberate != JobLimits() and limit_reasons([pid], pid):
+        raise StaysHome(NotPlaced.START_LIMITED(what="it together with other processes"))
+    return limits
+
+
+def _signed(limit: int) -> int:
+    return -1 if limit == WORD else limit

@@ -1,0 +1,113 @@
+"""Notices, and on request delays, the execve(2) of single files.  Source: fanotify(7).
+
+A mark is on the inode, so it concerns every process of the machine, also those of other containers.  A delayed process
+sleeps until `allow` is called or the group's owner ends.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import struct
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+import msgspec
+
+from migrated.linux.fs_syscalls import file_system_type
+from migrated.linux.libc import libc
+
+_OPEN_EXEC, _OPEN_EXEC_PERM = 0x1000, 0x40000
+_CLOEXEC, _NONBLOCK, _CLASS_CONTENT, _REPORT_TID = 0x1, 0x2, 0x4, 0x100
+_ADD, _FLUSH, _ALLOW = 0x1, 0x80, 0x1
+_AT_FDCWD: Final = -100
+_EVENT: Final = struct.Struct("=8xQii")  # struct fanotify_event_metadata
+_RESPONSE: Final = struct.Struct("=iI")
+_READ_BYTES: Final = 16 * _EVENT.size
+_LOCAL_FILE_SYSTEMS: Final = frozenset(
+    # ext4, XFS, Btrfs, tmpfs, overlayfs, ZFS, F2FS, SquashFS, EROFS, bcachefs
+    (0xEF53, 0x58465342, 0x9123683E, 0x01021994, 0x794C7630, 0x2FC12FC1, 0xF2F52010, 0x73717368, 0xE0F5E1E2, 0xCA451A4E)
+)
+_SET_IDS: Final = 0o6000
+
+
+class ProgramFile(msgspec.Struct, frozen=True, array_like=True):
+    """A file that may be marked."""
+
+    path: str
+    device: int
+    inode: int
+
+
+class ExecEvent(NamedTuple):
+    """One exec.  `fd`: a descriptor of the file.  `tid`: 0 for a process that is invisible in our PID namespace."""
+
+    mask: int
+    fd: int
+    tid: int
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether the process waits for `allow`."""
+        return bool(self.mask & _OPEN_EXEC_PERM)
+
+
+def markable(path: str) -> ProgramFile | None:
+    """The file, if a mark on it is safe.  May block.
+
+    The kernel opens the file for each event, and fails the exec if it cannot, so the file system must be a local one.
+    The catcher cannot answer while it seizes a process, so an exec must cause only one event: a script and the dynamic
+    loader are followed or preceded by another file.
+    """
+    with contextlib.suppress(OSError, ValueError):
+        path = os.path.realpath(path)
+        if not os.path.isfile(path) or os.path.basename(path).startswith(("ld-", "ld.so")):
+            return None
+        with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as file:
+            status, is_local = os.fstat(file.fileno()), file_system_type(file.fileno()) in _LOCAL_FILE_SYSTEMS
+            if is_local and not status.st_mode & _SET_IDS and file.read(5) == b"\x7fELF\x02":
+                return ProgramFile(path, status.st_dev, status.st_ino)
+    return None
+
+
+class ExecEvents:
+    """A fanotify group.  The constructor raises OSError if the kernel or our privileges allow no permission events."""
+
+    def __init__(self) -> None:
+        flags = _CLOEXEC | _NONBLOCK | _CLASS_CONTENT | _REPORT_TID
+        self.fd: int = libc.fanotify_init(flags, os.O_RDONLY | os.O_CLOEXEC)
+        if self.fd < 0:
+            raise OSError(ctypes.get_errno(), f"fanotify: {os.strerror(ctypes.get_errno())}")
+
+    def mark(self, noticed: Iterable[ProgramFile], delayed: Iterable[ProgramFile]) -> None:
+        """Replace all marks.  A file that has been replaced or removed gets none."""
+        libc.fanotify_mark(self.fd, _FLUSH, 0, _AT_FDCWD, None)
+        for files, mask in ((noticed, _OPEN_EXEC), (delayed, _OPEN_EXEC_PERM)):
+            for file in files:
+                with contextlib.suppress(OSError):
+                    fd = os.open(file.path, os.O_PATH | os.O_CLOEXEC)
+                    try:
+                        if (status := os.fstat(fd)).st_ino == file.inode and status.st_dev == file.device:
+                            libc.fanotify_mark(self.fd, _ADD, mask, _AT_FDCWD, b"/proc/self/fd/%d" % fd)
+                    finally:
+                        os.close(fd)
+
+    def read(self) -> list[ExecEvent]:
+        """The next events.  Pass each to `allow`.  Raises OSError."""
+        try:
+            events = map(ExecEvent._make, _EVENT.iter_unpack(os.read(self.fd, _READ_BYTES)))
+        except BlockingIOError:
+            return []
+        return [event for event in events if event.fd >= 0]  # the others report an overflow
+
+    def answer(self, event: ExecEvent) -> None:
+        """Let a delayed exec go on.  The caller closes `event.fd`."""
+        if event.mask & _OPEN_EXEC_PERM:
+            with contextlib.suppress(FileNotFoundError):  # the process has been killed
+                os.write(self.fd, _RESPONSE.pack(event.fd, _ALLOW))
+
+    def allow(self, event: ExecEvent) -> None:
+        """`answer` the event and close its descriptor."""
+        self.answer(event)
+        os.close(event.fd)

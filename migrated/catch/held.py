@@ -1,0 +1,268 @@
+"""A caught process as its placer sees it: waiting at first, then the deputy of a body that runs elsewhere.
+
+`commit` makes the placer its tracer.  From then on nobody else can release it, and the kernel kills it if the placer
+dies, so its program never runs both here and there.  It stays in pause(2), and its signals are passed on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import resource
+import signal
+import struct
+import time
+from collections.abc import Callable
+from typing import Final
+
+from migrated.catch import waiting
+from migrated.catch.describe import check_processor_use, describe
+from migrated.catch.description import ProgramStart
+from migrated.catch.messages import Caught, FromPlacer, RanAway, RunsAtHome, WasPlaced
+from migrated.catch.tracing import PtraceStop, Traced
+from migrated.core.errors import ProcessGone
+from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
+from migrated.linux.syscalls import pidfd_getfd
+from omprotocol.reason import Reason
+
+log = logging.getLogger(__name__)
+
+_MARGIN_NS: Final = 20_000_000
+"""How long before its deadline the placer stops committing, so that it does not meet the catcher."""
+_POLL_S, _TRACED_POLL_S = 0.001, 0.1
+_REPLAYED_MAX: Final = 64
+_PR_SET_DUMPABLE: Final = 4
+_JOB_CONTROL: Final = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCONT)
+_SIGINFO: Final = struct.Struct("=i4xi4xi")  # number, code, sender
+
+
+class HeldProcess:
+    """One caught process.  Call `release`, `end` or `hand_over` last.  `report` sends a message to the catcher.
+
+    The constructor raises OSError if the process has ended.
+    """
+
+    def __init__(self, caught: Caught, report: Callable[[FromPlacer], None]) -> None:
+        self.pid, self.node, self.is_ordered = caught.pid, caught.node, caught.is_ordered
+        self.pidfd = os.pidfd_open(caught.pid)
+        self._caught = caught
+        self._report = report
+        self._traced: Traced | None = None
+        self._on_signal: Callable[[bytes], None] = lambda _info: None
+        self._blocked = self._ignored = 0
+        self._must_unblock = False
+        self._is_stopped = False
+        self._passed_on: list[int] = []
+
+    def describe(self) -> ProgramStart:
+        """What the host needs to start the program.  Raises StaysHome."""
+        start = describe(self.pid)
+        if not self._caught.has_same_processor:
+            check_processor_use(start.arguments)
+        self._blocked, self._ignored = start.blocked_signals, start.ignored_signals
+        return start
+
+    def take_descriptor(self, fd: int) -> int:
+        """A duplicate of one of its descriptors, which the caller closes.  Raises OSError."""
+        return pidfd_getfd(self.pidfd, fd)
+
+    async def commit(self, on_signal: Callable[[bytes], None], on_killed: Callable[[], None]) -> None:
+        """Make sure that the program does not run at home.  Call it after `describe`.  Raises StaysHome.
+
+        `on_signal` gets the siginfo of each signal that is sent to the deputy, but not before this has returned.
+        """
+        try:
+            await self._check_own_state()
+            traced = Traced(self.pid, dies_with_us=True)
+            self._traced = traced
+            traced.on_stop = self._stopped
+            # Only a placer that was itself stopped just now can find it released.  It may then be running.
+            if time.monotonic_ns() > self._caught.deadline_ns:
+                raise StaysHome(NotPlaced.START_LATE())
+            if self._blocked:  # the body may unblock them
+                self._must_unblock = True
+                traced.interrupt()
+        except PermissionError:
+            raise StaysHome(NotPlaced.START_TRACED()) from None
+        except (ProcessGone, OSError):
+            raise StaysHome(NotPlaced.START_ENDED()) from None
+
+        def killed() -> None:
+            if self._finish(RanAway(self.pid, None)):
+                on_killed()
+
+        self._on_signal, traced.on_death = on_signal, killed
+        self._report(WasPlaced(self.pid))
+
+    async def _check_own_state(self) -> None:
+        while time.monotonic_ns() < self._caught.deadline_ns - _MARGIN_NS:
+            if (state := waiting.wait_state(self.pid)) is None:
+                signal.pidfd_send_signal(self.pidfd, 0)
+                await asyncio.sleep(_POLL_S)  # it has not had a processor yet
+            elif state.deadline_ns != self._caught.deadline_ns:
+                break
+            elif state.has_timer:
+                raise StaysHome(NotPlaced.START_INHERITED_STATE(what="a timer"))
+            elif state.has_settings:
+                raise StaysHome(NotPlaced.START_INHERITED_STATE(what="a setting of prctl(2)"))
+            else:
+                return
+        raise StaysHome(NotPlaced.START_LATE())
+
+    def _stopped(self, stop: PtraceStop) -> None:
+        traced = self._traced
+        assert traced is not None
+        if self._must_unblock:
+            self._must_unblock = False
+            traced.set_mask(0)
+        if stop.stopped_by:
+            if not self._is_stopped:  # since before the commit
+                self._pass_on(_SIGINFO.pack(stop.stopped_by, 0, 0).ljust(128, b"\0"))
+            self._is_stopped = True
+            traced.keep_stopped()
+        else:
+            traced.resume(self._take_signal(traced) if stop.arriving else 0)
+
+    def _take_signal(self, traced: Traced) -> int:
+        """Pass on the arriving signal, unless it is from `stop` or `resume`.  Returns the signal to deliver here."""
+        info = traced.siginfo()
+        signo, code, sender = _SIGINFO.unpack_from(info)
+        is_own = code == 0 and sender == os.getpid() and signo in _JOB_CONTROL
+        if not is_own:
+            self._pass_on(info)
+        if signo == signal.SIGCONT:
+            self._is_stopped = False
+        elif is_own or signo == signal.SIGSTOP:
+            self._is_stopped = True
+            return int(signo)
+        return 0
+
+    def _pass_on(self, info: bytes) -> None:
+        if len(self._passed_on) < _REPLAYED_MAX:
+            self._passed_on.append(_SIGINFO.unpack_from(info)[0])
+        self._on_signal(info)
+
+    def stop(self, signo: int) -> None:
+        """Stop the deputy, because `signo` has stopped the body."""
+        if not self._is_stopped:
+            self._is_stopped = True
+            self._send(signal.SIGSTOP if signo not in _JOB_CONTROL or self._ignores(signo) else signo)
+
+    def resume(self) -> None:
+        """Continue the deputy, because the body runs again."""
+        if self._is_stopped:
+            self._is_stopped = False
+            self._send(signal.SIGCONT)
+
+    async def release(self, reason: Reason) -> None:
+        """Run the program at home.  After `commit`, only if the host has said that it never started it."""
+        try:
+            if self._traced is not None:
+                await self._put_back(self._traced)
+            elif self.pidfd >= 0:
+                while not await waiting.release_waiting(self.pid, self._caught.deadline_ns):
+                    await asyncio.sleep(_TRACED_POLL_S)  # a debugger has it, or the catcher is releasing it
+        except ProcessGone:
+            pass
+        except OSError as error:
+            log.error("process %d could not be released, and may still wait for its start: %s", self.pid, error)
+        self._finish(RunsAtHome(self.pid, reason.to_wire()))
+
+    async def _put_back(self, traced: Traced) -> None:
+        stop = await self._halt(traced)
+        if waiting.is_waiting(registers := traced.registers(), self._caught.deadline_ns):
+            waiting.put_back(traced, registers)
+            traced.set_mask(self._blocked)
+        for signo in self._passed_on:  # no body has got them
+            self._send(signo)
+        traced.detach(stop.arriving)
+
+    async def end(self, wait_status: int, cpu_s: float, core_dir: str = "") -> None:
+        """End the deputy as the body has ended.  `cpu_s`: what the body and its children have used.
+
+        `core_dir`: see `migrated.deputy.core_dump`; the deputy has not yet written there when this returns.
+        """
+        traced, signo = self._traced, wait_status & 0x7F
+        try:
+            if traced is not None and signo != signal.SIGKILL:
+                await self._exit(traced, signo, wait_status >> 8 & 0xFF, core_dir)
+            else:
+                self._send(signal.SIGKILL)
+        except ProcessGone:
+            pass
+        except OSError as error:
+            log.error(
+                "the deputy of process %d cannot show status %#x, and is killed: %s", self.pid, wait_status, error
+            )
+            self._send(signal.SIGKILL)
+        self._finish(RanAway(self.pid, cpu_s))
+
+    async def _exit(self, traced: Traced, signo: int, code: int, core_dir: str) -> None:
+        self.resume()
+        await self._halt(traced)
+        registers = traced.registers()
+        traced.set_mask(ALL_SIGNALS)
+        if not signo:
+            traced.set_registers(waiting.calling(registers, Call.EXIT_GROUP, code))
+            traced.detach()
+            return
+        if self._ignores(signo):
+            default = waiting.write_below_stack(self.pid, registers, bytes(32))
+            await self._call(traced, registers, Call.RT_SIGACTION, signo, default, 0, 8)
+        if core_dir:
+            with contextlib.suppress(PermissionError):
+                resource.prlimit(self.pid, resource.RLIMIT_CORE, (PAGE_BYTES, PAGE_BYTES))
+            path = waiting.write_below_stack(self.pid, registers, os.fsencode(core_dir) + b"\0")
+            core_dir = "" if await self._call(traced, registers, Call.CHDIR, path) else core_dir
+        await self._call(traced, registers, Call.PRCTL, _PR_SET_DUMPABLE, bool(core_dir))
+        traced.set_registers(waiting.calling(registers, Call.EXIT_GROUP, 128 + signo))
+        traced.set_mask(ALL_SIGNALS & ~(1 << signo - 1))
+        self._send(signo)
+        traced.detach()
+
+    async def _call(self, traced: Traced, registers: Registers, number: Call, *arguments: int) -> int:
+        traced.set_registers(waiting.calling(registers, number, *arguments))
+        for _entry_and_exit in range(2):
+            while not (await traced.step()).is_call:
+                pass
+        return traced.registers().rax
+
+    async def hand_over(self, reason: Reason) -> None:
+        """Stop tracing the deputy, so that `make_deputy` can take it.  Raises ProcessGone.
+
+        It stays in pause(2) with all signals blocked, and nobody can release it.  `reason`: why it is recalled.
+        """
+        try:
+            if (traced := self._traced) is None:
+                raise ProcessGone(self.pid)
+            stop = await self._halt(traced)
+            traced.set_registers(waiting.calling(traced.registers()))
+            traced.set_mask(ALL_SIGNALS)
+            traced.detach(stop.arriving)  # which is queued again
+        finally:
+            self._finish(RunsAtHome(self.pid, reason.to_wire(), has_run_away=True))
+
+    def _halt(self, traced: Traced) -> asyncio.Future[PtraceStop]:
+        self._traced, traced.on_death = None, lambda: None
+        traced.on_stop = lambda _stop: None
+        return traced.stop()
+
+    def _ignores(self, signo: int) -> bool:
+        return bool(self._ignored >> signo - 1 & 1)
+
+    def _send(self, signo: int) -> None:
+        if self.pidfd >= 0:
+            with contextlib.suppress(ProcessLookupError):
+                signal.pidfd_send_signal(self.pidfd, signo)
+
+    def _finish(self, outcome: FromPlacer) -> bool:
+        """Report the outcome, unless one has been reported."""
+        if self.pidfd < 0:
+            return False
+        os.close(self.pidfd)
+        self.pidfd, self._traced = -1, None
+        self._report(outcome)
+        return True

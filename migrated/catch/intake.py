@@ -1,0 +1,81 @@
+"""The placer's end of its connection with the catcher.  It takes a new connection whenever the catcher restarts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+import msgspec
+
+from migrated.catch.description import JobOwner
+from migrated.catch.held import HeldProcess
+from migrated.catch.messages import Caught, FromPlacer, OpenHosts, WasPlaced, placer_socket
+from migrated.catch.packets import PacketChannel
+from migrated.catch.tracing import Traced
+
+_DECODER = msgspec.msgpack.Decoder(Caught)
+
+
+class Intake:
+    """Calls `on_caught` for each process that the catcher passes on.  The constructor raises OSError."""
+
+    def __init__(self, run_dir: Path, owner: JobOwner, on_caught: Callable[[HeldProcess], None]) -> None:
+        self._owner, self._on_caught = owner, on_caught
+        self._nodes: list[int] = []
+        self._held: dict[int, int] = {}
+        self._placed: dict[int, int] = {}
+        self._catcher: PacketChannel[Caught] | None = None
+        self._path = placer_socket(run_dir, owner)
+        self._path.parent.mkdir(mode=0o700, exist_ok=True)
+        self._path.unlink(missing_ok=True)
+        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        self._listener.bind(str(self._path))
+        self._path.chmod(0o600)
+        self._listener.listen()
+        Traced.listen_for_stops()
+        asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
+
+    def set_hosts(self, nodes: Iterable[int]) -> None:
+        """Name the nodes that can start a program now."""
+        self._nodes = sorted(nodes)
+        self._tell_hosts()
+
+    def close(self) -> None:
+        """Take no more processes.  The catcher releases those that are not committed."""
+        asyncio.get_running_loop().remove_reader(self._listener.fileno())
+        self._path.unlink(missing_ok=True)
+        self._listener.close()
+        if self._catcher is not None:
+            self._catcher.close()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(BlockingIOError, ConnectionError):
+            connection, _ = self._listener.accept()
+            if self._catcher is not None:
+                self._catcher.receive()  # what a catcher that has died has left
+                self._catcher.close()
+            self._catcher = PacketChannel(connection, _DECODER, self._caught, lambda: None)
+            self._tell_hosts()
+
+    def _caught(self, caught: Caught) -> None:
+        try:
+            held = HeldProcess(caught, self._report)
+        except OSError:  # if it still lives, the catcher releases it
+            return
+        self._held[caught.pid] = caught.node
+        self._on_caught(held)
+
+    def _report(self, outcome: FromPlacer) -> None:
+        if isinstance(outcome, WasPlaced):
+            self._placed[outcome.pid] = self._held.pop(outcome.pid)
+        elif not isinstance(outcome, OpenHosts):
+            self._held.pop(outcome.pid, None)
+            self._placed.pop(outcome.pid, None)
+        if self._catcher is not None:
+            self._catcher.send(outcome)
+
+    def _tell_hosts(self) -> None:
+        self._report(OpenHosts(self._owner, self._nodes, self._placed))

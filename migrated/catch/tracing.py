@@ -1,0 +1,171 @@
+"""ptrace for a process with one thread, with waits that do not block the event loop.
+
+`migrated.ptrace.tracee` polls for each stop, which suits a shim with one job.  A catcher or a placer has many, and on
+an overloaded node each may need milliseconds to stop.  Everything here runs in the main thread, the tracer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import errno
+import os
+import signal
+from collections.abc import Callable
+from typing import ClassVar, Final, NamedTuple
+
+from migrated.core.errors import ProcessGone
+from migrated.core.x86 import Registers
+from migrated.linux.libc import libc
+
+_CONT, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 12, 13, 17, 24
+_SETOPTIONS, _GETSIGINFO, _SEIZE, _INTERRUPT, _LISTEN = 0x4200, 0x4202, 0x4206, 0x4207, 0x4208
+_GETSIGMASK, _SETSIGMASK = 0x420A, 0x420B
+_O_TRACESYSGOOD, _O_EXITKILL = 1, 0x100000
+_EVENT_STOP: Final = 128
+_WAIT_ALL: Final = 0x40000000
+_SIGINFO_BYTES: Final = 128
+
+
+class PtraceStop(NamedTuple):
+    """A stop of a traced process, by its wait status."""
+
+    status: int
+
+    @property
+    def is_call(self) -> bool:
+        """Whether it is entering or leaving a system call."""
+        return os.WSTOPSIG(self.status) == signal.SIGTRAP | 0x80
+
+    @property
+    def arriving(self) -> int:
+        """The signal that is about to be delivered, or 0."""
+        return 0 if self.status >> 16 or self.is_call else os.WSTOPSIG(self.status)
+
+    @property
+    def stopped_by(self) -> int:
+        """The signal that has stopped the process in its parent's eyes, or 0."""
+        signo = os.WSTOPSIG(self.status)
+        return signo if self.status >> 16 == _EVENT_STOP and signo != signal.SIGTRAP else 0
+
+
+class Traced:
+    """One seized process.  Every method raises ProcessGone if it has died.
+
+    A stop that `stop` or `step` waits for goes to them, any other to `on_stop`.  `on_death` is called once, after the
+    parent has been told.
+    """
+
+    _all: ClassVar[dict[int, Traced]] = {}
+    _loop: ClassVar[asyncio.AbstractEventLoop | None] = None
+
+    def __init__(self, pid: int, *, dies_with_us: bool = False) -> None:
+        """Seize the process without stopping it.  Raises PermissionError if it has a tracer."""
+        self.pid = pid
+        self.on_stop: Callable[[PtraceStop], None] = lambda _stop: None
+        self.on_death: Callable[[], None] = lambda: None
+        self._awaited: asyncio.Future[PtraceStop] | None = None
+        self.listen_for_stops()
+        self._request(_SEIZE, 0, _O_TRACESYSGOOD | (_O_EXITKILL if dies_with_us else 0))
+        self._all[pid] = self
+
+    @classmethod
+    def listen_for_stops(cls) -> None:
+        """Take over SIGCHLD in the running loop, unless that has been done."""
+        if (loop := asyncio.get_running_loop()) is not cls._loop:
+            loop.add_signal_handler(signal.SIGCHLD, cls._collect)
+            cls._loop = loop
+
+    @classmethod
+    def _collect(cls) -> None:
+        for traced in list(cls._all.values()):
+            try:
+                pid, status = os.waitpid(traced.pid, _WAIT_ALL | os.WNOHANG)
+            except ChildProcessError:
+                pid, status = traced.pid, 0
+            if pid:
+                traced._changed(status)
+
+    def _changed(self, status: int) -> None:
+        awaited, self._awaited = self._awaited, None
+        if awaited is not None and awaited.cancelled():
+            awaited = None
+        if not os.WIFSTOPPED(status):
+            del self._all[self.pid]
+            if awaited is not None:
+                awaited.set_exception(ProcessGone(self.pid))
+            self.on_death()
+        elif awaited is not None:
+            awaited.set_result(PtraceStop(status))
+        else:
+            with contextlib.suppress(ProcessGone):  # its death is the next change
+                self.on_stop(PtraceStop(status))
+
+    def stop(self) -> asyncio.Future[PtraceStop]:
+        """Ask the process to stop, at once.  The first stop of any kind is the result."""
+        self.interrupt()
+        return self._next_stop()
+
+    def step(self) -> asyncio.Future[PtraceStop]:
+        """Let it run until it enters or leaves a system call."""
+        self._request(_SYSCALL)
+        return self._next_stop()
+
+    def _next_stop(self) -> asyncio.Future[PtraceStop]:
+        self._awaited = asyncio.get_running_loop().create_future()
+        return self._awaited
+
+    def interrupt(self) -> None:
+        """Cause a stop."""
+        self._request(_INTERRUPT)
+
+    def resume(self, signo: int = 0) -> None:
+        """End a stop.  `signo`: the arriving signal, if it is to be delivered."""
+        self._request(_CONT, 0, signo)
+
+    def keep_stopped(self) -> None:
+        """End a stop that has `stopped_by`, and leave the process stopped until SIGCONT."""
+        self._request(_LISTEN)
+
+    def detach(self, signo: int = 0) -> None:
+        """End a stop and the tracing."""
+        self._request(_DETACH, 0, signo)
+        del self._all[self.pid]
+
+    def die_with_us(self) -> None:
+        """Have the kernel kill the stopped process when its tracer dies."""
+        self._request(_SETOPTIONS, 0, _O_TRACESYSGOOD | _O_EXITKILL)
+
+    def registers(self) -> Registers:
+        """The general registers of the stopped process."""
+        registers = Registers()
+        self._request(_GETREGS, 0, ctypes.addressof(registers))
+        return registers
+
+    def set_registers(self, registers: Registers) -> None:
+        """Set them."""
+        self._request(_SETREGS, 0, ctypes.addressof(registers))
+
+    def mask(self) -> int:
+        """Its blocked signals; bit 0 is signal 1."""
+        mask = ctypes.c_uint64()
+        self._request(_GETSIGMASK, 8, ctypes.addressof(mask))
+        return mask.value
+
+    def set_mask(self, blocked: int) -> None:
+        """Set them."""
+        mask = ctypes.c_uint64(blocked)
+        self._request(_SETSIGMASK, 8, ctypes.addressof(mask))
+
+    def siginfo(self) -> bytes:
+        """The siginfo of the arriving signal."""
+        info = ctypes.create_string_buffer(_SIGINFO_BYTES)
+        self._request(_GETSIGINFO, 0, ctypes.addressof(info))
+        return info.raw
+
+    def _request(self, request: int, address: int = 0, data: int = 0) -> None:
+        if libc.ptrace(request, self.pid, address, data) < 0:
+            if (number := ctypes.get_errno()) == errno.ESRCH:
+                raise ProcessGone(self.pid)
+            raise OSError(number, f"ptrace {request:#x} of {self.pid}: {os.strerror(number)}")
