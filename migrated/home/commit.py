@@ -1,6 +1,6 @@
 """The commit of a move to a host: home journals its decision, and has the new body started.
 
-It does not matter how the body was made, only that it waits for Go (new_body.py).  If the host does not confirm that it
+It does not matter how the body was made, only that it waits for Go (bodies/).  If the host does not confirm that it
 runs, the commit is in doubt.  Home then closes the epoch, so that the new body can have no more effects, and goes back
 to the previous copy only if it has had none.  See docs/dev/commit-protocol.md.
 """

@@ -12,8 +12,8 @@ from __future__ import annotations
 import time
 
 from migrated.core.commit_states import State
+from migrated.home.bodies.criu_bodies import FromHost
 from migrated.home.commit import ProcessLost, begin_epoch, decide, revoke, send_go, until_running
-from migrated.home.criu_bodies import FromHost
 from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.precopy import Rounds, inspect_body, precopy_on, reason_against, resuming_on_failure
 from migrated.home.remote_session import close_session, open_session

@@ -19,12 +19,12 @@ from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
 from migrated.criu.dump import local_helper
 from migrated.home.become_deputies import become_deputies, begin_serving
+from migrated.home.bodies.criu_bodies import FromOriginal
+from migrated.home.bodies.new_body import BodySource
 from migrated.home.commit import ProcessLost, decide, revoke, send_go, until_running
-from migrated.home.criu_bodies import FromOriginal
 from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
-from migrated.home.new_body import BodySource
 from migrated.home.precopy import Rounds, precopy_out, reason_against
 from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from migrated.home.criu_bodies import receive_dumped
+from migrated.home.bodies.criu_bodies import receive_dumped
 from migrated.wire.framing import pack
 from migrated.wire.image_transfer import send_images
 from migrated.wire.messages import Dumped, Images

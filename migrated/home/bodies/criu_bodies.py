@@ -6,12 +6,12 @@ import contextlib
 from dataclasses import dataclass
 
 from migrated.criu.prefork import PreforkedHelper
+from migrated.home.bodies.dump import dump_request, dump_tree
+from migrated.home.bodies.new_body import until_at_barrier
+from migrated.home.bodies.send_memory import PAGES_TIMEOUT_S, ToPageServer, ToPageStream
 from migrated.home.dispatch import HomeDispatcher
-from migrated.home.dump import dump_request, dump_tree
 from migrated.home.jail_request import preparation
 from migrated.home.kind_contexts import KindContexts
-from migrated.home.new_body import until_at_barrier
-from migrated.home.send_memory import PAGES_TIMEOUT_S, ToPageServer, ToPageStream
 from migrated.home.state import HomeState, HostSession
 from migrated.memory.last_pass import LastPass
 from migrated.memory.rounds import Precopy

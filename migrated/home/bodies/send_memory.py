@@ -13,7 +13,7 @@ from pathlib import Path
 
 from migrated.core.compatibility import PROTOCOL
 from migrated.criu.dump import DumpRequest
-from migrated.home.dump import RunDump
+from migrated.home.bodies.dump import RunDump
 from migrated.home.state import HomeState, HostSession
 from migrated.images.image import images_of
 from migrated.linux.fork_child import Child, fork_child
