@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from migrated.core.syscall_rules import INT, PASS_MARK, ByArgument, ByOption, ByProcess, Rule, is_intercepted
@@ -24,6 +24,8 @@ _MARK_AT: Final = _ARGUMENTS_AT + 5 * 8
 _FORMAT: Final = struct.Struct("=HBBI")
 _IDS_MAX: Final = 200
 """The most ids that the filter lists: a conditional jump skips at most 255 instructions."""
+Entries = Callable[[int], tuple[str, Rule]]
+"""Gives the name and rule of a system call by its number."""
 
 
 class _Instruction(NamedTuple):
@@ -40,24 +42,34 @@ _TO_OWN_IDS: Final = (_Instruction(_JUMP, -1),)
 _INTERCEPTED: Final = (_Instruction(_JUMP, -2),)
 
 
-def compile_filter(own_ids: Sequence[int], unborn: range, options: frozenset[str], *, allows_i386: bool) -> bytes:
+def compile_filter(
+    own_ids: Sequence[int], unborn: range, options: frozenset[str], *, allows_i386: bool, entries: Entries = entry_for
+) -> bytes:
     """Build a filter that intercepts each call whose verdict requires it.
 
     `own_ids`, `unborn`: the process and thread ids of the tree, and those that it will create.
-    `options`: see ByOption.
+    `options`: see ByOption.  `entries`: the table.
     """
+    own = _own_ids(own_ids[:_IDS_MAX], unborn)
+    rules = _rules(options, allows_i386, entries, len(own))
+    return rules + _pack((*own, *_notify_unless_marked()))
+
+
+@functools.lru_cache(maxsize=16)
+def _rules(options: frozenset[str], allows_i386: bool, entries: Entries, own_ids_length: int) -> bytes:
+    """The program up to the two blocks at its end."""
     rules = (
         _Instruction(_LOAD, _ARCHITECTURE_AT),
         _Instruction(_IF_EQUAL, X86_64, 1),
         *(_ALLOWED if allows_i386 else _INTERCEPTED),
-        *_by_number(options),
+        *_by_number(options, entries),
     )
-    own = _own_ids(own_ids[:_IDS_MAX], unborn)
-    starts = {_TO_OWN_IDS[0]: len(rules), _INTERCEPTED[0]: len(rules) + len(own)}
-    return b"".join(
-        _FORMAT.pack(one.code, one.if_true, one.if_false, starts[one] - at - 1 if one in starts else one.value)
-        for at, one in enumerate((*rules, *own, *_notify_unless_marked()))
-    )
+    starts = {_TO_OWN_IDS[0]: len(rules), _INTERCEPTED[0]: len(rules) + own_ids_length}
+    return _pack(one._replace(value=starts[one] - at - 1) if one in starts else one for at, one in enumerate(rules))
+
+
+def _pack(code: Iterable[_Instruction]) -> bytes:
+    return b"".join(_FORMAT.pack(one.code, one.if_true, one.if_false, one.value) for one in code)
 
 
 def uses_notifications(program: bytes) -> bool:
@@ -66,11 +78,11 @@ def uses_notifications(program: bytes) -> bool:
 
 
 @functools.cache
-def _by_number(options: frozenset[str]) -> _Code:
+def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     """The code for all calls of x86-64.  Consecutive numbers with the same code share it."""
     runs: list[tuple[int, _Code]] = []
     for number in range(max(TABLE) + 1):
-        code = _compile(entry_for(number)[1], options)
+        code = _compile(entries(number)[1], options)
         if not runs or runs[-1][1] != code:
             runs.append((number, code))
     runs.append((max(TABLE) + 1, _compile(RECALL, options)))

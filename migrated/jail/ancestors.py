@@ -124,12 +124,8 @@ def _run_init(
     if spec.tty_index is not None:
         chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
     if spec.root != "local":
-        _disable_imports()
-        if spec.hostname:
-            socket.sethostname(spec.hostname)
-        if spec.domainname:
-            with open("/proc/sys/kernel/domainname", "w", encoding="utf-8") as file:
-                file.write(spec.domainname)
+        disable_imports()
+        set_host_names(spec)
     _loopback_up()
     if spec.ppid <= 1:
         chain.is_init = True
@@ -241,7 +237,16 @@ def _take_terminal(chain: AncestorChain) -> None:
         fcntl.ioctl(chain.tty_fd, termios.TIOCSCTTY, 1)
 
 
-def _disable_imports() -> None:
+def set_host_names(spec: JailSpec) -> None:
+    """Give the caller's UTS namespace the names of home.  Raises OSError."""
+    if spec.hostname:
+        socket.sethostname(spec.hostname)
+    if spec.domainname:
+        with open("/proc/sys/kernel/domainname", "w", encoding="utf-8") as file:
+            file.write(spec.domainname)
+
+
+def disable_imports() -> None:
     """Disable imports: the root file system is now home's, and no code may be loaded from it."""
     sys.path.clear()
     sys.meta_path.clear()

@@ -14,17 +14,18 @@ from collections.abc import Collection
 INDEX_LIMIT = 512  # to get number N, all lower numbers must be held open at once
 _TIOCGPTN, _TIOCSPTLCK = 0x80045430, 0x40045431
 _TTY_GROUP = 5
+_DEVPTS = "/dev/pts"
 
 
-def make_terminal(index: int, uid: int) -> tuple[int, int]:
-    """Create /dev/pts/<index>, owned by `uid`, and return (master, slave).
+def make_terminal(index: int, uid: int, devpts: str = _DEVPTS) -> tuple[int, int]:
+    """Create terminal number `index` in the mount `devpts`, owned by `uid`, and return (master, slave).
 
     If `index` exceeds INDEX_LIMIT, the lowest free number is used instead.  Raises OSError without devpts.
     """
     opened: list[int] = []
     try:
         while True:
-            number, master = _open_master()
+            number, master = _open_master(devpts)
             if number >= index or index > INDEX_LIMIT:
                 break
             opened.append(master)
@@ -32,7 +33,7 @@ def make_terminal(index: int, uid: int) -> tuple[int, int]:
         for fd in opened:
             os.close(fd)
     fcntl.ioctl(master, _TIOCSPTLCK, bytes(4))
-    path = f"/dev/pts/{number}"
+    path = f"{devpts}/{number}"
     os.chown(path, uid, _TTY_GROUP)
     return master, os.open(path, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
 
@@ -58,9 +59,9 @@ def open_masters(wanted: Collection[int]) -> dict[int, tuple[int, int]]:
             os.close(master)
 
 
-def _open_master() -> tuple[int, int]:
+def _open_master(devpts: str = _DEVPTS) -> tuple[int, int]:
     """Create a pseudo-terminal and return its number and its master."""
-    master = os.open("/dev/pts/ptmx", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+    master = os.open(f"{devpts}/ptmx", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
     (number,) = struct.unpack("=i", fcntl.ioctl(master, _TIOCGPTN, bytes(4)))
     return number, master
 

@@ -31,13 +31,13 @@ _LINKS = {
     "ptmx": "pts/ptmx",
 }
 _TRIES, _PAUSE_S = 50, 0.02
-_TTY_GROUP = 5  # Debian's gid of tty, which owns terminals
+DEVPTS_OPTIONS = {"ptmxmode": "0666", "mode": "620", "gid": "5"}  # 5: Debian's group tty, which owns terminals
 
 
 def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mounted: Callable[[], None]) -> None:
     """Set up the root file system of the calling process, which must be alone in new mount and PID namespaces.
 
-    Closes `fuse_fd`.  Raises OSError.
+    Without `runtime_dir` the jail has no CRIU, and none of the files in JAIL_DIR.  Closes `fuse_fd`.  Raises OSError.
     """
     if spec.root == "local":
         syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
@@ -46,8 +46,6 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
         if spec.tty_index is not None:  # the real terminal already has that number in this node's devpts
             _mount_devpts()
         return
-    if runtime_dir is None:
-        raise ValueError("a jail with another root needs the gathered CRIU")
     syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_PRIVATE)
     new_root = os.path.join(spec.work_dir, "root")
     if spec.root == "bind":
@@ -64,14 +62,7 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
         syscalls.mount(os.path.join(new_root, INNER_ROOT), new_root, None, syscalls.MS_BIND)
     sources = {path: _open_path(path) for path in spec.dfsa}
     mfs = _open_path(spec.mfs) if spec.mfs is not None else None
-    own = {
-        f"{JAIL_DIR}/criu": _open_path(runtime_dir),
-        IMAGES_DIR: _open_path(spec.images_dir),
-        WORK_DIR: _open_path(spec.work_dir),
-    }
-    if spec.freezer_dir:
-        own[FREEZER_DIR] = _open_path(spec.freezer_dir)
-    cache = _open_path(os.path.join(runtime_dir, "criu.kdat"))
+    for_criu = None if runtime_dir is None else _open_for_criu(spec, runtime_dir)
     old_root = os.open("/", os.O_RDONLY | os.O_DIRECTORY)
     os.chdir(new_root)
     syscalls.pivot_root(".", ".")
@@ -90,6 +81,27 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
             _bind(mfs, spec.mfs, _SAFE_FLAGS)
         else:
             os.close(mfs)
+    if for_criu is not None:
+        _bind_for_criu(*for_criu)
+    os.fchdir(old_root)
+    syscalls.unmount(".", syscalls.MNT_DETACH)
+    os.chdir("/")
+    os.close(old_root)
+
+
+def _open_for_criu(spec: JailSpec, runtime_dir: str) -> tuple[dict[str, int], int]:
+    """Open the directories that CRIU needs, by their paths in the jail, and its kernel feature cache."""
+    own = {
+        f"{JAIL_DIR}/criu": _open_path(runtime_dir),
+        IMAGES_DIR: _open_path(spec.images_dir),
+        WORK_DIR: _open_path(spec.work_dir),
+    }
+    if spec.freezer_dir:
+        own[FREEZER_DIR] = _open_path(spec.freezer_dir)
+    return own, _open_path(os.path.join(runtime_dir, "criu.kdat"))
+
+
+def _bind_for_criu(own: dict[str, int], cache: int) -> None:
     # Searchable by all: CRIU checks the freezer with access(2), which uses the real uid, possibly the guest's.
     os.mkdir(JAIL_DIR, 0o711)
     os.mkdir(_PRIVATE_DIR, 0o700)
@@ -100,10 +112,6 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
         # Leave out the FUSE mount below WORK_DIR, or CRIU would record the paths of watched files through it.
         _bind(fd, path, flags, with_mounts=path != WORK_DIR)
     _bind_cache(cache)
-    os.fchdir(old_root)
-    syscalls.unmount(".", syscalls.MNT_DETACH)
-    os.chdir("/")
-    os.close(old_root)
 
 
 def _open_path(path: str) -> int:
@@ -163,6 +171,7 @@ def _make_dev() -> None:
 
 def _mount_devpts() -> None:
     flags = syscalls.MS_NOSUID | syscalls.MS_NOEXEC
-    syscalls.mount("devpts", "/dev/pts", "devpts", flags, f"newinstance,ptmxmode=0666,mode=620,gid={_TTY_GROUP}")
+    options = ",".join(f"{name}={value}" for name, value in DEVPTS_OPTIONS.items())
+    syscalls.mount("devpts", "/dev/pts", "devpts", flags, f"newinstance,{options}")
     if os.path.ismount("/dev/ptmx"):  # as in some containers, where it would open a terminal in the host's devpts
         syscalls.mount("/dev/pts/ptmx", "/dev/ptmx", None, syscalls.MS_BIND)

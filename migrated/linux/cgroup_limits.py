@@ -88,24 +88,30 @@ class GuestLimits:
 
         The host's own limits apply only if `is_guest`.  Raises MosixError if this node cannot enforce `wanted`.
         """
-        made, own = cls(wanted), groups_of()
+        made = cls(wanted)
+        try:
+            made._add_controllers(mid, is_guest=is_guest)
+        except MosixError:
+            made.remove(0.0)
+            raise
+        if is_guest:
+            made._cap()
+        return made
+
+    def _add_controllers(self, mid: str, *, is_guest: bool) -> None:
+        wanted, own = self._wanted, groups_of()
         for controller in dict.fromkeys([*(("memory", "pids") if is_guest else ()), *_controllers(wanted)]):
             try:
                 group = with_controller(own, controller)
                 parent = group and jail_parent(group, is_guest=is_guest)
                 if not group or not parent:
                     raise OSError("no such cgroup is delegated to openMosix")
-                made._add(controller, group.version, os.path.join(parent, PREFIX + mid))
+                self._add(controller, group.version, os.path.join(parent, PREFIX + mid))
             except OSError as error:
                 if controller in _controllers(wanted.deliberate):
-                    made.remove(0.0)
                     raise _refusal(f"its {controller} limit cannot be enforced here ({error})") from error
-        if is_guest:
-            made._cap()
         if wanted.swap_bytes and (wanted.memory_bytes or 0) < _memory_share() and not swap_bytes():
-            made.remove(0.0)
             raise _refusal("beyond its memory limit it swaps at home, and would be killed here, where there is no swap")
-        return made
 
     @classmethod
     def of(cls, mid: str) -> GuestLimits:
@@ -150,9 +156,8 @@ class GuestLimits:
 
     def enforce(self, pids: Collection[int]) -> None:
         """Put the restored processes, and no others, under the job's limits.  Raises MosixError, OSError."""
-        wanted = self._wanted
-        jobs = {name: os.path.join(self._jails[name], _JOB) for name in _controllers(wanted) if name in self._jails}
-        if not pids and wanted.deliberate != _NO_LIMITS:
+        jobs = self._job_groups()
+        if not pids and self._wanted.deliberate != _NO_LIMITS:
             raise _refusal("its limits cannot be enforced here (no cgroup freezer)")
         for job in set(jobs.values()):
             present = set(map(int, read_words(job, "cgroup.procs")))
@@ -161,6 +166,25 @@ class GuestLimits:
                     write_file(os.path.join(os.path.dirname(job), _HELPERS), "cgroup.procs", pid)
             for pid in set(pids) - present if job != self.freezer_parent else ():
                 write_file(job, "cgroup.procs", pid)
+        self._write_limits(jobs)
+
+    def enforce_on_newcomers(self, mid: str, wanted: JobLimits) -> list[str]:
+        """Set the limits of the empty jail `mid`.  Returns the groups that a process must join, beside its freezer.
+
+        Raises MosixError, OSError.
+        """
+        self._wanted = wanted
+        self._add_controllers(mid, is_guest=True)
+        jobs = self._job_groups()
+        self._write_limits(jobs)
+        return [job for job in dict.fromkeys(jobs.values()) if not _is_version_2(job)]
+
+    def _job_groups(self) -> dict[str, str]:
+        controllers = (name for name in _controllers(self._wanted) if name in self._jails)
+        return {name: os.path.join(self._jails[name], _JOB) for name in controllers}
+
+    def _write_limits(self, jobs: Mapping[str, str]) -> None:
+        wanted = self._wanted
         if "pids" in jobs:
             write_file(jobs["pids"], "pids.max", wanted.tasks)
         if wanted.cpu_us is not None:

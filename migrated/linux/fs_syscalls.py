@@ -1,6 +1,6 @@
 """File system calls that Python's os module lacks, through ctypes.
 
-Covers mounts (mount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
+Covers mounts (mount, fsmount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
 utimensat, getdents64, fstatfs, setfsuid, setfsgid, getxattr, inotify, file handles and quotactl_fd.
 Each wrapper raises OSError with the kernel's errno; none of them keeps state or decides anything.
 """
@@ -14,7 +14,7 @@ import os
 import struct
 import termios
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from migrated.linux.libc import libc
@@ -51,8 +51,10 @@ _ATTRIBUTE_BYTES: Final = 1 << 16
 _AT_RECURSIVE: Final = 0x8000
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
+_FSOPEN_CLOEXEC, _FSMOUNT_CLOEXEC, _FSCONFIG_SET_STRING, _FSCONFIG_CMD_CREATE = 1, 1, 1, 6
 _SYS_OPEN_TREE: Final = 428
 _SYS_MOVE_MOUNT: Final = 429
+_SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT = 430, 431, 432
 _SYS_QUOTACTL_FD: Final = 443
 """System calls from 424 on have one number on every architecture."""
 _CAPABILITY_VERSION_3: Final = 0x20080522
@@ -90,6 +92,18 @@ def clone_tree(path: str) -> int:
     """A descriptor for a detached copy of all mounts at and below `path` (open_tree(2))."""
     flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
     return _check(libc.syscall(_l(_SYS_OPEN_TREE), _l(_AT_FDCWD), _s(os.fsencode(path)), _l(flags)), path)
+
+
+def detached_mount(fstype: str, options: Mapping[str, str]) -> int:
+    """A descriptor for a new file system, nosuid and noexec, that is not mounted anywhere yet (fsmount(2))."""
+    context = _check(libc.syscall(_SYS_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC), fstype)
+    try:
+        for name, value in {"source": fstype, **options}.items():
+            _check(libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_SET_STRING, name.encode(), value.encode(), 0), name)
+        _check(libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0), fstype)
+        return _check(libc.syscall(_SYS_FSMOUNT, context, _FSMOUNT_CLOEXEC, MS_NOSUID | MS_NOEXEC), fstype)
+    finally:
+        os.close(context)
 
 
 def attach_tree(tree_fd: int, target: str) -> None:

@@ -13,7 +13,7 @@ import signal
 import time
 
 from migrated.linux.cgroup_limits import PREFIX as _JAIL_PREFIX
-from migrated.linux.cgroups import find_groups, groups_of, remove_group, remove_unmanaged
+from migrated.linux.cgroups import find_groups, groups_of, remove_group, remove_unmanaged, subgroups
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 
 _PREFIX = "openmosix-guest-"
@@ -25,7 +25,7 @@ class GuestCgroup:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self._version_2 = os.path.exists(os.path.join(path, "cgroup.freeze"))
+        self.is_version_2 = os.path.exists(os.path.join(path, "cgroup.freeze"))
 
     @classmethod
     def create(cls, mid: str, below: str | None = None) -> GuestCgroup:
@@ -56,11 +56,11 @@ class GuestCgroup:
 
     def hold(self) -> None:
         """Start freezing and return at once.  A process in an uninterruptible wait freezes when that wait ends."""
-        self._write("1" if self._version_2 else "FROZEN")
+        self._write("1" if self.is_version_2 else "FROZEN")
 
     def thaw(self) -> None:
         """Let the processes run again."""
-        self._write("0" if self._version_2 else "THAWED")
+        self._write("0" if self.is_version_2 else "THAWED")
 
     def kill(self) -> None:
         """Kill all processes.  A frozen one executes nothing more before it dies."""
@@ -69,6 +69,15 @@ class GuestCgroup:
                 os.kill(pid, signal.SIGKILL)
         with contextlib.suppress(OSError):  # the group is gone already
             self.thaw()  # in version 1 a frozen process cannot die
+
+    def kill_all(self) -> None:
+        """Like `kill`, for this group and those below it, which are the jobs of a standing jail."""
+        for group in self.with_subgroups():
+            group.kill()
+
+    def with_subgroups(self) -> list[GuestCgroup]:
+        """This group and those below it, children before their parents."""
+        return [GuestCgroup(path) for path in subgroups(self.path)]
 
     def members(self) -> list[int]:
         """The PIDs in the group, in this host's PID namespace."""
@@ -85,12 +94,12 @@ class GuestCgroup:
     @property
     def is_frozen(self) -> bool:
         """Whether all processes in the group are frozen."""
-        name, frozen_text = ("cgroup.events", "frozen 1") if self._version_2 else ("freezer.state", "FROZEN")
+        name, frozen_text = ("cgroup.events", "frozen 1") if self.is_version_2 else ("freezer.state", "FROZEN")
         with open(os.path.join(self.path, name), encoding="ascii") as file:
             return frozen_text in file.read()
 
     def _write(self, state: str) -> None:
-        name = "cgroup.freeze" if self._version_2 else "freezer.state"
+        name = "cgroup.freeze" if self.is_version_2 else "freezer.state"
         with open(os.path.join(self.path, name), "w", encoding="ascii") as file:
             file.write(state)
 
@@ -100,7 +109,7 @@ def end(mid: str, timeout_s: float) -> bool:
     paths = find_groups(_PREFIX + mid, _JAIL_PREFIX + mid)
     for path in paths:
         if os.path.basename(path).startswith(_PREFIX):
-            GuestCgroup(path).kill()
+            GuestCgroup(path).kill_all()
     gone = [remove_group(path, timeout_s) for path in paths]
     remove_unmanaged()
     return all(gone)

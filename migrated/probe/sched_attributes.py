@@ -98,7 +98,8 @@ def needs_other_personality(personality: int, threads: Mapping[int, Attributes])
 def write_attributes(wanted: Mapping[int, Attributes]) -> None:
     """Apply the attributes to newly restored threads, as far as this node can.  The caller is root."""
     for tid, one in wanted.items():
-        _change(tid, Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj), one)  # CRIU restores these two
+        restored_by_criu = Attributes(policy=one.policy, oom_score_adj=one.oom_score_adj)
+        change_attributes(tid, restored_by_criu, one)
 
 
 def sync_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], processors: int) -> None:
@@ -113,10 +114,11 @@ def sync_attributes(pids: Iterable[int], bodies: Mapping[int, Attributes], proce
         there = set(range(processors))
         if there and granted(own.processors, there) == granted(body.processors, there):
             body = msgspec.structs.replace(body, processors=own.processors)
-        _change(tid, own, body)
+        change_attributes(tid, own, body)
 
 
-def _change(tid: int, present: Attributes, wanted: Attributes) -> None:
+def change_attributes(tid: int, present: Attributes, wanted: Attributes) -> None:
+    """Apply those of the attributes `wanted` that differ from `present`, except the personality.  Needs root."""
     if wanted.processors != present.processors:
         with contextlib.suppress(OSError):
             os.sched_setaffinity(tid, wanted.processors or range(os.cpu_count() or 1))

@@ -1,0 +1,83 @@
+"""PID 1 of a standing jail, from its fork until it becomes the spawner."""
+
+from __future__ import annotations
+
+import os
+import resource
+import signal
+import socket
+from pathlib import Path
+from typing import Final, NoReturn
+
+import msgspec
+
+from migrated.jail import rootfs
+from migrated.jail.ancestors import disable_imports, set_host_names
+from migrated.jail.spec import JailSpec
+from migrated.jail.standing.packets import SPAWNER_DIR
+from migrated.jail.standing.spawner_program import PROGRAM
+from migrated.linux import seqpacket, syscalls
+from migrated.linux.cgroup_limits import GuestLimits
+from migrated.linux.process_title import PREFIX
+from migrated.probe.sched_attributes import Attributes, change_attributes, read_attributes
+
+_CLONE_NEWTIME: Final = 0x80
+_NAME: Final = f"{PREFIX}jail"
+
+
+def run_standing_init(spec: JailSpec, sock: socket.socket) -> NoReturn:
+    """Wait for the order to build the jail, build it and execute the spawner.  Errors become the event "failed"."""
+    try:
+        signal.set_wakeup_fd(-1)
+        syscalls.close_descriptors_except({0, 1, 2, sock.fileno()})
+        order, fds = seqpacket.receive(sock)
+        if order is not None:
+            GuestLimits(groups=order["cgroups"]).join()
+            _build(spec, fds[0] if fds else None, sock)
+            _become_spawner(sock)
+    except Exception as error:
+        seqpacket.send(sock, {"ev": "failed", "message": f"{type(error).__name__}: {error}"})
+    finally:
+        os._exit(1)
+
+
+def _build(spec: JailSpec, fuse_fd: int | None, sock: socket.socket) -> None:
+    os.chdir("/")
+    os.umask(0o022)
+    os.setsid()
+    namespaces = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS
+    syscalls.unshare(namespaces | _CLONE_NEWTIME)
+    _advance_clocks(spec.clocks_ahead_ns)
+    disable_imports()
+    rootfs.build(spec, fuse_fd, None, lambda: seqpacket.send(sock, {"ev": "mounted"}))
+    set_host_names(spec)
+    _reset_attributes()
+
+
+def _reset_attributes() -> None:
+    """Give up what was inherited from the daemon, so that a job with the default attributes needs no change."""
+    change_attributes(1, msgspec.structs.replace(read_attributes([1])[1], processors=[]), Attributes())
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+
+
+def _advance_clocks(ahead_ns: tuple[int, int]) -> None:
+    """Set the offsets of the children's time namespace.  They begin as those of the caller's (time_namespaces(7))."""
+    file = Path("/proc/self/timens_offsets")
+    lines = []
+    for line, more_ns in zip(file.read_bytes().splitlines(), ahead_ns, strict=True):
+        clock, seconds, nanoseconds = line.split()
+        lines.append(b"%b %d %d\n" % (clock, *divmod(int(seconds) * 10**9 + int(nanoseconds) + more_ns, 10**9)))
+    file.write_bytes(b"".join(lines))
+
+
+def _become_spawner(sock: socket.socket) -> NoReturn:
+    os.mkdir(SPAWNER_DIR, 0o700)
+    syscalls.mount("tmpfs", SPAWNER_DIR, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=700")
+    program = Path(SPAWNER_DIR, _NAME)
+    program.write_bytes(PROGRAM)
+    program.chmod(0o500)
+    os.dup2(sock.fileno(), 0)
+    syscalls.close_descriptors_except({0, sock.fileno()})
+    syscalls.unmount("/proc", syscalls.MNT_DETACH)  # each job mounts its own
+    os.execve(program, [_NAME], {})

@@ -1,0 +1,266 @@
+"""The handle by which a supervisor controls one job of a standing jail."""
+
+from __future__ import annotations
+
+import array
+import base64
+import contextlib
+import os
+import signal
+import socket
+import struct
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from migrated.images.processes import sender_uid, signal_number
+from migrated.jail.spec import JailSpec
+from migrated.jail.standing.job_cgroups import JobCgroups
+from migrated.jail.standing.packets import (
+    SIGINFO_BYTES,
+    SpawnerEvent,
+    SpawnerNews,
+    SpawnerOp,
+    decode_event,
+    encode_command,
+)
+from migrated.linux.poll import readable
+from migrated.linux.procfs import innermost_id
+from migrated.probe.sched_attributes import Attributes, change_attributes
+from migrated.probe.status import ProcessVanished, descendants
+from omprotocol.errors import EXIT_TIMEOUT, MosixError
+from omprotocol.timeouts import scaled
+
+_EVENT_BYTES: Final = 8192
+_CREDENTIALS: Final = struct.Struct("=iII")
+_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(_CREDENTIALS.size) + socket.CMSG_SPACE(4)
+_DEFAULTS: Final = Attributes()
+
+
+class PlacedJob:
+    """A job and its placeholder ancestors.  Made by `StandingJail.start`.  Always `kill` it in the end.
+
+    It is used like a `Jail` that has restored its guest, with these differences:
+
+    Requests (`send`):
+      go()                  after "ready": execute the program
+      signal, queue, foreground, leave, mark, offsets, kill
+
+    Events (`receive`):
+      listener(), ready(pid)    the job waits before its execve(2); from here on `init_pid` and `body` are valid
+      never-ran(message)        the program has not run and never will.  This is the last event, and can follow "go".
+      exit, signaled, stopped, continued, told, offsets, refused-op
+
+    The offsets are those of the files that were opened in the jail, by descriptor number.
+    """
+
+    def __init__(self, spec: JailSpec, cgroups: JobCgroups, attributes: Attributes, tracked: Sequence[int]) -> None:
+        self.spec = spec
+        self.init_pid = self.body = 0  # in the host's PID namespace
+        self.mounted = False
+        self.tty_master_fd: int | None = None
+        self.terminal_fd = -1  # as for Jail
+        self.cgroup = cgroups.take()
+        self._cgroups = cgroups
+        self._attributes = attributes
+        self._tracked = [str(fd) for fd in tracked]
+        self._waiting: deque[dict[str, Any]] = deque()
+        self._go_fd = -1
+        self._sent_turn = self._seen_turn = 0
+        self._may_run = self._never_ran = self._is_killed = False
+        self.sock, self._theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+
+    @contextlib.contextmanager
+    def spawner_ends(self) -> Iterator[tuple[int, int]]:
+        """The spawner's ends of the control socket and of the pipe for "go".  They are closed afterwards."""
+        with self._theirs:
+            reader, self._go_fd = os.pipe()
+            try:
+                yield self._theirs.fileno(), reader
+            finally:
+                os.close(reader)
+
+    def fileno(self) -> int:
+        """The descriptor that is readable when `receive` has an event."""
+        return self.sock.fileno()
+
+    def send(self, op: str, fds: Sequence[int] = (), **arguments: Any) -> None:
+        """Send one request; none takes `fds`.  Raises MosixError("guest-gone") if the job's init has exited."""
+        try:
+            if op == "go":
+                self._may_run = True
+                os.write(self._go_fd, b"g")
+            else:
+                self.sock.send(self._command(op, arguments))
+        except ValueError as error:
+            # Keep the order of events, and make the socket readable for whoever waits for them.
+            self._waiting.append({"ev": "refused-op", "op": op, "message": str(error)})
+            self.send("offsets")
+        except OSError as error:
+            raise self._gone() from error
+
+    def _command(self, op: str, arguments: dict[str, Any]) -> bytes:
+        turn = self._sent_turn = max(self._sent_turn, int(arguments.get("turn", 0)))
+        pid = int(arguments.get("pid", self.spec.pid))
+        if pid <= 1 or (pid != self.spec.pid and pid in (self.spec.ppid, self.spec.sid)):
+            raise ValueError(f"{pid} is no process of the job")
+        match op:
+            case "signal":
+                kind = SpawnerOp.SIGNAL_GROUP if arguments.get("group") else SpawnerOp.SIGNAL
+                return encode_command(kind, turn, pid, int(arguments["signo"]))
+            case "kill":
+                return encode_command(SpawnerOp.SIGNAL, turn, pid, signal.SIGKILL)
+            case "queue" if len(info := base64.b64decode(arguments["siginfo"])) == SIGINFO_BYTES:
+                return encode_command(SpawnerOp.QUEUE, turn, pid, signal_number(info), sender_uid(info), info)
+            case "foreground" if not self.spec.leads_terminal:  # a session leader manages the foreground itself
+                group = self.spec.pgid if arguments["value"] else self.spec.sid
+                return encode_command(SpawnerOp.FOREGROUND, turn, value=group)
+            case "foreground" | "mark":
+                return encode_command(SpawnerOp.MARK, turn)
+            case "leave" | "offsets":
+                return encode_command(SpawnerOp[op.upper()], turn)
+        raise ValueError(f"{op} is not possible for a placed job")
+
+    def receive(self, timeout_s: float | None = None) -> tuple[dict[str, Any], list[int]]:
+        """Wait for the next event and return it with its descriptors.
+
+        Raises MosixError: "guest-gone" if the job's init has exited, "timeout" if no event came.
+        """
+        while not self._waiting:
+            if timeout_s is not None and not readable([self.sock], max(0.0, timeout_s)):
+                raise MosixError("timeout", f"Process {self.spec.pid} did not answer in time.", EXIT_TIMEOUT)
+            event, sender, fds = self._read()
+            if event is None and (self._may_run or self._never_ran):
+                raise self._gone()
+            if event is None:
+                return self._report_never_ran("the spawner has ended"), []
+            if event.kind == SpawnerNews.BORN:
+                self.init_pid = sender
+            elif event.kind == SpawnerNews.READY:
+                self._on_ready(sender)
+                return {"ev": "listener"}, fds
+            elif not self._never_ran:
+                return self._translate(event), []
+        return self._waiting.popleft(), []
+
+    def _read(self) -> tuple[SpawnerEvent | None, int, list[int]]:
+        """The next packet, the host PID of its sender and its descriptors.  None at the end."""
+        try:
+            packet, ancillary, _, _ = self.sock.recvmsg(_EVENT_BYTES, _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
+        except ConnectionResetError:  # the other end was closed with unread packets; its own are still queued
+            return self._read()
+        if not packet:
+            return None, 0, []
+        attached = {kind: data for _, kind, data in ancillary}
+        fds = array.array("i", attached.get(socket.SCM_RIGHTS, b"")).tolist()
+        return decode_event(packet), _CREDENTIALS.unpack(attached[socket.SCM_CREDENTIALS])[0], fds
+
+    def _on_ready(self, body: int) -> None:
+        self.body = body
+        if self._attributes != _DEFAULTS:
+            change_attributes(body, _DEFAULTS, msgspec.structs.replace(self._attributes, processors=[]))
+        self._waiting.append({"ev": "ready", "pid": self.spec.pid})
+
+    def _translate(self, event: SpawnerEvent) -> dict[str, Any]:
+        match event.kind:
+            case SpawnerNews.NEVER_RAN:
+                return self._report_never_ran(f"{event.tail.decode(errors='replace')}: {os.strerror(event.value)}")
+            case SpawnerNews.TOLD:
+                return {"ev": "told"}
+            case SpawnerNews.REFUSED:
+                op = SpawnerOp(int.from_bytes(event.tail, "little")).name.lower()
+                return {"ev": "refused-op", "op": op, "message": os.strerror(event.value)}
+        offsets = dict(zip(self._tracked, array.array("q", event.tail), strict=True))
+        if event.kind == SpawnerNews.OFFSETS:
+            return {"ev": "offsets", "offsets": offsets}
+        return {**self._change(event), "offsets": offsets}
+
+    def _change(self, event: SpawnerEvent) -> dict[str, Any]:
+        status = event.value
+        if os.WIFCONTINUED(status):
+            return {"ev": "continued"}
+        if os.WIFSTOPPED(status):
+            self._seen_turn = max(self._seen_turn, event.turn)  # init begins at 0 when it takes over
+            return {"ev": "stopped", "signo": os.WSTOPSIG(status), "turn": self._seen_turn}
+        if not self._may_run:
+            return self._report_never_ran("it was killed before its execve")
+        used = {"user_s": event.user_us / 1e6, "system_s": event.system_us / 1e6}
+        facts = {**used, "others": sorted(_by_inner_pid(self.pids()))}
+        if os.WIFEXITED(status):
+            return {"ev": "exit", "status": os.WEXITSTATUS(status), **facts}
+        return {"ev": "signaled", "signo": os.WTERMSIG(status), "core": os.WCOREDUMP(status), **facts}
+
+    def _report_never_ran(self, why: str) -> dict[str, Any]:
+        self._never_ran = True
+        return {"ev": "never-ran", "message": why}
+
+    def _gone(self) -> MosixError:
+        return MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.")
+
+    def pids(self) -> list[int]:
+        """The host PIDs of the job and its descendants."""
+        return [] if self._is_killed else self.cgroup.members()
+
+    def host_pids(self) -> dict[int, int]:
+        """Map PID in the job's namespace -> PID on the host for all its processes, placeholders included."""
+        if self._is_killed or not self.init_pid:
+            return {}
+        try:
+            return _by_inner_pid({self.init_pid, *descendants(self.init_pid), *self.pids()})
+        except ProcessVanished:
+            return {}
+
+    def host_pids_with_guest(self) -> dict[int, int]:
+        """Like `host_pids`, but raise MosixError("guest-gone") if the job is not among them."""
+        present = self.host_pids()
+        if self.spec.pid not in present:
+            raise MosixError("guest-gone", f"The body of process {self.spec.pid} is gone.")
+        return present
+
+    def freeze(self, timeout_s: float = scaled(10.0)) -> None:
+        """Freeze this job alone, and wait for that.  Raises MosixError("timeout"), and it then keeps running."""
+        if not self._is_killed:
+            self.cgroup.freeze(timeout_s)
+
+    def hold(self) -> None:
+        """Start to freeze this job alone.  Raises OSError."""
+        if not self._is_killed:  # its group may be another job's by now
+            self.cgroup.hold()
+
+    def refreeze(self) -> None:
+        """The same as `hold`, under the name that the code in ptrace/ calls."""
+        self.hold()
+
+    def thaw(self) -> None:
+        """Undo `hold`.  The job stays frozen while the whole standing jail is."""
+        if not self._is_killed:
+            self.cgroup.thaw()
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether all processes of the job are frozen."""
+        return self._is_killed or self.cgroup.is_frozen
+
+    def kill(self, timeout_s: float = 0.0) -> bool:
+        """Kill the job and its placeholder ancestors.  Does not wait for them: the spawner reaps them.  Idempotent."""
+        if not self._is_killed:
+            self._is_killed = True
+            self.cgroup.kill()
+            if self._go_fd >= 0:
+                os.close(self._go_fd)
+            self.sock.shutdown(socket.SHUT_RDWR)
+            self.sock.close()
+            self._theirs.close()
+            self._cgroups.give_back(self.cgroup, was_entered=self.body != 0)
+        return True
+
+
+def _by_inner_pid(host_pids: Iterable[int]) -> dict[int, int]:
+    found = {}
+    for pid in host_pids:
+        with contextlib.suppress(OSError):  # it has ended
+            found[innermost_id(pid)] = pid
+    return found
