@@ -4,7 +4,7 @@
         cluster.nodes[1].run(["showmap"])
 
 The cluster is removed when its owner exits, for whatever reason. It does not touch the machine's network, files or
-processes. The only lasting change is that a large cluster raises fs.inotify.max_user_watches.
+processes. The only lasting change is that many nodes raise fs.inotify.max_user_watches.
 """
 
 import base64
@@ -205,7 +205,8 @@ def _stop(keeper: state.LabProcess, timeout_s: float) -> None:
 
 def _allow_watches(nodes: int) -> None:
     """Raise the inotify watch limit. Each node needs as many watches as a real machine, but all share one limit."""
-    wanted = nodes * _WATCHES_PER_NODE
+    running = filter(None, map(state.load, state.names()))
+    wanted = (nodes + sum(len(lab.nodes) for lab in running)) * _WATCHES_PER_NODE
     with contextlib.suppress(OSError):  # if the limit is not writable, the nodes report what they cannot watch
         if int(_WATCHES_LIMIT.read_text()) < wanted:
             _WATCHES_LIMIT.write_text(str(wanted))
