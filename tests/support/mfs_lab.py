@@ -25,7 +25,9 @@ from cryptography.x509.oid import NameOID
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_inner_root
+from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
@@ -50,7 +52,10 @@ def eventually(condition: Callable[[], bool], what: str, deadline_s: float = 40.
 
 
 class Lab:
-    """One MFS connection: file server, FUSE proxy and a mount at `away`. Create it only in a child process."""
+    """One MFS connection: file server, FUSE proxy and a mount at `away`. Create it only in a child process.
+
+    With `host_root`, the proxy reads equal files from the directory usr in it. Both ends keep their digests in its run.
+    """
 
     def __init__(
         self,
@@ -63,12 +68,16 @@ class Lab:
         stall_s: float | None = None,
         locks: Locks | None = None,
         socket_files: socket.socket | None = None,
+        host_root: Path | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
         at_home, at_guest = _tls_pair(tls) if tls else _pair()
         view = view or Export(root=str(HOME), credentials=credentials)
-        self.server_pid = fork_server(at_home, view, options, locks, socket_files)
+        is_standing = options is not None and options.standing
+        self.news = InvalidationOrder(DEADLINE_S) if is_standing else None
+        run_dir = None if host_root is None else host_root / "run"
+        self.server_pid = fork_server(at_home, view, options, locks, socket_files, self.news, run_dir)
         at_home.close()
         fuse_fd = open_device()
         away.mkdir(exist_ok=True)
@@ -79,11 +88,23 @@ class Lab:
             subtype="mosix",
             max_read=(options or ServerOptions()).max_write,
         )
-        self.order = Order() if options is not None and options.ahead else None
-        self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order)
+        self.order = RequestOrder() if is_standing else Order() if options is not None and options.ahead else None
+        self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order, host_root=host_root)
         os.close(fuse_fd)
         at_guest.close()
         show_inner_root(away)
+
+    def before_job(self) -> None:
+        """On a standing connection: wait as home does before it starts a job."""
+        assert self.news is not None
+        self.news.check_everything()
+        _catch_up(self.news)
+
+    def after_job(self) -> None:
+        """Wait as the host does before it reports the end of a job."""
+        assert self.order is not None
+        self.order.poll()
+        _catch_up(self.order)
 
     def server_fds(self) -> int:
         return len(os.listdir(f"/proc/{self.server_pid}/fd"))
@@ -93,6 +114,14 @@ class Lab:
         detach(self.away)
         assert wait_for(self.pump_pid) == expect[0], "the pump failed"
         assert wait_for(self.server_pid) == expect[1], "the server failed"
+
+
+def _catch_up(order: Order) -> None:
+    begun = order.begun
+    while order.done < begun:
+        assert select.select([order.changed], [], [], DEADLINE_S / 4)[0], "the flush did not complete"
+        with contextlib.suppress(BlockingIOError):  # another thread has taken the wake-up
+            os.read(order.changed, 4096)
 
 
 def wait_for(pid: int) -> int:

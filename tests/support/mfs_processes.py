@@ -12,10 +12,15 @@ import socket
 import sys
 import traceback
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Final
 
 from migrated.mfs.client.connection import ProxyEndReason, Stream
+from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.proxy import STALL_S, run_proxy
+from migrated.mfs.protocol.content_digests import DigestTable
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
@@ -37,6 +42,8 @@ def fork_server(
     options: ServerOptions | None = None,
     locks: Locks | None = None,
     socket_files: socket.socket | None = None,
+    news: InvalidationOrder | None = None,
+    run_dir: Path | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
 
@@ -45,10 +52,12 @@ def fork_server(
     """
 
     def work() -> int:
-        serve(stream, view, options, locks=locks, socket_files=socket_files)
+        digests = None if run_dir is None else DigestTable(run_dir)
+        serve(stream, view, options, locks=locks, socket_files=socket_files, news=news, digests=digests)
         return 0
 
-    return _fork([stream.fileno(), *([] if socket_files is None else [socket_files.fileno()])], work)
+    keep = [stream.fileno(), *([] if socket_files is None else [socket_files.fileno()])]
+    return _fork(keep + ([] if news is None else [news.asked, news.tell]), work)
 
 
 def fork_pump(
@@ -58,15 +67,21 @@ def fork_pump(
     *,
     stall_s: float | None = STALL_S,
     order: Order | None = None,
+    host_root: Path | None = None,
 ) -> int:
     """Run the FUSE proxy in a child and return its PID. pump_reason() decodes its exit status.
 
     The caller must close its own copies of `fuse_fd` and `stream`: processes blocked on the mount are released only
-    when the last copy of `fuse_fd` is closed.
+    when the last copy of `fuse_fd` is closed. `host_root` has the host's directories usr and run.
     """
     keep = [fuse_fd, stream.fileno()] + ([stop_fd] if stop_fd is not None else [])
-    keep += [order.tell] if order is not None else []
-    return _fork(keep, lambda: _STATUS[run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order).reason])
+    keep += order.for_proxy if isinstance(order, RequestOrder) else [] if order is None else [order.tell]
+
+    def work() -> int:
+        copies = None if host_root is None else HostCopies(DigestTable(host_root / "run"), str(host_root).rstrip("/"))
+        return _STATUS[run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order, copies=copies).reason]
+
+    return _fork(keep, work)
 
 
 def pump_reason(exit_status: int) -> ProxyEndReason | None:

@@ -1,8 +1,8 @@
 """The client side of an MFS connection: forwards FUSE messages between the kernel and a file server.
 
 Used by the FUSE proxy and by /mfs. It buffers both directions and tracks unanswered requests. Where home has allowed
-it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases, write_behind and local_close in mfs/protocol).
-Never blocks: the caller polls the descriptors.
+it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases, open_leases, write_behind, new_files and
+local_close in mfs/protocol, and host_copies). Never waits for home: the caller polls the descriptors.
 """
 
 from __future__ import annotations
@@ -20,17 +20,29 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
-from migrated.mfs.protocol.dir_leases import AMENDMENT, DIR_LEASE, DirLeaseCache
+from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.protocol.content_digests import CONTENT
+from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.protocol.fuse_init import ask_for_tags
+from migrated.mfs.protocol.fuse_init import HAS_COPIES, KNOWS_STANDING, ask_for_tags, offer_extensions
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
 from migrated.mfs.protocol.invalidation_order import ECHO
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
+from migrated.mfs.protocol.new_files import NewFiles
+from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Counts
-from migrated.mfs.protocol.write_behind import CREDIT, DONE, MAX_MERGED_BYTES, WriteBehind
+from migrated.mfs.protocol.write_behind import (
+    CREDIT,
+    DONE,
+    LATE_BYTES,
+    LATE_S,
+    LATE_WRITES,
+    MAX_MERGED_BYTES,
+    WriteBehind,
+)
 
 MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
 """Largest message in either direction: the kernel's largest write plus its headers."""
@@ -40,6 +52,7 @@ LAZY_S, _LAZY_BYTES = 0.002, 4096
 _RELEASES: Final = (Opcode.RELEASE, Opcode.RELEASEDIR)
 """Answered locally: no process waits for these replies, and the kernel ignores their contents."""
 _LOCKS: Final = (Opcode.SETLK, Opcode.SETLKW)
+_ENDS_COPY: Final = frozenset({Opcode.WRITE, Opcode.FALLOCATE, Opcode.SETATTR, Opcode.FORGET})
 _FUSE_GONE: Final = (errno.ENODEV, errno.ENOTCONN, errno.ECONNABORTED, errno.EPERM, errno.EBADF)
 _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
@@ -71,7 +84,7 @@ class ProxyConnection:
 
     `order` enables write-behind; a RequestOrder also counts the RELEASEs that others can notice. `slowly` is given the
     messages whose write to /dev/fuse can block. `for_everybody` marks a mount for all users, where LISTXATTR goes to
-    home because root sees more names than others.
+    home because root sees more names than others. `copies` enables reading equal files from the host's disk.
     """
 
     def __init__(
@@ -82,6 +95,7 @@ class ProxyConnection:
         slowly: Callable[[memoryview], None],
         *,
         for_everybody: bool = False,
+        copies: HostCopies | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -102,6 +116,12 @@ class ProxyConnection:
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
         self._local_close = LocalClose()
+        self._open_leases = OpenLeaseCache()
+        self._copies = copies
+        self._new_files: NewFiles | None = None
+        """Set if writes and closes may be late."""
+        self._late_until_s = 0.0
+        """When the late requests in the send buffer must leave; 0 if it has none."""
         writes = order.writes if isinstance(order, RequestOrder) else order
         self._write_behind = WriteBehind(writes) if writes is not None else None
         self._releases = order.releases if isinstance(order, RequestOrder) else None
@@ -118,7 +138,16 @@ class ProxyConnection:
 
     def is_lazy(self) -> bool:
         """Whether there are requests to send that are not urgent, and may wait for LAZY_S or more."""
-        return self._lazy_bytes > 0 or self._dir_leases.has_unused()
+        return self._lazy_bytes > 0 or self._dir_leases.has_unused() or self._open_leases.has_unused()
+
+    def late_s(self) -> float | None:
+        """Seconds for which the late requests may still wait before `send`; None if there are none."""
+        return max(0.0, self._late_until_s - time.monotonic()) if self._late_until_s else None
+
+    def hurry(self) -> None:
+        """Make the late requests urgent."""
+        if self._late_until_s:
+            self._late_until_s, self._lazy_bytes = 0.0, 0
 
     def is_urgent(self) -> bool:
         """Whether there is data to send now."""
@@ -149,6 +178,8 @@ class ProxyConnection:
         now, write_behind = time.monotonic(), self._write_behind
         self.requests += 1
         self.more_soon = False
+        if self._copies is not None and opcode in _ENDS_COPY:
+            self._copies.forget(node_id)
         if answer := self._local_reply(opcode, unique, node_id, request, now):
             self._write(answer)
             return True
@@ -156,12 +187,20 @@ class ProxyConnection:
             self._received_at = now
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
-            self._local_close.acknowledged(request)
-            self._out_end = write_behind.append(self._out, self._out_end, self._out_end + count)
-            self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
+            self._queue_acknowledged(write_behind, node_id, request, now)
             return False
+        if self._new_files is not None:
+            self._new_files.forwarded(opcode, unique, node_id, request)
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
+            offer_extensions(request[HEADER_BYTES:], KNOWS_STANDING | (0 if self._copies is None else HAS_COPIES))
+        elif opcode == Opcode.FORGET:
+            self._open_leases.end(node_id)
+        elif opcode == Opcode.OPEN and self._open_leases.has_unused():
+            # How home opens a file depends on its other handles, so the releases go first.
+            both = self._open_leases.give_back() + request
+            count = len(both)
+            self.room()[:count] = both
         self._out_end += count
         if write_behind:
             write_behind.sent()
@@ -170,6 +209,8 @@ class ProxyConnection:
             if self._releases is not None and self._local_close.is_noticed(request):
                 self._releases.begins(1)
                 self._unconfirmed.add(unique)
+                if not self._local_close.may_be_locked(request):
+                    self._delay(count, now)
                 return True
             _REQUEST.pack_into(request, 0, count, opcode, NO_ANSWER, node_id)
             may_wait = self._local_close.may_wait(request)
@@ -184,6 +225,23 @@ class ProxyConnection:
             self._lazy_bytes += count
         return True
 
+    def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
+        self._local_close.acknowledged(write)
+        if self._new_files:
+            self._new_files.acknowledged(node_id, write)
+        start = self._out_end
+        self._out_end = write_behind.append(self._out, start, start + len(write))
+        if not self._delay(self._out_end - start, now):
+            self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
+
+    def _delay(self, count: int, now: float) -> bool:
+        """Let the `count` bytes that were queued last be late, if that is allowed. Returns whether it is."""
+        queued = self._out_end - self._out_start
+        if self._new_files is None or queued - count > self._lazy_bytes or queued >= LATE_BYTES:
+            return False
+        self._lazy_bytes, self._late_until_s = queued, self._late_until_s or now + LATE_S
+        return True
+
     def fail(self, error: int) -> None:
         """Fail all outstanding requests with the errno `error`."""
         with contextlib.suppress(Ended):  # unmounted: no process is waiting
@@ -195,7 +253,11 @@ class ProxyConnection:
         self._send_wants_read, self.more_soon, self._lazy_bytes = False, False, 0
         if self._write_behind:
             self._write_behind.sent()
-        if self._dir_leases and self.has_room() and (unused := self._dir_leases.give_back(time.monotonic())):
+        self._late_until_s = 0.0
+        if self._new_files:
+            self._new_files.sent(time.monotonic())
+        if self.has_room() and (self._dir_leases or self._open_leases.has_unused()):
+            unused = self._open_leases.give_back() + self._dir_leases.give_back(time.monotonic())
             self.room()[: len(unused)] = unused
             self._out_end += len(unused)
         try:
@@ -246,6 +308,14 @@ class ProxyConnection:
             return error_reply(unique, errno.ENOTTY)
         if opcode == Opcode.FLUSH:
             return reply(unique) if self._local_close.answers(request) else b""
+        if opcode == Opcode.OPEN and (answer := self._open_leases.answer(unique, node_id, request)):
+            return answer
+        if opcode == Opcode.RELEASE and self._open_leases.released(request):
+            return b"" if self._local_close.is_noticed(request) else reply(unique)
+        if opcode == Opcode.READ and self._copies and (answer := self._copies.answer(unique, node_id, request)):
+            return answer
+        if self._new_files and (answer := self._new_files.answer(opcode, unique, node_id, request, now)):
+            return answer
         if self._prefetched and (answer := self._prefetched.answer(opcode, unique, node_id, request, now)):
             return answer
         return self._dir_leases.answer(opcode, unique, node_id, request, now) if self._dir_leases else b""
@@ -290,19 +360,33 @@ class ProxyConnection:
             self._prefetched.record(message, time.monotonic())
         elif code == DIR_LEASE:
             self._dir_leases.record(message, time.monotonic())
-        elif code == AMENDMENT:
-            self._dir_leases.amended(message)
+        elif code in (AMENDMENT, ABSENCE):
+            self._dir_leases.amended(message, is_absent=code == ABSENCE)
+        elif code == OPEN_LEASE:
+            self._open_leases.record(message)
+        elif code == CONTENT and self._copies is not None:
+            self._copies.record(message)
+        elif code == LATE_WRITES and self._releases is not None:  # only a RequestOrder can ask for them
+            self._new_files = NewFiles()
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
-            node_id, offset, _ = _INVAL_INODE.unpack(message)
-            self._xattrs.forget(node_id)
-            self._prefetched.forget(node_id)
-            self._dir_leases.forget(node_id)
-            if offset >= 0:
-                self._write_blocking(message)
-                self._dropping_pages = True
-                return
-            with contextlib.suppress(OSError):  # the kernel has forgotten the inode
-                os.write(self._fuse_fd, message)
+            self._invalidate(message)
+
+    def _invalidate(self, message: memoryview) -> None:
+        node_id, offset, _ = _INVAL_INODE.unpack(message)
+        self._xattrs.forget(node_id)
+        self._prefetched.forget(node_id)
+        self._dir_leases.forget(node_id)
+        self._open_leases.end(node_id)
+        if self._new_files:
+            self._new_files.forget(node_id)
+        if offset >= 0:
+            if self._copies is not None:
+                self._copies.forget(node_id)
+            self._write_blocking(message)
+            self._dropping_pages = True
+            return
+        with contextlib.suppress(OSError):  # the kernel has forgotten the inode
+            os.write(self._fuse_fd, message)
 
     def _reply(self, unique: int, message: memoryview) -> None:
         if self._releases is not None and unique in self._unconfirmed:
@@ -314,6 +398,8 @@ class ProxyConnection:
             return
         self.replies += 1
         self._pending.remove(unique)
+        if self._new_files:
+            self._new_files.replied(unique, message, self._received_at)
         if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
             self._dropping_pages = False
             self._write_blocking(message)

@@ -16,6 +16,7 @@ from typing import Final, NoReturn
 from migrated.linux.resumable_stream import pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
+from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import SOON_S
@@ -47,6 +48,7 @@ def run_proxy(
     *,
     stall_s: float | None = STALL_S,
     order: Order | None = None,
+    copies: HostCopies | None = None,
 ) -> ProxyResult:
     """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
@@ -57,6 +59,7 @@ def run_proxy(
     * `stall_s` limits home's silence while a reply is outstanding; None means no limit.
     * `order` enables write-behind. Its creator keeps other messages from overtaking the writes, and with a
       RequestOrder the closes too.
+    * `copies` lets it read system files from the host's disk if they are equal to home's.
 
     Network errors are reported in the result, not raised.
     """
@@ -66,7 +69,7 @@ def run_proxy(
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
         notifier = BlockingNotifier(fuse_fd)
-        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell)
+        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies)
         flushes = order if isinstance(order, RequestOrder) else None
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes)
@@ -122,7 +125,7 @@ def _run(
                 _begin_flush(connection, fuse_fd, flushes)
             elif connection.has_room():
                 connection.take(echoes.recv_into(connection.room()))
-        if connection.is_urgent() or not events:
+        if connection.is_urgent() or not events or connection.late_s() == 0:
             connection.send()
         if is_readable or pending(stream):
             more = connection.receive()
@@ -143,10 +146,13 @@ def _begin_flush(connection: ProxyConnection, fuse_fd: int, flushes: RequestOrde
         if not (count := _next_request(connection, fuse_fd)):
             break
         connection.take(count)
+    connection.hurry()
     flushes.has_taken(question)
 
 
 def _wait_ms(connection: ProxyConnection, stall_s: float | None) -> float | None:
+    if (late_s := connection.late_s()) is not None:
+        return late_s * 1e3 + 1
     if connection.is_lazy():
         return _LAZY_MS
     if stall_s is None or (silent_s := connection.silent_s()) is None:

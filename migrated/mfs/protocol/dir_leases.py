@@ -34,6 +34,8 @@ DIR_LEASE: Final = NO_XATTRS << 5
 """Code of the message that replaces a directory's lease. The proxy consumes it."""
 AMENDMENT: Final = NO_XATTRS << 6
 """Code of the message that takes one name out of a lease, so that its lookups go to home."""
+ABSENCE: Final = NO_XATTRS << 11
+"""Code of the message that a name which the lease lists is missing, until the next amendment for it."""
 _HEAD: Final = struct.Struct("=QIIdII")
 _NODE_ID: Final = struct.Struct("=Q")
 _USER: Final = struct.Struct("=24xII")
@@ -68,20 +70,26 @@ def amendment(directory: int, name: bytes) -> bytes:
     return notification(AMENDMENT, _NODE_ID.pack(directory) + name)
 
 
+def absence(directory: int, name: bytes) -> bytes:
+    """Build the message that a listed name has been removed."""
+    return notification(ABSENCE, _NODE_ID.pack(directory) + name)
+
+
 class _Lease(NamedTuple):
     """One directory lease in the proxy's cache.
 
     `names` are lowercased, since XFS can be case-insensitive. `nodes` has the node id of each name whose LOOKUP reply
-    came with the lease.
+    came with the lease. `absent` has the exact names that are missing although `names` has them.
     """
 
     user: User
     until_s: float
     names: set[bytes] | None
     nodes: dict[bytes, int]
+    absent: set[bytes]
 
     def lacks(self, name: bytes) -> bool:
-        if self.names is None or name.lower() in self.names:
+        if self.names is None or (name.lower() in self.names and name not in self.absent):
             return False
         return name.isascii() and len(name) <= _NAME_MAX and not name.endswith(_DELETED_SUFFIX)
 
@@ -116,14 +124,15 @@ class DirLeaseCache:
             nodes[name] = node_id
             self._entries[node_id] = bytes(message[at : at + ENTRY_BYTES])
         names = set(map(bytes.lower, listed[count:])) or None
-        self._leases[directory] = _Lease((uid, gid), now + held_s, names, nodes)
+        self._leases[directory] = _Lease((uid, gid), now + held_s, names, nodes, set())
 
-    def amended(self, message: memoryview) -> None:
-        """Apply an AMENDMENT message."""
+    def amended(self, message: memoryview, *, is_absent: bool = False) -> None:
+        """Apply an AMENDMENT message, or with `is_absent` an ABSENCE message."""
         end = REPLY_HEADER_BYTES + _NODE_ID.size
         if len(message) > end and (known := self._leases.get(_NODE_ID.unpack_from(message, REPLY_HEADER_BYTES)[0])):
             name = bytes(message[end:])
             self.forget(known.nodes.pop(name, 0))
+            (known.absent.add if is_absent else known.absent.discard)(name)
             if known.names is not None:
                 known.names.add(name.lower())
 

@@ -13,6 +13,9 @@ _LOW_FLAGS: Final = 0xFFFFFFFF
 _OLD_BYTES: Final = 16
 _TAGS_AT: Final = 63
 """The last of the request's reserved bytes.  A proxy sets it if its guest shim understands the tags of core/devices."""
+_EXTENSIONS_AT: Final = 62
+"""The reserved byte before it, in which a proxy sets these bits."""
+KNOWS_STANDING, HAS_COPIES = 1, 2
 
 
 class InitIn(NamedTuple):
@@ -96,6 +99,17 @@ def ask_for_tags(body: memoryview) -> None:
 def asks_for_tags(body: Buffer) -> bool:
     """Whether `ask_for_tags` has changed this offer."""
     return len(body) > _TAGS_AT and body[_TAGS_AT] == 1
+
+
+def offer_extensions(body: memoryview, extensions: int) -> None:
+    """In the proxy: add to the kernel's offer that it can serve a standing connection, or read the host's files."""
+    if len(body) > _EXTENSIONS_AT:
+        body[_EXTENSIONS_AT] = extensions
+
+
+def offered_extensions(body: Buffer) -> int:
+    """The bits that `offer_extensions` has set in this offer."""
+    return body[_EXTENSIONS_AT] if len(body) > _EXTENSIONS_AT else 0
 
 
 def agree(offer: InitIn, choice: InitChoice) -> Agreement:

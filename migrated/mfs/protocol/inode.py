@@ -15,8 +15,8 @@ class Inode:
     """
 
     __slots__ = (
-        "fd", "handles", "id", "is_read_cached", "is_uncached", "key", "kind", "listed", "name", "parent",
-        "refs", "sent", "used", "used_fd",
+        "fd", "handles", "has_open_lease", "id", "is_read_cached", "is_uncached", "key", "kind", "listed", "name",
+        "pages", "parent", "refs", "sent", "told", "used", "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
@@ -33,6 +33,10 @@ class Inode:
         self.listed = (0, 0.0)  # ctime at the kernel's last listing, and when that listing expires
         self.sent = (0, 0)  # mtime and size of the contents last pushed to the kernel's cache
         self.used_fd = -1  # the descriptor of one of the guest's open handles
+        # Only on a standing connection:
+        self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached
+        self.pages = (0, 0.0)  # ctime at the last open, and from when an open keeps the kernel's cached pages
+        self.has_open_lease = False
 
     def is_like(self, status: os.stat_result) -> bool:
         """Whether `status` appears to describe this inode. Not certain, since inode numbers are reused."""

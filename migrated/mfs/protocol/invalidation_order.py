@@ -4,6 +4,8 @@ Invalidations travel from the file server to the proxy, while pipe data and sign
 sends, the home shim checks whether an invalidation may be outstanding. That costs one system call, and usually none is.
 Otherwise it asks the file server for a flush: the server sends all invalidations followed by an echo request, and the
 shim's message waits for the echo.
+
+On a standing connection, the shim can also have the server look for the changes that inotify does not report.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
-from migrated.mfs.protocol.sequence import Order
+from migrated.mfs.protocol.sequence import Counts, Order
 
 ECHO: Final = NO_XATTRS << 4
 """Code of the message that the proxy echoes once its kernel has received all earlier messages."""
@@ -46,6 +48,7 @@ class InvalidationOrder(Order):
         """An eventfd that is readable when the shim has requested a flush."""
         self._shared = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("i")
         self._shared[_WATCH_FD] = self._watch_fd = -1
+        self._checks = Counts()
         self._poller = select.poll()
         self._has_invalidations = False
         self._last_echo = 0
@@ -62,6 +65,15 @@ class InvalidationOrder(Order):
         if self._watch_fd >= 0 and (self._poller.poll(0) or self._shared[_IS_UNSETTLED]):
             self.begins(1)
             os.eventfd_write(self.asked, 1)
+
+    def check_everything(self) -> None:
+        """In the shim: request a flush after which the host sees all that has happened at home. Never blocks.
+
+        The server must be a standing one. It compares everything that the host may have cached with the file system.
+        """
+        self._checks.begins(1)
+        self.begins(1)
+        os.eventfd_write(self.asked, 1)
 
     def close(self) -> None:
         """In the shim: close the descriptors. Idempotent."""
@@ -86,6 +98,13 @@ class InvalidationOrder(Order):
         """The number of the latest flush request. Read the inotify events after this call and before `answer`."""
         os.eventfd_read(self.asked)
         return self.begun
+
+    def takes_check(self) -> bool:
+        """Whether `check_everything` has been called since the last call of this method. Call it after `question`."""
+        asked = self._checks.begun
+        is_new = asked != self._checks.done
+        self._checks.is_done(asked)
+        return is_new
 
     def answer(self, question: int) -> bytes:
         """The ECHO to send after the invalidations. Empty if there are none, which completes the flush at once."""

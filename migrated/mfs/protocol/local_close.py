@@ -47,18 +47,19 @@ class LocalClose:
         if handle in self._unconfirmed:
             self._unconfirmed.remove(handle)
             return False
-        return self.is_allowed and not self._may_be_locked(flush)
+        return self.is_allowed and not self.may_be_locked(flush)
 
     def is_noticed(self, release: memoryview) -> bool:
         """Whether other processes can notice this RELEASE: it may free a lock, or make a written file executable."""
         flags = RELEASE_IN.unpack(release, HEADER_BYTES).flags
-        return self._may_be_locked(release) or flags & os.O_ACCMODE != os.O_RDONLY
+        return self.may_be_locked(release) or flags & os.O_ACCMODE != os.O_RDONLY
 
     def may_wait(self, release: memoryview) -> bool:
         """Whether this RELEASE or RELEASEDIR can wait for the next request."""
         return self.is_allowed and not self.is_noticed(release)
 
-    def _may_be_locked(self, request: memoryview) -> bool:
+    def may_be_locked(self, request: memoryview) -> bool:
+        """Whether a lock was ever requested on the file of this request."""
         if not self.has_locked:
             return False
         return len(self._locked) >= LOCKED_NODES_MAX or HEADER.unpack(request).nodeid in self._locked

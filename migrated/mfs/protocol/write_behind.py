@@ -25,6 +25,9 @@ CREDIT: Final = NO_XATTRS << 2
 """Code of the message that grants write-behind credit for a file. The proxy consumes it."""
 DONE: Final = NO_XATTRS << 3
 """Code of the message with the total of write-behind bytes that home has carried out."""
+LATE_WRITES: Final = NO_XATTRS << 10
+"""Code of the message that writes and closes may wait for the next request, within LATE_S and LATE_BYTES."""
+LATE_S, LATE_BYTES = 0.25, 256 << 10
 ANSWERED: Final = 1 << 31
 """Write flag: the proxy has already replied."""
 CREDIT_LIFETIME_S: Final = 0.25

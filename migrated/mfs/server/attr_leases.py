@@ -28,6 +28,8 @@ SETTLED_NS: Final = 1_000_000_000
 _EARLY: Final = 0.1
 """Fraction of the period by which a check may run early, so that one wake-up serves many files."""
 _CHECK_BATCH: Final = 256
+MISSING: Final = (1 << 64) - 1
+"""The node id recorded for a missing name. No real node has it."""
 
 Slot = tuple[int, bytes]
 """A directory's node id and a name in that directory."""
@@ -39,12 +41,13 @@ def is_settled(status: os.stat_result) -> bool:
     return time.time_ns() - status.st_ctime_ns > SETTLED_NS
 
 
-_facts: Final[Callable[[os.stat_result], Facts]] = operator.attrgetter(
+facts_of: Final[Callable[[os.stat_result], Facts]] = operator.attrgetter(
     "st_ctime_ns", "st_mtime_ns", "st_atime_ns", "st_size", "st_blocks"
 )
 
 
-def _slot_of(node: Inode) -> Slot:
+def slot_of(node: Inode) -> Slot:
+    """The name under which the node was last found."""
     return 0 if node.parent is None else node.parent.id, node.name
 
 
@@ -62,6 +65,8 @@ class _Lease:
 class AttrLeases:
     """The attribute leases of one connection. A change is detected within `period_s`."""
 
+    held_s: Final = ATTR_LEASE_S
+
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
         self.are_enabled = 0 < period_s < ATTR_LEASE_S
         self.expiry = NameExpiry(nodes)
@@ -77,24 +82,24 @@ class AttrLeases:
         `found_at` is the name, or None if it must not be leased. A file that the guest has open gets no lease, since it
         is likely to change.
         """
-        slot = found_at or _slot_of(node)
+        slot = found_at or slot_of(node)
         lease = self._leases.get(slot)
         is_leased = found_at is not None and not node.handles and is_settled(status)
         if lease is None:
             if not is_leased or len(self._leases) >= MAX_ATTR_LEASES:
                 return False
-            self._keep(slot, _Lease(node, _facts(status), now + ATTR_LEASE_S), now)
+            self._keep(slot, _Lease(node, facts_of(status), now + ATTR_LEASE_S), now)
             return True
         if lease.node is not node or lease.facts[:1] != (status.st_ctime_ns,):
             self._invalidate_attributes(lease)
             lease.node = node
         if is_leased:
-            lease.facts, lease.until_s = _facts(status), now + ATTR_LEASE_S
+            lease.facts, lease.until_s = facts_of(status), now + ATTR_LEASE_S
         return is_leased
 
     def record_attributes(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
-        slot = _slot_of(node)
+        slot = slot_of(node)
         return self.node_at(slot) == node.id and self.record(node, status, slot, now)
 
     def node_at(self, slot: Slot) -> int | None:
@@ -104,7 +109,7 @@ class AttrLeases:
 
     def left_s(self, node: Inode, now: float) -> float:
         """Seconds left on the lease for the attributes of `node`; 0 if there is none."""
-        lease = self._leases.get(_slot_of(node))
+        lease = self._leases.get(slot_of(node))
         return max(0.0, lease.until_s - now) if lease and lease.node is node and lease.facts else 0.0
 
     def has_any(self, slots: Iterable[Slot]) -> bool:
@@ -154,7 +159,7 @@ class AttrLeases:
             self._invalidations += self.expiry.message(directory, name, lease.node.id)
             self._invalidate_attributes(lease)
             return False
-        if _facts(status) != lease.facts:
+        if facts_of(status) != lease.facts:
             self._invalidate_attributes(lease)
         return True
 

@@ -2,7 +2,10 @@
 
 Compilers, shells and interpreters look up many missing names, as does any process that fills a directory. `make` and
 `git status` look up one file after another. Home grants a lease once recent lookups have cost about as much as building
-it will, so little is lost if no more follow. `now` is in monotonic seconds.
+it will, so little is lost if no more follow. On a standing connection more jobs will follow, so one missing name
+is enough for a small directory. Its leases carry no attributes, which would all have to be checked before each job.
+
+`now` is in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -25,11 +28,12 @@ from migrated.mfs.protocol.dir_leases import User, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.invalidation import Invalidator
 from migrated.mfs.server.socket_files import DIRECTORY as SOCKET_FILES
+from migrated.mfs.server.standing_leases import Leases
 
 _MISSES_MIN, _FILES_MIN = 4, 2
 _BYTES_PER_TRIP, _FILES_PER_TRIP = 4096, 8
@@ -37,7 +41,7 @@ _BYTES_PER_TRIP, _FILES_PER_TRIP = 4096, 8
 NAMES_MAX, FILES_MAX = 8192, 2048
 _DIRECTORY_BYTES_MAX: Final = 256 << 10
 _TALLIES_MAX: Final = 1024
-_LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F52010, 0x01021994})
+LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F52010, 0x01021994})
 """ext2 to ext4, XFS, btrfs, F2FS, tmpfs: their listings are complete, and only this kernel changes them."""
 _GET_FLAGS: Final = 0x80086601
 _UNLISTED_NAME_FLAGS: Final = 0x40000800  # FS_CASEFOLD_FL, FS_ENCRYPT_FL
@@ -56,6 +60,10 @@ class GrantOptions(Protocol):
         """How long the host's kernel may cache attributes."""
 
     @property
+    def standing(self) -> bool:
+        """Whether the connection is a standing one."""
+
+    @property
     def posix_acl(self) -> bool:
         """Whether the host's kernel checks access control lists."""
 
@@ -64,7 +72,7 @@ class GrantSession(Protocol):
     """What granting a directory lease uses of the `session.ServerSession` that owns it."""
 
     nodes: NodeTable
-    attr_leases: AttrLeases
+    attr_leases: Leases
     watch: Invalidator | None
     has_labels: bool
 
@@ -120,11 +128,17 @@ class DirLeaseGranter:
         tally = self._tally(directory, user, now)
         if not tally.has_names:
             tally.missing.add(name)
-            if _is_worthwhile(tally, directory, len(tally.missing), _MISSES_MIN):
+            if _is_worthwhile(
+                tally, directory, len(tally.missing), 0 if self._session.options.standing else _MISSES_MIN
+            ):
                 self._grant(directory, user, tally, now, may_have_files=False)
+        elif self._session.options.standing and name not in _UNLISTED:
+            self.table.is_missing(directory, name)
 
     def found(self, directory: Inode, user: User, now: float) -> None:
         """Count the lookup of a file that is new to the kernel, and grant a lease if that is worthwhile."""
+        if self._session.options.standing:
+            return
         tally = self._tally(directory, user, now)
         tally.found += 1
         is_due = (
@@ -155,7 +169,7 @@ class DirLeaseGranter:
         watch = self._session.watch
         return (watch is None or watch.enter(directory)) and fs_syscalls.file_system_type(
             directory.fd
-        ) in _LOCAL_FILE_SYSTEMS
+        ) in LOCAL_FILE_SYSTEMS
 
     def _tally(self, directory: Inode, user: User, now: float) -> _Tally:
         tally = self._tallies.get((directory.id, user))

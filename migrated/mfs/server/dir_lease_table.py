@@ -13,7 +13,7 @@ import select
 from typing import Final, NamedTuple
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.dir_leases import amendment, revocation
+from migrated.mfs.protocol.dir_leases import absence, amendment, revocation
 from migrated.mfs.protocol.inode import Inode
 
 MAX_DIR_LEASES: Final = 256
@@ -79,6 +79,13 @@ class DirLeaseTable:
     def tell(self, message: bytes) -> None:
         """Queue a message for the lease that was begun last. Call this before handling any further event."""
         self._messages += message
+
+    def is_missing(self, directory: Inode, name: bytes) -> None:
+        """Let the proxy answer for a listed name that has just been found missing. Call this before handling events."""
+        for given in self.given.values():
+            if given.directory == directory.id and name in given.asked_for:
+                given.asked_for.remove(name)
+                self._messages += absence(directory.id, name)
 
     def has_events(self) -> bool:
         """Whether inotify events are waiting."""

@@ -14,7 +14,15 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.kernel_features import FuseFeature, is_switched_off
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
-from migrated.mfs.protocol.fuse_init import InitChoice, agree, asks_for_tags, parse_init
+from migrated.mfs.protocol.fuse_init import (
+    HAS_COPIES,
+    KNOWS_STANDING,
+    InitChoice,
+    agree,
+    asks_for_tags,
+    offered_extensions,
+    parse_init,
+)
 from migrated.mfs.protocol.fuse_structs import (
     COPY_FILE_RANGE_IN,
     FORGET_IN,
@@ -37,7 +45,7 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
 )
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE
-from migrated.mfs.protocol.write_behind import done
+from migrated.mfs.protocol.write_behind import LATE_WRITES, done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
@@ -190,8 +198,9 @@ class ServedConnection:
     def late(self) -> bytes:
         """Messages outside the request cycle: invalidations and deferred replies. Send them after those of `take`."""
         watch, locks = self.session.watch, self.session.locks
-        late = bytearray(watch.take() if watch is not None else b"")
-        late += self.session.attr_leases.poll(time.monotonic())
+        if watch is not None:
+            watch.poll_leases()
+        late = bytearray(self.session.attr_leases.poll(time.monotonic()) if watch is None else watch.take())
         if self.session.xattr_queue or self.session.after_reply:
             self.session.report_missing_xattrs()
             late += self.session.after_reply
@@ -266,6 +275,12 @@ class ServedConnection:
             flags |= InitFlag.POSIX_ACL
         offer = parse_init(body)
         self.session.tags_devices = options.may_tag_devices and asks_for_tags(body)
+        if not offered_extensions(body) & HAS_COPIES:
+            self.session.offers = None
+        if options.standing:
+            if not offered_extensions(body) & KNOWS_STANDING:
+                raise OSError(errno.EPROTO, "the host's proxy cannot serve a standing connection")
+            self.session.after_reply += notification(LATE_WRITES)
         for feature, flag in _OPTIONAL.items():
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)

@@ -18,19 +18,18 @@ from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS,
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server.attr_leases import AttrLeases
+from migrated.mfs.server.attr_leases import MISSING
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
+from migrated.mfs.server.standing_leases import Leases, StandingLeases
 
 MAX_DIRECTORIES: Final = 8192
 MAX_CHANGED_FILES: Final = 4096
 """Limit on the files remembered as changed since the last lock, whose cached pages the next lock drops."""
 _RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
 _RENAMED_MAX: Final = 64
-_MISSING: Final = (1 << 64) - 1
-"""The node id recorded for a missing name. No real node has it."""
 
 
-def watch(believed_s: float, promises: AttrLeases) -> Invalidator | None:
+def watch(believed_s: float, promises: Leases) -> Invalidator | None:
     """Create an Invalidator, or return None if the user has reached the limit on inotify instances."""
     try:
         return Invalidator(believed_s, promises)
@@ -41,7 +40,7 @@ def watch(believed_s: float, promises: AttrLeases) -> Invalidator | None:
 class Invalidator:
     """The invalidations of one connection. `believed_s` is the cache timeout of entries without an attribute lease."""
 
-    def __init__(self, believed_s: float, promises: AttrLeases) -> None:
+    def __init__(self, believed_s: float, promises: Leases) -> None:
         self.fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
         self._cache_s = believed_s
         self._attr_leases = promises
@@ -72,7 +71,18 @@ class Invalidator:
         """Handle the home shim's request to flush invalidations."""
         question = order.question()
         self.poll()
+        if isinstance(self._attr_leases, StandingLeases):
+            if order.takes_check():
+                self._attr_leases.check(time.monotonic())
+            self.poll_leases()
         self._invalidations += order.answer(question)
+
+    def poll_leases(self) -> None:
+        """Queue the invalidations that the attribute leases have, so that the next flush waits for them too."""
+        if invalidations := self._attr_leases.poll(time.monotonic()):
+            self._invalidations += invalidations
+            if self.order is not None:
+                self.order.has_taken(is_news=True)
 
     def record(self, node: Inode) -> None:
         """Record that `node` has just been sent to the kernel, and watch its directory."""
@@ -104,7 +114,7 @@ class Invalidator:
             self._add(directory)
             return False  # the name may have appeared before the watch was added
         self._rotate()
-        self._sent[directory.id, name] = _MISSING
+        self._sent[directory.id, name] = MISSING
         return self._watched[directory.id]
 
     def record_prefetched(self, node: Inode, held_s: float) -> None:
@@ -122,6 +132,15 @@ class Invalidator:
         self._written.add(node_id)
         self._mark_changed(node_id)
 
+    def skip_own_writes(self, node_id: int) -> None:
+        """Call this before reading the attributes of a file for a reply.
+
+        Otherwise the events of the guest's writes would become an invalidation right after that reply. The kernel may
+        then ignore the reply, and read from pages that are out of date.
+        """
+        if node_id in self._written:
+            self.poll(node_id)
+
     def poll(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
         """Turn pending inotify events into invalidations.
 
@@ -129,6 +148,7 @@ class Invalidator:
         """
         self._rotate()
         known, is_amended = len(self._invalidations), False
+        stale: set[int] = set()
         if self.order is not None:
             self.order.takes_events()
         for number, mask, name in fs_syscalls.inotify_events(self.fd):
@@ -146,13 +166,13 @@ class Invalidator:
             if mask & MODIFY:
                 self._mark_changed(node_id)
             if mask & (MOVED | CREATE | DELETE):
-                self._invalidations += invalidate_attributes(directory)
+                stale.add(directory)
                 if node_id is not None:
-                    self._invalidations += self._attr_leases.expiry.message(
-                        directory, name, node_id
-                    ) + invalidate_attributes(node_id)
+                    self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
+                    stale.add(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
-                self._invalidations += invalidate_attributes(node_id)
+                stale.add(node_id)
+        self._invalidations += b"".join(map(invalidate_attributes, stale))
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
 

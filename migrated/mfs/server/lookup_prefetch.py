@@ -51,7 +51,7 @@ def prefetch_paths(session: ServerSession, paths: Iterable[str]) -> None:
     def prefetch(node_id: int, name: bytes, error: int, answer: bytes) -> None:
         session.after_reply += prefetch_message(node_id, name, error, answer, HELD_S)
 
-    prefetch(ROOT_ID, ATTRIBUTES, 0, session.attr_out(os.stat(root.fd)))
+    prefetch(ROOT_ID, ATTRIBUTES, 0, session.passing_attr_out(root))
     prefetch(ROOT_ID, INNER_ROOT.encode(), 0, session.entry(*nodes.again(root)))
     resolved: dict[tuple[int, bytes], Inode | None] = {}
     for path in list(paths)[:_PATHS_MAX]:
@@ -83,7 +83,7 @@ def prefetch_directory(session: ServerSession, node_id: int) -> None:
     node = session.nodes.known(node_id)
     if node is not None and node.fd >= 0:
         session.directory_prefetch_budget -= 1
-        session.ahead += prefetch_message(node_id, ATTRIBUTES, 0, session.attr_out(os.stat(node.fd)), TOUCHED_S)
+        session.ahead += prefetch_message(node_id, ATTRIBUTES, 0, session.passing_attr_out(node), TOUCHED_S)
 
 
 def prefetch_end(session: ServerSession, node_id: int, handle: int, offset: int) -> None:

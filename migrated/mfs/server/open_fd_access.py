@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
+from migrated.mfs.protocol.content_digests import TABLE_NAME
 from migrated.probe.fds import open_flags
 
 _PATH_FLAGS = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -152,7 +153,7 @@ def _served(server: int) -> list[Use]:
             flags = open_flags(server, number)
             if not flags & os.O_PATH and stat.S_ISREG(os.stat(link).st_mode):
                 found.append(Use(os.readlink(link), link, flags & os.O_ACCMODE))
-    return found
+    return [use for use in found if TABLE_NAME not in use.path]  # that is the server's own, and no guest may have it
 
 
 def _refused(root: int, uses: list[Use], uid: int, gid: int, groups: tuple[int, ...]) -> list[Use]:

@@ -38,6 +38,8 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = GETATTR_IN.unpack(body)
     file = session.files.get(args.fh) if args.flags & GETATTR_FH else None
     node = session.nodes.known(header.nodeid)
+    if session.watch is not None:
+        session.watch.skip_own_writes(header.nodeid)
     answer = session.attr_out(session.nodes.status(header.nodeid) if file is None else os.stat(file.fd), node)
     if node is not None:
         session.track(node)
@@ -68,7 +70,7 @@ def setattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         if session.tags_devices and device == node.key[0]:  # CRIU restores the time that it saw on another host
             atime = plain_s, atime[1]
         fs_syscalls.utimens(path, atime, mtime)
-    return session.attr_out(os.stat(node.fd))
+    return session.passing_attr_out(node)
 
 
 def _times(args: SetattrIn) -> tuple[tuple[int, int], tuple[int, int]]:

@@ -18,7 +18,7 @@ from migrated.mfs.protocol.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenRe
 from migrated.mfs.protocol.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
+from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
 from migrated.mfs.server.lookup_prefetch import prefetch_end
 from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, DirectoryListing, PrefetchedListing
 from migrated.mfs.server.readdirplus import look_up_all
@@ -62,6 +62,9 @@ def _caching(session: ServerSession, node: Inode) -> int:
     if node.listed[0] == status.st_ctime_ns and now < node.listed[1]:
         return OpenReply.KEEP_CACHE | OpenReply.CACHE_DIR
     is_lasting = session.attr_leases.are_enabled and is_settled(status)
+    if session.options.standing and not is_lasting:
+        node.listed = 0, 0.0
+        return 0
     node.listed = status.st_ctime_ns, now + (ATTR_LEASE_S if is_lasting else session.options.attr_timeout_s)
     return OpenReply.CACHE_DIR
 
@@ -91,7 +94,8 @@ def readdir(session: ServerSession, header: Header, body: memoryview) -> bytes:
 def readdirplus(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args, directory = _parse_read(session, body)
     parent, walk = session.nodes.get(directory.node.id), session.walk
-    may_promise = session.may_lease(parent)
+    # Every lease of a standing connection is checked before each job, and few of a listing's would be used.
+    may_promise = session.may_lease(parent) and not session.options.standing
     if session.watch is not None:
         session.watch.enter(parent)
     if args.offset == 0 and (made := walk.enters(parent, args.size, time.monotonic(), may_promise=may_promise)):
@@ -111,7 +115,7 @@ def readdirplus(session: ServerSession, header: Header, body: memoryview) -> byt
         parent.listed = parent.listed[0], min(parent.listed[1], time.monotonic() + believed_s)
     if len(directory.inner) < GUESSES_MAX:
         directory.inner += [node for node in listing.nodes if node.kind == DIRECTORY]
-    if is_end:
+    if is_end and not session.options.standing:
         walk.leaves(parent, directory.inner)
         directory.inner = []
     return listing.body
@@ -121,7 +125,8 @@ def prefetch_listing(session: ServerSession) -> None:
     """Prefetch the listing that a tree walk will ask for next (see readdir_prefetch). Blocks to read the directory."""
     walk, node_id = session.walk, session.walk.next
     walk.next = None
-    if node_id is None:
+    leases = session.attr_leases
+    if node_id is None or not isinstance(leases, AttrLeases):
         return
     try:
         parent = session.nodes.get(node_id)
@@ -136,7 +141,7 @@ def prefetch_listing(session: ServerSession) -> None:
     except OSError:  # the real request will report the error
         return
     # An existing attribute lease must match what the kernel last saw, and it may never see this listing.
-    if not session.attr_leases.has_any([(node_id, entry[3]) for entry in entries]):
+    if not leases.has_any([(node_id, entry[3]) for entry in entries]):
         now = time.monotonic()
         listing = look_up_all(session, parent, entries, may_promise=may_promise)
         _expect_xattr_requests(session, listing)

@@ -13,6 +13,7 @@ import time
 from typing import Final
 
 from migrated.linux import fs_syscalls
+from migrated.mfs.protocol import open_leases
 from migrated.mfs.protocol.fuse_constants import (
     FMODE_EXEC,
     FSYNC_FDATASYNC,
@@ -87,19 +88,28 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
         session.locks.opened(file)
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
         file.log = common
-    if flags & os.O_ACCMODE == os.O_RDONLY and not node.handles:
-        _push_contents(session, fd, node)
-    elif flags & os.O_ACCMODE != os.O_RDONLY and session.credits is not None:
-        session.ahead += session.credits.of(handle, file, time.monotonic())
+    status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
+    keeps_pages = session.options.keep_cache and (standing is None or standing.keeps_pages(node, status, now))
+    if flags & os.O_ACCMODE != os.O_RDONLY:
+        if session.credits is not None:
+            session.ahead += session.credits.of(handle, file, now)
+    elif not node.handles and (keeps_pages or standing is None):
+        _push_contents(session, fd, node, status)
+    if session.offers is not None:
+        is_large = status.st_size > PUSH_MAX_BYTES
+        session.ahead += session.offers.offer(fd, node, status) if is_large else session.offers.withdrawal(status)
     node.handles += 1
     node.used_fd = fd
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
         session.track(node)  # the kernel is about to ask for its capabilities
-    how = OpenReply.KEEP_CACHE if session.options.keep_cache else 0
+    how = OpenReply.KEEP_CACHE if keeps_pages else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors and session.locks is None:
         how |= OpenReply.NOFLUSH  # otherwise any close of the file releases its owner's record locks
     if _bypasses_cache(session, file, flags):
         how |= OpenReply.DIRECT_IO
+    elif keeps_pages and standing is not None and standing.grants_lease(fd, node, status, flags, len(session.files)):
+        lease, handle = open_leases.grant(node.id, handle, how)
+        session.ahead += lease
     return OPEN_OUT.pack(handle, how, 0)
 
 
@@ -121,12 +131,11 @@ def _bypasses_cache(session: ServerSession, file: ServedFile, flags: int) -> boo
     return bypasses
 
 
-def _push_contents(session: ServerSession, fd: int, node: Inode) -> None:
+def _push_contents(session: ServerSession, fd: int, node: Inode, status: os.stat_result) -> None:
     """Push a small file's contents into the host's page cache before the OPEN reply, since a read usually follows.
 
     The guest must not have the file open already: the kernel could block on a pending read and deadlock.
     """
-    status = os.fstat(fd)
     version = status.st_mtime_ns, status.st_size
     if version == node.sent or not 0 < status.st_size <= min(PUSH_MAX_BYTES, session.options.max_write):
         return

@@ -20,7 +20,7 @@ def getlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
 
 def setlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
     lock = _lock(body)
-    _locks(session).change(header.unique, session.file(lock.fh), lock, waits=header.opcode == Opcode.SETLKW)
+    _locks(session).change(header.unique, session.unshared_file(lock.fh), lock, waits=header.opcode == Opcode.SETLKW)
     raise AnsweredLater
 
 

@@ -45,8 +45,8 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
         for file in session.common.values() if name.endswith(DELETED.encode()) else ():
             if file.is_called(name):
                 return session.entry(*nodes.adopt_open(file.fd, parent, b""))
-        if session.watch is not None and session.remembers_missing(parent) and session.watch.awaits(parent, name):
-            return session.missing()
+        if missing := session.cached_as_missing(parent, name):
+            return missing
         if session.dir_leases is not None:
             session.dir_leases.missed(parent, (header.uid, header.gid), name, time.monotonic())
         raise

@@ -21,10 +21,12 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import Stream, pending
 from migrated.linux.syscalls import parent_death_signal, set_parent_death_signal
+from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.fuse_structs import WireError
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, message_length
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import ops_directories
+from migrated.mfs.server.content_offers import ContentOffers
 from migrated.mfs.server.dispatch import REQUESTS_AHEAD, ServedConnection
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
@@ -40,6 +42,9 @@ _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
 _NEW_OBJECTS_MAX: Final = 50_000
 """Allocations between garbage collections. It is high because nodes are long-lived and a listing creates a thousand."""
+_EVENTS_PAUSE_S: Final = 0.25
+"""After inotify has woken a standing server, it cannot do so again for this long. Otherwise every write of every job
+would wake the servers of all hosts. A flush, and a reply that could reveal a change, still read the events."""
 
 
 class ServeEnd(enum.Enum):
@@ -62,16 +67,19 @@ def serve(
     common: Sequence[SharedDescription] = (),
     old_events: InotifyBacklog | None = None,
     kernel_files: Sequence[int] = (),
+    digests: DigestTable | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
     The process permanently takes on the user and root of `view`, with /proc/self/fd as its working directory. `stream`
-    is blocking and stays open. Raises OSError or MosixError if the export cannot be entered.
+    is blocking and stays open. Raises OSError or MosixError if the export cannot be entered, or a standing server
+    gets no inotify instance.
 
     * `before_change` is called before each request that can modify anything at home.
     * `grants` are files that the user may open despite their permissions.
     * `locks` holds the guest's locks; None leaves locking to the host's kernel.
     * `kernel_files` are open files of sysfs or a cgroup, to be served in KERNEL_DIRECTORY.
+    * `digests` lets the host read equal system files from its own disk (see content_offers).
     * For `socket_files`, `news`, `common` and `old_events`, see the modules socket_files, invalidation_order,
       shared_descriptions and inotify_backlog.
     """
@@ -99,6 +107,8 @@ def serve(
     session.add_kernel_files(kernel_files)
     if grants is not None:
         session.nodes.grants = grants
+    if digests is not None:
+        session.offers = ContentOffers(digests)
     if old_events is not None:
         session.inotify_log.old = old_events
     if socket_files is not None:
@@ -116,7 +126,7 @@ def _loop(stream: Stream, connection: ServedConnection, heartbeat: Heartbeat) ->
     lock = heartbeat.stream_lock
     window = buffer(REQUESTS_AHEAD * connection.max_message)
     filled = 0
-    poller = _poller(stream, connection.session)
+    poller = _Poller(stream, connection.session)
     try:
         while True:
             while late := connection.late():
@@ -167,6 +177,28 @@ def _loop(stream: Stream, connection: ServedConnection, heartbeat: Heartbeat) ->
         return ServeEnd.GUEST_GONE
 
 
+class _Poller:
+    """Waits for the stream and for the session's other descriptors."""
+
+    def __init__(self, stream: Stream, session: ServerSession) -> None:
+        self._poller = _poller(stream, session)
+        self._pausing_fd = session.watch.fd if session.watch is not None and session.options.standing else -1
+        self._paused_until_s = 0.0
+
+    def poll(self, timeout_s: float | None) -> list[tuple[int, int]]:
+        if self._paused_until_s:
+            if (left_s := self._paused_until_s - time.monotonic()) > 0:
+                timeout_s = left_s if timeout_s is None else min(timeout_s, left_s)
+            else:
+                self._paused_until_s = 0.0
+                self._poller.register(self._pausing_fd, select.POLLIN)
+        events = self._poller.poll(timeout_s and timeout_s * 1e3 + 1)
+        if (self._pausing_fd, select.POLLIN) in events:
+            self._paused_until_s = time.monotonic() + _EVENTS_PAUSE_S
+            self._poller.unregister(self._pausing_fd)
+        return events
+
+
 def _poller(stream: Stream, session: ServerSession) -> select.poll:
     watch, locks, socket_files = session.watch, session.locks, session.socket_files
     poller = select.poll()
@@ -184,7 +216,7 @@ def _poller(stream: Stream, session: ServerSession) -> select.poll:
     return poller
 
 
-def _receive_request(stream: Stream, connection: ServedConnection, poller: select.poll, room: memoryview) -> int:
+def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poller, room: memoryview) -> int:
     """Receive the next bytes; 0 at the end. Meanwhile, send invalidations, deferred replies and heartbeats."""
     watch, locks, socket_files = connection.session.watch, connection.session.locks, connection.session.socket_files
     interval_s, rosters = connection.session.options.heartbeat_s, connection.session.dir_leases
@@ -196,7 +228,7 @@ def _receive_request(stream: Stream, connection: ServedConnection, poller: selec
         timeout_s = connection.session.attr_leases.wait_s(time.monotonic())
         if waits_s:
             timeout_s = min(one for one in (*waits_s, timeout_s) if one is not None)
-        events = poller.poll(None if timeout_s is None else timeout_s * 1e3 + 1)
+        events = poller.poll(timeout_s)
         if events == [(stream_fd, select.POLLIN)] and not waits_s:
             break
         ready = dict(events)

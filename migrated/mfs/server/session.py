@@ -22,7 +22,9 @@ from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, Slot
+from migrated.mfs.protocol.open_leases import leased_handle
+from migrated.mfs.server.attr_leases import AttrLeases, Slot
+from migrated.mfs.server.content_offers import ContentOffers
 from migrated.mfs.server.dir_lease_grant import DirLeaseGranter
 from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
@@ -33,6 +35,8 @@ from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.readdir_prefetch import TreeWalk
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
+from migrated.mfs.server.standing_leases import Leases, StandingLeases
+from migrated.mfs.server.standing_opens import StandingOpens
 from migrated.mfs.server.write_credits import Credits
 
 if TYPE_CHECKING:
@@ -67,6 +71,7 @@ class ServerOptions:
     * foretold: paths to prefetch (see lookup_prefetch).
     * ahead: allow write-behind, and closes without a round trip (see local_close).
     * may_tag_devices: report each file's device if the proxy asks for that (see core/devices.py).
+    * standing: jobs keep starting on this connection (see standing_leases). It needs `watch`.
     """
 
     entry_timeout_s: float = 1.0
@@ -86,6 +91,7 @@ class ServerOptions:
     foretold: tuple[str, ...] = ()
     ahead: bool = False
     may_tag_devices: bool = False
+    standing: bool = False
 
 
 class OpenDirectory:
@@ -130,14 +136,21 @@ class ServerSession:
         self.impersonator = asker
         self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
         self.has_labels = keeps_labels(self.nodes.root)
-        self.attr_leases = AttrLeases(self.nodes, min(options.entry_timeout_s, options.attr_timeout_s))
+        period_s = min(options.entry_timeout_s, options.attr_timeout_s)
+        self.standing_leases = StandingLeases(self.nodes, period_s) if options.standing else None
+        self.standing_opens = None if self.standing_leases is None else StandingOpens(self.standing_leases)
+        self.attr_leases: Leases = self.standing_leases or AttrLeases(self.nodes, period_s)
         believed_s = max(options.entry_timeout_s, options.attr_timeout_s)
         self.watch = watch(believed_s, self.attr_leases) if options.watch else None
-        kept_s = min(options.entry_timeout_s, options.attr_timeout_s) / 2
+        if options.standing and self.watch is None:
+            raise OSError(errno.EMFILE, "a standing file server needs inotify; raise fs.inotify.max_user_instances")
+        self.offers: ContentOffers | None = None
+        kept_s = period_s / 2
         self.walk = TreeWalk(self.nodes, kept_s)
         keeper = None
         if kept_s and self.watch is not None:
-            keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, kept_s, owns_fd=False)
+            held_s = self.attr_leases.held_s if options.standing else kept_s
+            keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, held_s, owns_fd=False)
         elif kept_s and asker is not None:
             keeper = multi_user_table(kept_s)
         self.dir_leases = None if keeper is None else DirLeaseGranter(self, keeper)
@@ -204,10 +217,18 @@ class ServerSession:
 
     def file(self, handle: int) -> ServedFile:
         """Return the open file with this handle. Raises OSError EBADF if there is none."""
-        file = self.files.get(handle)
+        file = self.files.get(handle) or self.files.get(leased_handle(handle))
         if file is None:
             raise OSError(errno.EBADF, "unknown file handle")
         return file
+
+    def unshared_file(self, handle: int) -> ServedFile:
+        """Like `file`, but a handle that is derived from an open lease gets its own, until it is released."""
+        if handle not in self.files:
+            leased = self.file(handle)
+            self.files[handle] = ServedFile(os.dup(leased.fd), leased.node)
+            leased.node.handles += 1
+        return self.files[handle]
 
     def directory(self, handle: int) -> OpenDirectory:
         """Return the open directory with this handle. Raises OSError EBADF if there is none."""
@@ -255,6 +276,8 @@ class ServerSession:
 
     def attributes(self, st: os.stat_result) -> tuple[int, ...]:
         """Convert a stat result to the fields of a FUSE `Attr`, as the guest is to see them."""
+        if self.offers is not None:
+            self.ahead += self.offers.withdrawal(st)
         mode, ino, device, links, uid, gid, size, atime_s, _, ctime_s = st
         mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)
@@ -295,7 +318,7 @@ class ServerSession:
         else:
             entry, attr = self._entry, self._attr
         if self.attr_leases.record(node, st, slot, time.monotonic()):
-            entry = attr = ATTR_LEASE_S, 0
+            entry = attr = self.attr_leases.held_s, 0
         # The kernel checks no ACL for a file's owner.
         is_checked = node.kind == DIRECTORY or st.st_uid != self.user
         self.track(node, with_lacking=is_checked)
@@ -317,6 +340,16 @@ class ServerSession:
     def missing(self) -> bytes:
         """Build the LOOKUP reply that makes the kernel cache a name as missing."""
         return pack_entry(0, 0, self._entry[0], 0, self._entry[1], *(0,) * 17)
+
+    def cached_as_missing(self, directory: Inode, name: bytes) -> bytes:
+        """Record a failed lookup. Returns the reply that makes the kernel cache it, or empty if it must not."""
+        if self.watch is None or not self.remembers_missing(directory):
+            return b""
+        if self.standing_leases is None:
+            return self.missing() if self.watch.awaits(directory, name) else b""
+        if self.watch.enter(directory) and self.standing_leases.record_missing(directory, name, time.monotonic()):
+            return pack_entry(0, 0, self.standing_leases.held_s, *(0,) * 19)
+        return b""
 
     def track(self, node: Inode, *, with_lacking: bool = True) -> None:
         """Track `node` for invalidation because it is in the current reply, and report which xattrs it lacks."""
@@ -350,10 +383,17 @@ class ServerSession:
         """How long the kernel may cache what it is sent about `node` now."""
         return max(self.options.attr_timeout_s, self.attr_leases.left_s(node, time.monotonic()))
 
+    def passing_attr_out(self, node: Inode) -> bytes:
+        """Like `attr_out` for the open `node`, without a lease."""
+        status = os.stat(node.fd)
+        if self.standing_leases is not None:
+            self.standing_leases.record_unleased(node, status)
+        return self.attr_out(status)
+
     def attr_out(self, st: os.stat_result, node: Inode | None = None) -> bytes:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
         is_leased = node is not None and self.attr_leases.record_attributes(node, st, time.monotonic())
-        return pack_attr_out(*((ATTR_LEASE_S, 0) if is_leased else self._attr), *self.attributes(st))
+        return pack_attr_out(*((self.attr_leases.held_s, 0) if is_leased else self._attr), *self.attributes(st))
 
 
 class AnsweredLater(Exception):

@@ -1,0 +1,48 @@
+"""Tells the proxy the digests of large system files, so that it can read equal files from the host's disk.
+
+A digest is withdrawn before any reply that could show the host's kernel a newer state of the file.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from migrated.mfs.protocol.content_digests import SYSTEM_TREE, DigestTable, content_message, is_system_file
+from migrated.mfs.protocol.inode import Inode, Key
+
+MAX_OFFERS: Final = 4096
+
+
+class ContentOffers:
+    """The digests that one proxy has been told. The working directory must be /proc/self/fd."""
+
+    def __init__(self, table: DigestTable) -> None:
+        self._table = table
+        self._offered: dict[Key, tuple[int, int]] = {}  # node id and ctime
+
+    def offer(self, fd: int, node: Inode, status: os.stat_result) -> bytes:
+        """The messages to send before the reply to an open of `fd`. May block to read the whole file."""
+        if self._offered.get(node.key) == (node.id, status.st_ctime_ns):
+            return b""
+        withdrawal = self._withdraw(node.key)
+        if not is_system_file(status) or len(self._offered) >= MAX_OFFERS:
+            return withdrawal
+        try:
+            path = os.readlink(str(fd))
+            digest = self._table.digest(fd, status) if path.startswith(f"{SYSTEM_TREE}/") else b""
+        except OSError:  # the guest's own read will get the error, if it is the file's
+            return withdrawal
+        if not digest:
+            return withdrawal
+        self._offered[node.key] = node.id, status.st_ctime_ns
+        return withdrawal + content_message(node.id, status.st_size, digest, os.fsencode(path))
+
+    def withdrawal(self, status: os.stat_result) -> bytes:
+        """The message to send before a reply that rests on `status`. Empty unless an offered file has changed."""
+        offered = self._offered.get(key := (status.st_dev, status.st_ino))
+        return b"" if offered is None or offered[1] == status.st_ctime_ns else self._withdraw(key)
+
+    def _withdraw(self, key: Key) -> bytes:
+        offered = self._offered.pop(key, None)
+        return b"" if offered is None else content_message(offered[0])

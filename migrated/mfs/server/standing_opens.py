@@ -1,0 +1,50 @@
+"""Opening a file on a standing connection: whether its cached pages are still valid, and open leases.
+
+The host's kernel drops a file's pages when it sees another size or mtime. That misses a change after which both were
+restored, so the server compares the ctime at each open. `now` is in monotonic seconds.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.open_leases import is_leasable
+from migrated.mfs.server.attr_leases import is_settled
+from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
+from migrated.mfs.server.standing_leases import StandingLeases
+
+MAX_OPEN_FILES: Final = 2048
+"""No open lease is granted while the server has this many files open."""
+_DROPPING_S: Final = 0.1
+"""The pages are dropped by the process that opens the file, which another process can overtake for this long."""
+_NEVER_OPENED, _UNSETTLED = 0, -1
+
+
+class StandingOpens:
+    """Decides about the opens of one connection. `leases` checks the files that have an open lease."""
+
+    def __init__(self, leases: StandingLeases) -> None:
+        self._leases = leases
+
+    def keeps_pages(self, node: Inode, status: os.stat_result, now: float) -> bool:
+        """Record an open of the file, and return whether the host's kernel may keep the pages that it has."""
+        ctime_ns, valid_from_s = node.pages
+        if ctime_ns not in (_NEVER_OPENED, status.st_ctime_ns):
+            valid_from_s = now + _DROPPING_S
+        node.pages = status.st_ctime_ns if is_settled(status) else _UNSETTLED, valid_from_s
+        return now >= valid_from_s
+
+    def grants_lease(self, fd: int, node: Inode, status: os.stat_result, flags: int, open_files: int) -> bool:
+        """Whether the file, just opened as `fd`, gets an open lease.
+
+        One on a network file system does not: an open checks it for changes, and an open file cannot be deleted there.
+        """
+        return (
+            is_leasable(flags)
+            and open_files < MAX_OPEN_FILES
+            and fs_syscalls.file_system_type(fd) in LOCAL_FILE_SYSTEMS
+            and self._leases.record_open(node, status)
+        )

@@ -1,0 +1,295 @@
+"""A standing connection: a new job sees all that has happened at home, and home all that a job has done."""
+
+import contextlib
+import fcntl
+import mmap
+import os
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.server import standing_leases
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.session import ServerOptions
+from omlab.kernel import MS_SHARED
+from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, eventually, in_lab, mounted
+from tests.support.mfs_script import Script, picture
+
+pytestmark = [pytest.mark.root, pytest.mark.fuse]
+STANDING = ServerOptions(watch=True, ahead=True, standing=True)
+SETTLED_S = 1.1
+
+
+def standing(**more: object) -> contextlib.AbstractContextManager[Lab]:
+    return mounted(options=STANDING, locks=Locks(), **more)
+
+
+@contextlib.contextmanager
+def without_home(lab: Lab) -> Iterator[None]:
+    """Fails if a request in here needs home."""
+    os.kill(lab.server_pid, signal.SIGSTOP)
+    rescue = threading.Timer(15, os.kill, (lab.server_pid, signal.SIGCONT))
+    rescue.start()
+    yield
+    assert rescue.is_alive(), "a request has waited for home"
+    rescue.cancel()
+    os.kill(lab.server_pid, signal.SIGCONT)
+
+
+def overwrite(path: Path, data: bytes = b"new", mode: str = "r+b") -> None:
+    with open(path, mode) as file:
+        file.write(data)
+
+
+def renamed_over(path: Path) -> None:
+    path.with_name("draft").write_bytes(b"new")
+    path.with_name("draft").rename(path)
+
+
+def directory_replaced(path: Path) -> None:
+    path.parent.rename(f"{path.parent}.old")
+    path.parent.mkdir()
+    path.write_bytes(b"new")
+
+
+def same_size_and_mtime(path: Path) -> None:
+    before = path.stat()
+    overwrite(path)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def through_a_mapping(path: Path) -> None:
+    with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[:] = b"new"
+
+
+def elsewhere(path: Path) -> Path:
+    """Another name for the file, in a directory that the host has never seen."""
+    (link := HOME / "links" / path.parent.name).hardlink_to(path)
+    return link
+
+
+def mounted_over(path: Path) -> None:
+    fs_syscalls.mount("none", str(path.parent), "tmpfs", 0, "")
+    path.write_bytes(b"new")
+
+
+CHANGES: dict[str, Callable[[Path], object]] = {
+    "rewritten": lambda path: path.write_bytes(b"new"),
+    "appended": lambda path: overwrite(path, b"more", "ab"),
+    "renamed over": renamed_over,
+    "removed": Path.unlink,
+    "created": lambda path: path.with_name("missing").write_bytes(b"new"),
+    "directory replaced": directory_replaced,
+    "through a mapping": through_a_mapping,
+    "same size and mtime": same_size_and_mtime,
+    "through a link elsewhere": lambda path: overwrite(elsewhere(path), b"longer"),
+    "same size and mtime, through a link elsewhere": lambda path: same_size_and_mtime(elsewhere(path)),
+    "mode, through a link elsewhere": lambda path: elsewhere(path).chmod(0o664),
+    "mounted over": mounted_over,
+}
+
+
+def view(directory: Path) -> list[object]:
+    """What a job finds in the directory. It asks for the attributes first, before an open could refresh them."""
+    found: list[object] = []
+    for path in (directory / "file", directory / "missing"):
+        try:
+            status = path.stat()
+            found += status.st_size, status.st_mtime_ns, status.st_mode, status.st_nlink, path.read_bytes()
+        except FileNotFoundError:
+            found.append(None)
+    return [*found, sorted(os.listdir(directory))]
+
+
+@pytest.mark.parametrize("files", ["settled", "just written", "beyond the limit", "of the system"])
+def test_a_job_sees_every_earlier_change_at_home(tmp_path: Path, files: str) -> None:
+    def work() -> None:
+        if files == "beyond the limit":
+            standing_leases.MAX_NAMES = 2  # type: ignore[misc]
+        fs_syscalls.mount("none", str(HOME), None, MS_SHARED)
+        (HOME / "links").mkdir()
+        for name in CHANGES:
+            (HOME / name).mkdir()
+            (HOME / name / "file").write_bytes(b"old")
+            if files == "of the system":  # the host's kernel caches the names that are missing there
+                os.utime(HOME / name, (0, 0))
+        time.sleep(0 if files == "just written" else SETTLED_S)
+        with standing(user=USER if files == "of the system" else 0) as lab:
+            for name, change in CHANGES.items():
+                for _ in range(4):
+                    lab.before_job()
+                    before = view(AWAY / name)
+                change(HOME / name / "file")
+                lab.before_job()
+                assert view(AWAY / name) == view(HOME / name) != before, name
+
+    in_lab(tmp_path, work)
+
+
+def test_a_name_that_comes_and_goes_is_seen_as_it_is(tmp_path: Path) -> None:
+    def work() -> None:
+        (HOME / "NAME").touch()
+        with standing() as lab:
+            for root in (HOME, AWAY, HOME):
+                for exists in (True, False):
+                    (root / "name").touch() if exists else (root / "name").unlink()
+                    lab.before_job()
+                    assert [(AWAY / name).exists() for name in ("name", "name", "NAME")] == [exists, exists, True]
+
+    in_lab(tmp_path, work)
+
+
+def test_home_sees_all_that_a_job_has_done(tmp_path: Path) -> None:
+    def job(data: bytes) -> None:
+        shutil.copy("/bin/true", AWAY / "program")
+        os.write(os.open(AWAY / "left open", os.O_CREAT | os.O_TRUNC | os.O_WRONLY), data)
+        fd = os.open(AWAY / "mapped", os.O_CREAT | os.O_RDWR)
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        os.ftruncate(fd, len(data))
+        memory = mmap.mmap(fd, 0)
+        memory[:] = data
+        os._exit(0)
+
+    def work() -> None:
+        with standing() as lab:
+            for size in range(1, 400_000, 20_000):
+                data = os.urandom(size)
+                if not (pid := os.fork()):
+                    job(data)
+                assert os.waitpid(pid, 0)[1] == 0
+                lab.after_job()
+                with open(HOME / "mapped", "rb") as mapped:
+                    fcntl.flock(mapped, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    assert mapped.read() == (HOME / "left open").read_bytes() == data
+                subprocess.run([HOME / "program"], check=True)
+
+    in_lab(tmp_path, work)
+
+
+def test_a_late_write_reaches_home_when_asked_for_and_by_itself(tmp_path: Path) -> None:
+    def work() -> None:
+        with standing() as lab, open(AWAY / "log", "wb", buffering=0) as log:
+            log.write(b"one")
+            lab.after_job()
+            assert (HOME / "log").read_bytes() == b"one"
+            log.write(b"two")
+            eventually(lambda: (HOME / "log").read_bytes() == b"onetwo", "the write did not arrive")
+
+    in_lab(tmp_path, work)
+
+
+def test_a_warm_job_needs_no_answer_from_home(tmp_path: Path) -> None:
+    def job() -> None:
+        assert Path("header").read_bytes() == b"text"
+        assert not Path("missing").exists()
+
+    def work() -> None:
+        (HOME / "include").mkdir()
+        (HOME / "include/header").write_bytes(b"text")
+        time.sleep(SETTLED_S)
+        with standing() as lab:
+            os.chdir(AWAY / "include")
+            for _ in range(3):
+                job()
+                lab.before_job()
+            time.sleep(2.5 * STANDING.attr_timeout_s)
+            with without_home(lab):
+                job()
+            os.chdir("/")
+
+    in_lab(tmp_path, work)
+
+
+def test_opens_under_one_lease_lock_each_other_out_and_outlive_the_name(tmp_path: Path) -> None:
+    def work() -> None:
+        (HOME / "file").write_bytes(data := os.urandom(300_000))
+        (HOME / "file").read_bytes()
+        time.sleep(SETTLED_S)
+        with standing() as lab:
+            first, second, third = (os.open(AWAY / "file", os.O_RDONLY) for _ in range(3))
+            assert len(open_at_home(lab)) == 1
+            fcntl.flock(first, fcntl.LOCK_EX)
+            with pytest.raises(BlockingIOError):
+                fcntl.flock(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.close(first)
+            lab.after_job()
+            fcntl.flock(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            (HOME / "file").unlink()
+            lab.before_job()
+            assert os.fstat(third).st_nlink == 0
+            assert os.read(third, len(data)) == data
+            os.close(second)
+            os.close(third)
+            assert not (AWAY / "file").exists()
+            eventually(lambda: not open_at_home(lab), "home keeps the deleted file open")
+
+    in_lab(tmp_path, work)
+
+
+def open_at_home(lab: Lab) -> list[str]:
+    found = []
+    for link in Path(f"/proc/{lab.server_pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            found += [link.name] if os.readlink(link).startswith("/file") else []
+    return found
+
+
+def test_a_new_file_is_read_back_with_what_home_has_written_to_it(tmp_path: Path) -> None:
+    def work() -> None:
+        with standing() as lab:
+            for number in range(20):
+                with open(AWAY / str(number), "w+b", buffering=0) as file:
+                    os.pwrite(file.fileno(), b"away", 5000)
+                    assert os.pread(file.fileno(), 9000, 0) == bytes(5000) + b"away"
+                    if number % 2:
+                        lab.after_job()
+                    time.sleep(0.02)  # only the mtime tells the kernel that an open file has changed
+                    overwrite(HOME / str(number), b"home")
+                    lab.before_job()
+                    assert os.pread(file.fileno(), 9000, 0) == b"home" + bytes(4996) + b"away"
+                    assert os.fstat(file.fileno()).st_mtime_ns == (HOME / str(number)).stat().st_mtime_ns
+
+    in_lab(tmp_path, work)
+
+
+def test_the_cost_of_a_check_does_not_grow_with_the_tree(tmp_path: Path) -> None:
+    def work() -> None:
+        standing_leases.MAX_NAMES = 50  # type: ignore[misc]
+        for number in range(2000):
+            (HOME / str(number)).touch()
+        time.sleep(SETTLED_S)
+        with standing() as lab:
+
+            def check_ns() -> int:
+                before = int(Path(f"/proc/{lab.server_pid}/schedstat").read_text().split()[0])
+                lab.before_job()
+                time.sleep(0.02)
+                return int(Path(f"/proc/{lab.server_pid}/schedstat").read_text().split()[0]) - before
+
+            for number in range(2000):
+                (AWAY / str(number)).stat()
+            eventually(lambda: check_ns() < 1_500_000, "the check takes as long as 2000 calls of stat", 20)
+
+    in_lab(tmp_path, work)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_random_operations_have_the_results_of_a_local_disk(tmp_path: Path, seed: int) -> None:
+    def compare() -> None:
+        assert Script(seed).run(AWAY, 1500) == Script(seed).run(NATIVE, 1500)
+
+    def work() -> None:
+        with standing(user=USER) as lab:
+            as_user(USER, compare)
+            lab.after_job()
+            assert picture(HOME) == picture(NATIVE)
+
+    in_lab(tmp_path, work)
