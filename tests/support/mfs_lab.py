@@ -32,6 +32,7 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from tests.support.mfs_processes import fork_pump, fork_server
 
 HOME = Path("/mnt/home")
@@ -76,8 +77,9 @@ class Lab:
         view = view or Export(root=str(HOME), credentials=credentials)
         is_standing = options is not None and options.standing
         self.news = InvalidationOrder(DEADLINE_S) if is_standing else None
+        self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
-        self.server_pid = fork_server(at_home, view, options, locks, socket_files, self.news, run_dir)
+        self.server_pid = fork_server(at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited)
         at_home.close()
         fuse_fd = open_device()
         away.mkdir(exist_ok=True)

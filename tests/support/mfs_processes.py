@@ -26,6 +26,7 @@ from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.server.standing.inherited_files import InheritedFiles
 
 _STATUS: Final = {
     ProxyEndReason.UNMOUNTED: 0,
@@ -44,6 +45,7 @@ def fork_server(
     socket_files: socket.socket | None = None,
     news: InvalidationOrder | None = None,
     run_dir: Path | None = None,
+    inherited: InheritedFiles | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
 
@@ -53,10 +55,20 @@ def fork_server(
 
     def work() -> int:
         digests = None if run_dir is None else DigestTable(run_dir)
-        serve(stream, view, options, locks=locks, socket_files=socket_files, news=news, digests=digests)
+        serve(
+            stream,
+            view,
+            options,
+            locks=locks,
+            socket_files=socket_files,
+            news=news,
+            digests=digests,
+            inherited=inherited,
+        )
         return 0
 
     keep = [stream.fileno(), *([] if socket_files is None else [socket_files.fileno()])]
+    keep += () if inherited is None else inherited.for_server
     return _fork(keep + ([] if news is None else [news.asked, news.tell]), work)
 
 

@@ -15,8 +15,8 @@ class Inode:
     """
 
     __slots__ = (
-        "fd", "handles", "has_open_lease", "id", "is_read_cached", "is_uncached", "key", "kind", "listed", "name",
-        "pages", "parent", "refs", "sent", "told", "used", "used_fd",
+        "fd", "handles", "has_open_lease", "id", "is_inherited", "is_read_cached", "is_uncached", "key", "kind",
+        "listed", "name", "pages", "parent", "refs", "sent", "told", "used", "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
@@ -37,6 +37,7 @@ class Inode:
         self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached
         self.pages = (0, 0.0)  # ctime at the last open, and from when an open keeps the kernel's cached pages
         self.has_open_lease = False
+        self.is_inherited = False  # a second node for a file, see mfs/server/standing/inherited_files.py
 
     def is_like(self, status: os.stat_result) -> bool:
         """Whether `status` appears to describe this inode. Not certain, since inode numbers are reused."""

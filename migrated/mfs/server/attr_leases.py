@@ -65,9 +65,8 @@ class _Lease:
 class AttrLeases:
     """The attribute leases of one connection. A change is detected within `period_s`."""
 
-    held_s: Final = ATTR_LEASE_S
-
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
+        self.held_s = ATTR_LEASE_S
         self.are_enabled = 0 < period_s < ATTR_LEASE_S
         self.expiry = NameExpiry(nodes)
         self._nodes = nodes

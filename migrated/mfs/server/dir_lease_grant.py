@@ -27,13 +27,14 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.dir_leases import User, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
+from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.invalidation import Invalidator
 from migrated.mfs.server.socket_files import DIRECTORY as SOCKET_FILES
-from migrated.mfs.server.standing_leases import Leases
+from migrated.mfs.server.standing.leases import Leases
 
 _MISSES_MIN, _FILES_MIN = 4, 2
 _BYTES_PER_TRIP, _FILES_PER_TRIP = 4096, 8
@@ -45,7 +46,7 @@ LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F5201
 """ext2 to ext4, XFS, btrfs, F2FS, tmpfs: their listings are complete, and only this kernel changes them."""
 _GET_FLAGS: Final = 0x80086601
 _UNLISTED_NAME_FLAGS: Final = 0x40000800  # FS_CASEFOLD_FL, FS_ENCRYPT_FL
-_UNLISTED: Final = (b".", b"..", INNER_ROOT.encode(), KERNEL_DIRECTORY.encode(), SOCKET_FILES)
+_UNLISTED: Final = (b".", b"..", *map(str.encode, (INNER_ROOT, KERNEL_DIRECTORY, INHERITED_DIRECTORY)), SOCKET_FILES)
 
 
 class GrantOptions(Protocol):

@@ -40,6 +40,9 @@ class Flocks:
 
         Raises OSError, EAGAIN on a conflict. A failed conversion loses the lock, as it does in the kernel.
         """
+        if file.is_inherited:  # the lock belongs to all who share the description, and outlives the job
+            fcntl.flock(file.fd, _OPERATIONS[lock.type] | fcntl.LOCK_NB)
+            return
         fd, _ = self._held.pop(file, (-1, 0))
         if lock.type != NONE:
             fd = fd if fd >= 0 else self._open_again(file)

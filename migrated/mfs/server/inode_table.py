@@ -92,6 +92,10 @@ class NodeTable:
         """Whether the kernel knows the inode."""
         return (status.st_dev, status.st_ino) in self._by_key
 
+    def with_key(self, key: Key) -> Inode | None:
+        """The node by which the kernel knows the file with this device and inode number under its names."""
+        return self._by_key.get(key)
+
     def path(self, number: int) -> str:
         """Path of the inode itself (also when it is a symbolic link), relative to /proc/self/fd."""
         return str(self.get(number).fd)
@@ -183,6 +187,16 @@ class NodeTable:
         node.refs = _FOR_EVER
         self._next += 1
         self._by_id[node.id] = node
+        return node
+
+    def inherit(self, fd: int) -> Inode:
+        """Create a second node, without a name and with one reference, for the open file `fd`. Raises OSError."""
+        status = os.stat(fd)
+        key = status.st_dev, status.st_ino
+        node = Inode(self._next, os.open(str(fd), os.O_PATH | os.O_CLOEXEC), key, _REGULAR, None, b"")
+        node.is_inherited = True
+        self._next += 1
+        self._by_id[node.id] = self._open[node.id] = node
         return node
 
     def forget(self, number: int, count: int) -> None:

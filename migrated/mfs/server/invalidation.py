@@ -20,7 +20,7 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.attr_leases import MISSING
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
-from migrated.mfs.server.standing_leases import Leases, StandingLeases
+from migrated.mfs.server.standing.leases import Leases, StandingLeases
 
 MAX_DIRECTORIES: Final = 8192
 MAX_CHANGED_FILES: Final = 4096

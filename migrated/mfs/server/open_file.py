@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.server.shared_descriptions import SharedDescription
+from migrated.mfs.server.shared_descriptions import SharedOffset
 
 
 class ServedFile:
@@ -13,16 +13,17 @@ class ServedFile:
 
     `is_restored` means that the deputy may have it open too. `late_error` is the errno of a failed write-behind write.
     `log` is set if the offset is shared with processes at home (see shared_descriptions).
+    `is_inherited` means that `fd` is the very description that processes at home have (see inherited_files).
     """
 
-    __slots__ = ("fd", "is_restored", "late_error", "log", "node")
+    __slots__ = ("fd", "is_inherited", "is_restored", "late_error", "log", "node")
 
     def __init__(self, fd: int, node: Inode) -> None:
         self.fd = fd
         self.node = node
-        self.is_restored = False
+        self.is_restored = self.is_inherited = False
         self.late_error = 0
-        self.log: SharedDescription | None = None
+        self.log: SharedOffset | None = None
 
     def write(self, data: memoryview, offset: int, how: int) -> int:
         """Write `data` at `offset` with the os.RWF_* flags `how`, and return the byte count. Raises OSError.

@@ -44,12 +44,13 @@ from migrated.mfs.protocol.fuse_structs import (
     WireError,
     WriteIn,
 )
-from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, notification, pack_entry
+from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, notification, pack_entry
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
 from migrated.mfs.server.session import REGULAR, AnsweredLater, Operation, ServerSession, checked_name
+from migrated.mfs.server.standing.inherited_files import ServedInheritance
 
 _DROPPED: Final = (
     os.O_CREAT
@@ -91,8 +92,7 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
     keeps_pages = session.options.keep_cache and (standing is None or standing.keeps_pages(node, status, now))
     if flags & os.O_ACCMODE != os.O_RDONLY:
-        if session.credits is not None:
-            session.ahead += session.credits.of(handle, file, now)
+        _grant_credit(session, handle, file)
     elif not node.handles and (keeps_pages or standing is None):
         _push_contents(session, fd, node, status)
     if session.offers is not None:
@@ -157,6 +157,28 @@ def _open_kernel_file(session: ServerSession, node: Inode, flags: int) -> bytes:
     return OPEN_OUT.pack(handle, OpenReply.DIRECT_IO | OpenReply.NOFLUSH, 0)
 
 
+def _open_inherited(session: ServerSession, inherited: ServedInheritance, node: Inode, flags: int) -> bytes:
+    """Open a file that a job has inherited (see inherited_files)."""
+    handle, description = session.new_handle(), inherited.take(node)
+    fd = session.open_retrying(str(node.fd), flags) if description is None else description.fd
+    session.files[handle] = file = ServedFile(fd, node)
+    file.is_inherited = description is not None
+    if description is not None and description.next_offset is not None:
+        file.log = description
+    node.handles += 1
+    if flags & os.O_ACCMODE != os.O_RDONLY:
+        _grant_credit(session, handle, file)
+    return OPEN_OUT.pack(handle, OpenReply.DIRECT_IO, 0)
+
+
+def _grant_credit(session: ServerSession, handle: int, file: ServedFile) -> None:
+    """Allow write-behind for the next writes, unless the kernel has the file as a second inode that they make stale."""
+    if file.node.is_inherited and (named := session.nodes.with_key(file.node.key)) is not None:
+        session.ahead += invalidate_attributes(named.id)
+    elif session.credits is not None:
+        session.ahead += session.credits.of(handle, file, time.monotonic())
+
+
 def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = OPEN_IN.unpack(body)
     flags = _home_flags(session, args.flags)
@@ -164,6 +186,8 @@ def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     node = session.nodes.known(header.nodeid)
     if node is not None and node in session.kernel_files:
         return _open_kernel_file(session, node, flags)
+    if node is not None and node.is_inherited and session.inherited is not None:
+        return _open_inherited(session, session.inherited, node, flags)
     if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
         quickly = session.nodes.open_file(header.nodeid, flags)
         if quickly is not None:
@@ -302,8 +326,7 @@ def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
     written = file.write(data, args.offset, how)
     if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
-    if session.credits is not None:
-        session.ahead += session.credits.of(args.fh, file, time.monotonic())
+    _grant_credit(session, args.fh, file)
     return WRITE_OUT.pack(written)
 
 
@@ -322,8 +345,10 @@ def flush(session: ServerSession, header: Header, body: memoryview) -> bytes:
 
 
 def release(session: ServerSession, header: Header, body: memoryview) -> bytes:
-    file = session.files.pop(RELEASE_IN.unpack(body).fh, None)
+    file = session.files.pop(handle := RELEASE_IN.unpack(body).fh, None)
     if file is not None:
+        if session.credits is not None:
+            session.credits.closed(handle, file)
         if session.locks is not None:
             session.locks.released(file)
         os.close(file.fd)

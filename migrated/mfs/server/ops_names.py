@@ -14,6 +14,7 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKNOD_IN, RENAME2_IN, RENAME_IN, Header
 from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at
+from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
 from migrated.mfs.server.lookup_prefetch import prefetch_target
 from migrated.mfs.server.session import AnsweredLater, Operation, ServerSession, checked_name
 from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
@@ -34,6 +35,11 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
         if not name.isdigit() or int(name) >= len(session.kernel_files):
             raise OSError(errno.ENOENT, "the guest came with no such kernel file")
         return session.entry(*nodes.again(session.kernel_files[int(name)]))
+    if (inherited := session.inherited) is not None:
+        if parent is inherited.directory:
+            return session.entry(*inherited.lookup(name))
+        if parent is nodes.root and name == INHERITED_DIRECTORY.encode():
+            return session.entry(*nodes.again(inherited.directory))
     if header.nodeid == ROOT_ID and name == INNER_ROOT.encode():
         name = b"."
     if name == b"." or (name == b".." and parent is nodes.root):

@@ -37,6 +37,7 @@ from migrated.mfs.server.open_fd_access import Grants
 from migrated.mfs.server.session import ServerOptions, ServerSession
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
+from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
 
 _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
@@ -68,6 +69,7 @@ def serve(
     old_events: InotifyBacklog | None = None,
     kernel_files: Sequence[int] = (),
     digests: DigestTable | None = None,
+    inherited: InheritedFiles | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -80,8 +82,8 @@ def serve(
     * `locks` holds the guest's locks; None leaves locking to the host's kernel.
     * `kernel_files` are open files of sysfs or a cgroup, to be served in KERNEL_DIRECTORY.
     * `digests` lets the host read equal system files from its own disk (see content_offers).
-    * For `socket_files`, `news`, `common` and `old_events`, see the modules socket_files, invalidation_order,
-      shared_descriptions and inotify_backlog.
+    * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
+      invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
     """
     options = options or ServerOptions()
     _make_room_for_descriptors(stream.fileno())
@@ -109,6 +111,8 @@ def serve(
         session.nodes.grants = grants
     if digests is not None:
         session.offers = ContentOffers(digests)
+    if inherited is not None:
+        session.inherited = ServedInheritance(inherited, session.nodes)
     if old_events is not None:
         session.inotify_log.old = old_events
     if socket_files is not None:
@@ -198,6 +202,9 @@ class _Poller:
             self._poller.unregister(self._pausing_fd)
         return events
 
+    def unregister(self, fd: int) -> None:
+        self._poller.unregister(fd)
+
 
 def _poller(stream: Stream, session: ServerSession) -> select.poll:
     watch, locks, socket_files = session.watch, session.locks, session.socket_files
@@ -213,6 +220,8 @@ def _poller(stream: Stream, session: ServerSession) -> select.poll:
         poller.register(locks.desk, select.POLLIN)
     if socket_files is not None:
         poller.register(socket_files.channel, select.POLLIN)
+    if session.inherited is not None:
+        poller.register(session.inherited.channel, select.POLLIN)
     return poller
 
 
@@ -240,6 +249,10 @@ def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poll
             rosters.table.poll()
         if socket_files is not None and socket_files.channel.fileno() in ready:
             socket_files.poll()
+        if (inherited := connection.session.inherited) is not None and inherited.channel.fileno() in ready:
+            inherited.poll()
+            if inherited.is_over:
+                poller.unregister(inherited.channel.fileno())
         late = connection.late()
         if not late and waits_s and time.monotonic() - sent_at >= interval_s:
             late = ALIVE  # otherwise the host would take the outstanding reply for a hang

@@ -35,8 +35,9 @@ from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.readdir_prefetch import TreeWalk
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
-from migrated.mfs.server.standing_leases import Leases, StandingLeases
-from migrated.mfs.server.standing_opens import StandingOpens
+from migrated.mfs.server.standing.inherited_files import ServedInheritance
+from migrated.mfs.server.standing.leases import Leases, StandingLeases
+from migrated.mfs.server.standing.opens import StandingOpens
 from migrated.mfs.server.write_credits import Credits
 
 if TYPE_CHECKING:
@@ -71,7 +72,7 @@ class ServerOptions:
     * foretold: paths to prefetch (see lookup_prefetch).
     * ahead: allow write-behind, and closes without a round trip (see local_close).
     * may_tag_devices: report each file's device if the proxy asks for that (see core/devices.py).
-    * standing: jobs keep starting on this connection (see standing_leases). It needs `watch`.
+    * standing: jobs keep starting on this connection (see standing/leases). It needs `watch`.
     """
 
     entry_timeout_s: float = 1.0
@@ -156,6 +157,7 @@ class ServerSession:
         self.dir_leases = None if keeper is None else DirLeaseGranter(self, keeper)
         self.inotify_log = InotifyLog(self.nodes)
         self.socket_files: SocketFiles | None = None
+        self.inherited: ServedInheritance | None = None
         self.common: dict[tuple[int, int], SharedDescription] = {}
         self.kernel_directory: Inode | None = None
         self.kernel_files: list[Inode] = []
@@ -278,6 +280,8 @@ class ServerSession:
         """Convert a stat result to the fields of a FUSE `Attr`, as the guest is to see them."""
         if self.offers is not None:
             self.ahead += self.offers.withdrawal(st)
+        if self.inherited is not None and self.credits is not None and self.nodes.knows(st):
+            self.ahead += self.credits.withdrawal((st.st_dev, st.st_ino))
         mode, ino, device, links, uid, gid, size, atime_s, _, ctime_s = st
         mtime_ns = st.st_mtime_ns if self.locks is None else self.locks.shown_mtime_ns(st)
         mtime_s, mtime_ns = divmod(mtime_ns, _NS)
@@ -315,6 +319,8 @@ class ServerSession:
         """
         if is_passing or node.kind == SOCKET:  # every lookup must check whether a socket is bound
             entry, attr, slot = (0, 0), self._attr, None
+        elif node.is_inherited:
+            entry = attr = 0, 0
         else:
             entry, attr = self._entry, self._attr
         if self.attr_leases.record(node, st, slot, time.monotonic()):
@@ -388,10 +394,12 @@ class ServerSession:
         status = os.stat(node.fd)
         if self.standing_leases is not None:
             self.standing_leases.record_unleased(node, status)
-        return self.attr_out(status)
+        return self.attr_out(status, node if node.is_inherited else None)
 
     def attr_out(self, st: os.stat_result, node: Inode | None = None) -> bytes:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
+        if node is not None and node.is_inherited:
+            return pack_attr_out(0, 0, *self.attributes(st))
         is_leased = node is not None and self.attr_leases.record_attributes(node, st, time.monotonic())
         return pack_attr_out(*((self.attr_leases.held_s, 0) if is_leased else self._attr), *self.attributes(st))
 

@@ -24,7 +24,7 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.linux.syscalls import copy_descriptor, open_same
 
 FILES_MAX: Final = 4096
-_NO_LOG: Final = -1
+NO_LOG: Final = -1
 _USABLE: Final = 0o600
 _MODE: Final = os.O_ACCMODE | os.O_APPEND
 
@@ -62,7 +62,29 @@ def open_in_mount_of(directory: str, link: str, flags: int) -> int:
         return open_same(mount, file, flags | os.O_CLOEXEC)
 
 
-class SharedDescription:
+class SharedOffset:
+    """An open file description `fd` that may be a log. `cell` begins with its `next_offset`, in shared memory."""
+
+    def __init__(self, fd: int, cell: memoryview) -> None:
+        self.fd = fd
+        self._cell = cell
+
+    @property
+    def next_offset(self) -> int | None:
+        """The offset at which the host's kernel will send the next sequential write; None if this is not a log."""
+        return None if self._cell[0] == NO_LOG else self._cell[0]
+
+    @next_offset.setter
+    def next_offset(self, offset: int | None) -> None:
+        self._cell[0] = NO_LOG if offset is None else offset
+
+    def is_at_end(self) -> bool:
+        """Whether the shared offset is at the end of the file."""
+        size = os.stat(self.fd).st_size  # size first, since other processes may be writing
+        return os.lseek(self.fd, 0, os.SEEK_CUR) >= size
+
+
+class SharedDescription(SharedOffset):
     """One open file description that the guest shares with processes at home. The constructor can raise OSError.
 
     `fd` is this process's descriptor for it: O_PATH, unless the file may be a log, which several processes write
@@ -70,32 +92,17 @@ class SharedDescription:
     """
 
     def __init__(self, fd: int, cell: memoryview) -> None:
+        super().__init__(fd, cell)
         status = os.stat(fd)
-        self.fd = fd
         self.key = status.st_dev, status.st_ino
         self.is_tmpfile = is_tmpfile(f"/proc/self/fd/{fd}")
         self.is_recreated = False
         """In a file server: whether the tmpfile has been recreated for the host's kernel."""
         self._directory, self._name = os.path.split(os.readlink(f"/proc/self/fd/{fd}"))
-        self._cell = cell
-
-    @property
-    def next_offset(self) -> int | None:
-        """The offset at which the host's kernel will send the next sequential write; None if this is not a log."""
-        return None if self._cell[0] == _NO_LOG else self._cell[0]
-
-    @next_offset.setter
-    def next_offset(self, offset: int | None) -> None:
-        self._cell[0] = _NO_LOG if offset is None else offset
 
     def is_log_with(self, flags: int) -> bool:
         """Whether this is a log whose access mode and O_APPEND match the open(2) `flags`."""
         return self.next_offset is not None and not (flags ^ fcntl.fcntl(self.fd, fcntl.F_GETFL)) & _MODE
-
-    def is_at_end(self) -> bool:
-        """Whether the shared offset is at the end of the file."""
-        size = os.stat(self.fd).st_size  # size first, since other processes may be writing
-        return os.lseek(self.fd, 0, os.SEEK_CUR) >= size
 
     def enter_view(self) -> None:
         """Reopen a tmpfile through the file server's own mounts, since link(2) cannot cross mounts. Requires root."""
@@ -129,7 +136,7 @@ class SharedDescriptions:
     def add(self, fd: int) -> SharedDescription:
         """In the shim: add a description, up to FILES_MAX in all. Takes ownership of `fd`. Raises OSError."""
         index = len(self._files)
-        self._fds[index], self._offsets[index] = fd, _NO_LOG
+        self._fds[index], self._offsets[index] = fd, NO_LOG
         self._files.append(SharedDescription(fd, self._offsets[index:]))
         return self._files[index]
 

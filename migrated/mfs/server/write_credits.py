@@ -7,6 +7,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_wire import notification
+from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, CREDIT_LIFETIME_S
 from migrated.mfs.server.open_file import ServedFile
 
@@ -20,6 +21,22 @@ class Credits:
 
     def __init__(self) -> None:
         self._disks: dict[int, tuple[float, bool]] = {}
+        self._inherited: dict[Key, set[int]] = {}  # the handles of inherited files that have a credit
+
+    def withdrawal(self, key: Key) -> bytes:
+        """The messages that end the credits of inherited files with this key, once the kernel has it by a name too.
+
+        Each write must then invalidate the attributes of that other inode before it returns.
+        """
+        handles = self._inherited.pop(key, ())
+        return b"".join(notification(CREDIT, CREDIT_BODY.pack(handle, 0)) for handle in handles)
+
+    def closed(self, handle: int, file: ServedFile) -> None:
+        """Forget an open file."""
+        if (handles := self._inherited.get(file.node.key)) is not None:
+            handles.discard(handle)
+            if not handles:
+                del self._inherited[file.node.key]
 
     def of(self, handle: int, file: ServedFile, now: float) -> bytes:
         """Build the credit message for `file`. Empty if its disk is nearly full or its user may have a quota."""
@@ -29,4 +46,6 @@ class Credits:
             disk = os.fstatvfs(file.fd)
             has_room = disk.f_bavail * disk.f_frsize >= ROOM_BYTES and not fs_syscalls.may_have_quotas(file.fd)
             self._disks[device] = now, has_room
+        if file.node.is_inherited:
+            self._inherited.setdefault(file.node.key, set()).add(handle)
         return notification(CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if has_room else b""

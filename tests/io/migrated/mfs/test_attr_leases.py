@@ -18,7 +18,7 @@ import pytest
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, invalidate_attributes, invalidate_name, request
-from migrated.mfs.server import attr_leases, session
+from migrated.mfs.server import attr_leases
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.impersonation import Impersonator
@@ -40,8 +40,7 @@ def all_is_settled(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def promised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Work], None]:
     """Runs a function with a mount whose kernel holds a lease on FILE."""
-    for module in (attr_leases, session):
-        monkeypatch.setattr(module, "ATTR_LEASE_S", 3600)
+    monkeypatch.setattr(attr_leases, "ATTR_LEASE_S", 3600)
 
     def inside(work: Work) -> None:
         AT_HOME.parent.mkdir()

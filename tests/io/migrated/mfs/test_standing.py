@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.server import standing_leases
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.server.standing import leases
 from omlab.kernel import MS_SHARED
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, eventually, in_lab, mounted
 from tests.support.mfs_script import Script, picture
@@ -113,7 +113,7 @@ def view(directory: Path) -> list[object]:
 def test_a_job_sees_every_earlier_change_at_home(tmp_path: Path, files: str) -> None:
     def work() -> None:
         if files == "beyond the limit":
-            standing_leases.MAX_NAMES = 2  # type: ignore[misc]
+            leases.MAX_NAMES = 2  # type: ignore[misc]
         fs_syscalls.mount("none", str(HOME), None, MS_SHARED)
         (HOME / "links").mkdir()
         for name in CHANGES:
@@ -262,7 +262,7 @@ def test_a_new_file_is_read_back_with_what_home_has_written_to_it(tmp_path: Path
 
 def test_the_cost_of_a_check_does_not_grow_with_the_tree(tmp_path: Path) -> None:
     def work() -> None:
-        standing_leases.MAX_NAMES = 50  # type: ignore[misc]
+        leases.MAX_NAMES = 50  # type: ignore[misc]
         for number in range(2000):
             (HOME / str(number)).touch()
         time.sleep(SETTLED_S)

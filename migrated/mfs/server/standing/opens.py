@@ -14,7 +14,7 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import is_leasable
 from migrated.mfs.server.attr_leases import is_settled
 from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
-from migrated.mfs.server.standing_leases import StandingLeases
+from migrated.mfs.server.standing.leases import StandingLeases
 
 MAX_OPEN_FILES: Final = 2048
 """No open lease is granted while the server has this many files open."""

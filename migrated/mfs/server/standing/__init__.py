@@ -1,0 +1,1 @@
+"""What only a standing connection needs: one on which jobs keep starting."""
