@@ -22,11 +22,11 @@ from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import Stream, pending
 from migrated.linux.syscalls import parent_death_signal, set_parent_death_signal
 from migrated.mfs.protocol.content_digests import DigestTable
+from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.fuse_structs import WireError
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, message_length
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import ops_directories
-from migrated.mfs.server.content_offers import ContentOffers
 from migrated.mfs.server.dispatch import REQUESTS_AHEAD, ServedConnection
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat

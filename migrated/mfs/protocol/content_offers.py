@@ -1,4 +1,4 @@
-"""Tells the proxy the digests of large system files, so that it can read equal files from the host's disk.
+"""In the file server: tells the proxy the digests of large system files, which the host may have too.
 
 A digest is withdrawn before any reply that could show the host's kernel a newer state of the file.
 """
