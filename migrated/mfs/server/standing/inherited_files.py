@@ -96,16 +96,18 @@ class ServedInheritance:
 
     def poll(self) -> None:
         """Take over what the placer has added and removed."""
-        while not self.is_over:
+        while True:
             try:
                 message, fds, _, _ = socket.recv_fds(self.channel, _CHANGE.size, 1)
             except BlockingIOError:
                 return
             if not message:
                 self.is_over = True
-            elif fds:
-                self._add(*_CHANGE.unpack(message), fds[0])
-            elif (node := self._by_number.pop(_CHANGE.unpack(message)[0], None)) is not None:
+                return
+            number, index = _CHANGE.unpack(message)
+            if fds:
+                self._add(number, index, fds[0])
+            elif (node := self._by_number.pop(number, None)) is not None:
                 if (unopened := self.take(node)) is not None:
                     os.close(unopened.fd)
                 self._nodes.forget(node.id, 1)
