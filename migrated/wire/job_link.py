@@ -1,0 +1,154 @@
+"""Divides a standing link into one link for each job, so that the code for ordinary guests can serve placed ones."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+
+from migrated.wire.framing import unpack
+from migrated.wire.link import Handle, Link, LinkLost, Recover
+from migrated.wire.messages import Message
+from migrated.wire.placement_messages import ForJob, enclose
+
+
+class JobLinks:
+    """The open links of the jobs on one standing link.  Pass `deliver` to that link's `receive`."""
+
+    def __init__(self, link: Link) -> None:
+        self.link = link
+        self.by_job: dict[int, JobLink] = {}
+
+    def open(self, job: int) -> JobLink:
+        """The link of a new job."""
+        self.by_job[job] = link = JobLink(self, job)
+        return link
+
+    def deliver(self, message: Message) -> bool:
+        """Hand an envelope to its job, or drop it if that job's link is closed.  False for any other message."""
+        if not isinstance(message, ForJob):
+            return False
+        if (link := self.by_job.get(message.job)) is not None:
+            link.deliver(message.body)
+        return True
+
+    def end(self, why: str) -> None:
+        """The standing link is gone.  Each job's `receive` raises LinkLost after the messages that have arrived."""
+        for link in list(self.by_job.values()):
+            link.end(why)
+
+
+class JobLink(Link):
+    """One job's share of a standing link.  Outages and the write barrier are left to that link.
+
+    Messages that the job has not received yet are kept, so that it holds up no other job.  Relays limit their amount.
+    """
+
+    def __init__(self, links: JobLinks, job: int) -> None:  # has no connection, so Link's state is not set up
+        self.hello = links.link.hello
+        self.updates = tuple
+        self.bytes_sent = self.bytes_received = self.received = 0
+        self._links, self._standing, self._job = links, links.link, job
+        self._arrived: deque[bytes] = deque()
+        self._next = None
+        self._receiver: tuple[Handle | None, asyncio.Future[None]] | None = None
+        self._why_ended: str | None = None
+
+    @property
+    def is_closed(self) -> bool:
+        return self._why_ended is not None or self._standing.is_closed
+
+    @property
+    def is_connected(self) -> bool:
+        return self._why_ended is None and self._standing.is_connected
+
+    @property
+    def is_full(self) -> bool:
+        return self._standing.is_full
+
+    @property
+    def is_behind(self) -> bool:
+        return self._standing.is_behind
+
+    def survive_outages(self, recover: Recover) -> None:
+        """Does nothing: the standing link recovers for all jobs."""
+
+    def interrupt(self) -> None:
+        self._standing.interrupt()
+
+    async def send(self, message: Message) -> None:
+        if self.is_closed:
+            raise LinkLost(self._why_ended or "it is closed")
+        await self._standing.send(self._envelope(message))
+
+    def post(self, message: Message) -> None:
+        if not self.is_closed:
+            self._standing.post(self._envelope(message))
+
+    async def receive(self, handle: Handle | None = None) -> Message:
+        while not self._consume_arrived(handle):
+            if self._why_ended is not None:
+                raise LinkLost(self._why_ended)
+            self._receiver = handle, (woken := asyncio.get_running_loop().create_future())
+            try:
+                await woken
+            finally:
+                self._receiver = None
+        taken, self._next = self._next, None
+        if isinstance(taken, Exception):
+            raise taken
+        assert taken is not None
+        return taken
+
+    async def caught_up(self) -> None:
+        await self._standing.caught_up()
+
+    async def delivered(self) -> None:
+        if not self.is_closed:
+            await self._standing.delivered()
+
+    def close(self) -> None:
+        """End this job's link.  The peer still gets what was posted."""
+        if not self.is_closed:
+            self._standing.post(ForJob(self._job))
+        self.end("it is closed")
+
+    async def finish(self, timeout_s: float) -> None:
+        self.close()
+
+    def deliver(self, body: bytes) -> None:
+        """Take the body of an envelope."""
+        if not body:
+            self.end("the other side ended it")
+            return
+        self._arrived.append(body)
+        self.bytes_received += len(body)
+        if self._receiver is not None:
+            handle, woken = self._receiver
+            if not woken.done() and self._consume_arrived(handle) and not woken.done():
+                woken.set_result(None)
+
+    def end(self, why: str) -> None:
+        """Take no further messages, and tell the peer nothing."""
+        self._why_ended = self._why_ended or why
+        self._links.by_job.pop(self._job, None)
+        if self._receiver is not None and not self._receiver[1].done():
+            self._receiver[1].set_result(None)
+
+    def _envelope(self, message: Message) -> ForJob:
+        for first in self.updates() if message.is_observable else ():
+            self.post(first)
+        body = enclose(message)
+        self.bytes_sent += len(body)
+        return ForJob(self._job, body)
+
+    def _consume_arrived(self, handle: Handle | None) -> bool:
+        """Offer messages to `handle` until one is for the caller of `receive`.  Returns whether one is."""
+        try:
+            while self._next is None and self._arrived:
+                message = unpack(self._arrived.popleft())
+                self.received += 1
+                if handle is None or not handle(message):
+                    self._next = message
+        except Exception as error:
+            self._next = error
+        return self._next is not None
