@@ -13,7 +13,7 @@ from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.lease import GuestLease, LeaseAction
 from migrated.guest.before_resume import adjust
 from migrated.guest.body import BodyMaker
-from migrated.guest.reconnect import until_given_up
+from migrated.guest.connections import until_given_up
 from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.guest_records import write_guest

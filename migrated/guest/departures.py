@@ -37,7 +37,7 @@ class GuestDepartures:
         self.rounds = GuestPrecopy(guest, calls, pages)
         self._captured: GuestCapture | None = None
         self._dump: GuestDump | None = None
-        self._is_leased = True
+        self.is_leased = True
 
     async def dump(self, sink: SaveSink, *, leave_running: bool) -> Dumped:
         """Dump the tree by CRIU into `sink`, and return the state that the images lack.
@@ -120,12 +120,12 @@ class GuestDepartures:
 
     def lease_lapsed(self) -> None:
         """Freeze the body until `lease_renewed`."""
-        self._is_leased = False
+        self.is_leased = False
         self.hold()
 
     def lease_renewed(self) -> None:
         """Let the body run again, unless it is departing."""
-        self._is_leased = True
+        self.is_leased = True
         self.thaw_if_leased()
 
     def hold(self) -> None:
@@ -137,7 +137,7 @@ class GuestDepartures:
     def thaw_if_leased(self) -> None:
         """Thaw the tree, or keep it frozen if the lease has lapsed."""
         jail = self._guest.jail
-        if not self._is_leased:
+        if not self.is_leased:
             self.hold()
         elif self._dump is None:
             thaw_and_resume(jail.pids() if jail.is_frozen else (), jail)

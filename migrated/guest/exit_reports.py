@@ -8,7 +8,7 @@ from typing import Any
 
 from migrated.deputy.core_dump import writes_core_to_cwd
 from migrated.guest.state import GuestState
-from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped
+from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, Failed
 
 _log = logging.getLogger(__name__)
 
@@ -45,6 +45,9 @@ async def report(event: dict[str, Any], guest: GuestState) -> int | None:
             guest.relays.drain_all()
             await link.send(BodyEnded(how="signal", status=signal.SIGKILL, offsets={}))
             await link.caught_up()
+            return 0
+        case "never-ran":
+            await link.send(Failed(str(event["message"])))
             return 0
         case "refused-op":
             _log.warning("guest.refused", extra={"why": event["message"]})

@@ -12,8 +12,7 @@ from typing import Final
 
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import Recall, decide
-from migrated.core.syscall_table import entry_for
+from migrated.core.syscall_rules import Recall, Rule, decide
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import new_mapping
 from migrated.linux.procfs import innermost_id
@@ -24,9 +23,11 @@ from migrated.probe.sysv_ipc import objects
 from migrated.wire.recall_messages import RecallWanted
 
 _SYSTEM_V_IDS_MAX: Final = 4096
+CallTable = Callable[[int], tuple[str, Rule]]
+"""Gives the name and the rule of a system call, by its number."""
 
 
-def possible_recall(call: InterceptedCall) -> Recall | None:
+def possible_recall(call: InterceptedCall, entry_for: CallTable) -> Recall | None:
     """The table's verdict if it is a recall, assuming that any process that the call names is outside the tree."""
     verdict = decide(entry_for(call.number)[1], call.words, ())
     return verdict if isinstance(verdict, Recall) else None
@@ -35,14 +36,15 @@ def possible_recall(call: InterceptedCall) -> Recall | None:
 class RecallCauses:
     """Examines the calls of one guest.  `tree_pids` lists its processes by their PIDs on this machine."""
 
-    def __init__(self, tree_pids: Callable[[], list[int]]) -> None:
+    def __init__(self, tree_pids: Callable[[], list[int]], entry_for: CallTable) -> None:
         self._tree_pids = tree_pids
+        self._entry_for = entry_for
         self._own_objects: set[tuple[str, int]] = set()
         """System V objects that were found in the jail.  Looking for one takes a fork."""
 
     def request_for(self, call: InterceptedCall) -> RecallWanted | None:
         """The recall request for a call, or None if it may run on this host.  Raises OSError, ProcessGone."""
-        name, rule = entry_for(call.number)
+        name, rule = self._entry_for(call.number)
         verdict = decide(rule, call.words, _TreeIds(self._tree_pids))
         if not isinstance(verdict, Recall):
             return None

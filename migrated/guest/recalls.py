@@ -22,7 +22,7 @@ import msgspec
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import NEWER_CAUSES, RULES, Cause
 from migrated.core.x86 import ERESTARTNOINTR
-from migrated.guest.recall_causes import RecallCauses, possible_recall
+from migrated.guest.recall_causes import CallTable, RecallCauses, possible_recall
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import mapped_files
 from migrated.linux.clock import now
@@ -38,14 +38,15 @@ _REPORT_COUNTS_S: Final = 5.0
 class GuestRecalls:
     """The recalls of one guest.  Calls run unchecked until `begin`, because CRIU makes them too."""
 
-    def __init__(self, post: Callable[[Message], None]) -> None:
+    def __init__(self, post: Callable[[Message], None], table: CallTable) -> None:
+        self._table = table
         self._threads = ThreadPoolExecutor(thread_name_prefix="recalls")
         self._examined: set[int] = set()
         """The ids of the calls that are neither answered nor held yet.  The threads remove from it too."""
         self._post = post
         self._listener = -1
         self._tree_pids: Callable[[], list[int]] = list
-        self._causes = RecallCauses(list)
+        self._causes = RecallCauses(list, table)
         self._has_remote_files = False
         self._home_revision = 0
         self._freezing_since = self._freezing_at = 0.0
@@ -72,7 +73,7 @@ class GuestRecalls:
         self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool, home_revision: int
     ) -> None:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
-        self._causes, self._home_revision = RecallCauses(tree_pids), home_revision
+        self._causes, self._home_revision = RecallCauses(tree_pids, self._table), home_revision
         self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
         for wanted in mapped_files(tree_pids()) if has_remote_files and not home_revision else ():
             self._post(wanted)
@@ -81,10 +82,11 @@ class GuestRecalls:
         """Stop checking calls: the seccomp listener has been closed."""
         self._listener = -1
         self._held.clear()
+        self._threads.shutdown(wait=False)
 
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Handle a system call that no resource kind has taken: let it run, or hold it and ask home."""
-        recall = possible_recall(call) if self._listener >= 0 else None
+        recall = possible_recall(call, self._table) if self._listener >= 0 else None
         if recall is not None and (self._has_remote_files or RULES[recall.cause].needs_place):
             own = os.dup(listener)  # the original may be closed, and its number reused, meanwhile
             self._examined.add(call.id)

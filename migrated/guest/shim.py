@@ -14,6 +14,7 @@ from migrated.core.lease import GuestLease
 from migrated.guest.body import BodyMaker, make_body
 from migrated.guest.commit import start_body, wait_for_commit
 from migrated.guest.departures import GuestDepartures
+from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_in import in_background, next_order, send_heartbeats, until_hung_up
 from migrated.guest.state import GuestState
 from migrated.guest.supervise import GuestSupervisor
@@ -50,8 +51,7 @@ class GuestShim:
             finally:
                 heartbeat.cancel()
             if lease is not None:
-                async with in_background(self._maker.free()):
-                    await GuestSupervisor(self._guest, self.departures, lease).run()
+                await self._serve(lease)
         except (MosixError, OSError, TimeoutError) as error:
             level = logging.DEBUG if isinstance(error, ReservationCancelled) else logging.WARNING
             _log.log(level, "guest.home_lost", extra={"pid": spec.pid, "home": spec.home, "why": str(error)})
@@ -75,6 +75,18 @@ class GuestShim:
         if lease is not None:
             await start_body(guest, self._calls, self._maker, arrival)
         return lease
+
+    async def _serve(self, lease: GuestLease) -> None:
+        """The body is frozen when the lease lapses.  The link is closed after the grace time, which ends the guest."""
+        guest, departures = self._guest, self.departures
+        keeper = LeaseKeeper(guest.spec.pid, lease, guest.link, departures.lease_lapsed, departures.lease_renewed)
+        supervisor = GuestSupervisor(guest, departures, keeper.granted)
+        async with (
+            in_background(self._maker.free()),
+            in_background(keeper.run(supervisor.tick)),
+            in_background(guest.descendants.watch(guest.link.post)),
+        ):
+            await supervisor.run()
 
     def _clean_up(self) -> None:
         guest = self._guest

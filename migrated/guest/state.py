@@ -7,7 +7,9 @@ from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
 from migrated.core.recall import Cause
+from migrated.core.syscall_table import entry_for
 from migrated.guest.descendants import GuestDescendants
+from migrated.guest.recall_causes import CallTable
 from migrated.guest.recalls import GuestRecalls
 from migrated.guest.root import GuestRoot
 from migrated.jail.events import JailEvents
@@ -28,9 +30,14 @@ BARRIER_TIMEOUT_S = scaled(30.0)
 
 
 class GuestState:
-    """The state of this shim's guest, shared by all steps of a move.  `directory`: the guest's, with its record."""
+    """The state of this shim's guest, shared by all steps of a move.
 
-    def __init__(self, spec: GuestSpec, link: Link, directory: Path, root: GuestRoot) -> None:
+    `directory`: the guest's, with its record.  `table`: the rules from which its seccomp filter was made.
+    """
+
+    def __init__(
+        self, spec: GuestSpec, link: Link, directory: Path, root: GuestRoot, table: CallTable = entry_for
+    ) -> None:
         self.spec = spec
         self.link = link
         self.directory = directory
@@ -44,7 +51,7 @@ class GuestState:
         self.affinities: dict[int, list[int]] = {}
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
         self.home_revision = 0
-        self.recalls = GuestRecalls(link.post)
+        self.recalls = GuestRecalls(link.post, table)
         self.kinds: list[GuestSide] = []
         self.cleanup = contextlib.ExitStack()
 

@@ -1,21 +1,17 @@
-"""Serves a running guest, however its body was made: keeps its lease, reports its events, and obeys home's orders.
-
-The body is frozen when the lease lapses.  Serving ends after the grace time, or when home has given the guest up.
-"""
+"""Serves a running guest, however its body was made: reports its events, and obeys home's orders."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import signal
+from collections.abc import Callable
 from typing import Any
 
-from migrated.core.lease import GuestLease
 from migrated.deputy.renice import apply_settings
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.dispatch import GuestDispatcher
 from migrated.guest.exit_reports import report
-from migrated.guest.lease import LeaseKeeper
 from migrated.guest.state import GuestState
 from migrated.guest.usage import usage_of
 from migrated.jail.signal_delivery import pass_signal
@@ -41,14 +37,16 @@ _log = logging.getLogger(__name__)
 
 
 class GuestSupervisor:
-    """Serves one guest, whose body runs under `lease`."""
+    """Serves one guest.  Its owner keeps the lease: `on_lease` gets the number of each request that home grants."""
 
-    def __init__(self, guest: GuestState, departures: GuestDepartures, lease: GuestLease) -> None:
+    def __init__(self, guest: GuestState, departures: GuestDepartures, on_lease: Callable[[int], None]) -> None:
         self._guest = guest
         self._spec = guest.spec
         self._link = guest.link
         self._departures = departures
-        self._keeper = LeaseKeeper(guest.spec.pid, lease, guest.link, departures.lease_lapsed, departures.lease_renewed)
+        self._on_lease = on_lease
+        self.cpu_s: float | None = None
+        """The CPU time of the root and its children here, once it has ended."""
         self._orphaned = self._was_killed = False
         self._leaving: asyncio.Task[None] | None = None
 
@@ -56,13 +54,15 @@ class GuestSupervisor:
         """Serve the guest until it has ended or left.  Raises LinkLost, BadMessage, MosixError, OSError."""
         dispatcher = GuestDispatcher(self._guest, self._lease_granted)
         tasks: set[asyncio.Task[Any]] = {
-            asyncio.create_task(self._keeper.run(self._tick), name="lease"),
-            asyncio.create_task(self._guest.descendants.watch(self._link.post), name="descendants"),
             asyncio.create_task(dispatcher.run(), name="from home"),
             asyncio.create_task(
                 self._guest.relays.shared_input.run(self._guest.jail.pids, self._link.post), name="shared input"
             ),
-            *(asyncio.create_task(self._run_kind(kind), name=type(kind).__name__) for kind in self._guest.kinds),
+            *(
+                asyncio.create_task(self._run_kind(kind), name=type(kind).__name__)
+                for kind in self._guest.kinds
+                if type(kind).run is not GuestSide.run
+            ),
         }
         order = asyncio.create_task(dispatcher.order(), name="order")
         event = asyncio.create_task(self._guest.events.next(), name="from the jail")
@@ -89,9 +89,9 @@ class GuestSupervisor:
         except Exception:  # the body is better off without this task than killed
             _log.exception("guest.task_failed", extra={"pid": self._spec.pid, "kind": type(kind).__name__})
 
-    def _tick(self) -> bool:
+    def tick(self) -> bool:
         """Between two lease renewals: report the body's resource usage.  Returns False if the guest must end."""
-        if self._was_killed and self._keeper.held and not self._guest.jail.pids():
+        if self._was_killed and not self._departures.is_leased and not self._guest.jail.pids():
             return False  # home reports SIGKILL for a guest that is gone, so nothing is left to tell it
         if self._orphaned and self._leaving is None and not self._guest.jail.pids():
             self._leaving = asyncio.create_task(self._leave(), name="last orphan has ended")
@@ -111,6 +111,8 @@ class GuestSupervisor:
         if event["ev"] in ("told", "refused-op"):
             self._departures.thaw_if_leased()
         self._was_killed |= event["ev"] == "gone" or (event["ev"] == "signaled" and event["signo"] == signal.SIGKILL)
+        if "user_s" in event:
+            self.cpu_s = event["user_s"] + event["system_s"]
         left = await report(event, self._guest)
         if left is not None:
             self._orphaned = left > 0
@@ -151,7 +153,7 @@ class GuestSupervisor:
         return True
 
     def _lease_granted(self, lease: LeaseGranted) -> None:
-        self._keeper.granted(lease.number)
+        self._on_lease(lease.number)
         apply_settings({self._spec.pid: self._guest.body, **self._guest.descendants.host_pids}, lease.changes)
         for settings in lease.changes.values():
             self._guest.affinities |= settings.processors

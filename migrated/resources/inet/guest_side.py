@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterable
-from functools import partial
+from collections.abc import AsyncIterator, Awaitable, Iterable
 
 from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
@@ -42,15 +41,13 @@ class GuestInet(GuestSide):
         self._network = guest.cleanup.enter_context(contextlib.closing(GuestNetwork(guest.link)))
         self._ports = BindEmulator(self._network)
         self.emulators.append(self._ports)
-        self._configured = arrival.in_background(partial(self._configure, arrival.prepare.section(NetworkPlan)))
-
-    async def _configure(self, plan: NetworkPlan) -> None:
-        if plan.addresses is not None:
-            await self._network.configure(self.guest.jail.init_pid, plan.addresses)
+        self._configured: Awaitable[None] | None = None
+        if (addresses := arrival.prepare.section(NetworkPlan).addresses) is not None:
+            self._configured = arrival.in_background(lambda: self._network.configure(guest.jail.init_pid, addresses))
 
     async def before_body(self, arrival: Arrival) -> None:
         """Only the restore of a socket has to wait for the interfaces."""
-        if arrival.images_dir is not None and uses_network(arrival.images_dir):
+        if self._configured is not None and arrival.images_dir is not None and uses_network(arrival.images_dir):
             await self._configured
 
     def at_barrier(self, arrival: Arrival) -> None:

@@ -103,10 +103,11 @@ class GuestFifos(PendingSyscalls):
         self._post: Post | None = None
         self._is_at_home = False
 
-    async def run(self, jail: Jail, post: Post) -> None:
+    async def run(self, jail: Jail, post: Post, first_scan_s: float = 0.0) -> None:
         """Poll for processes that wait at a FIFO and report them to home, until cancelled."""
         self._post, self._is_at_home = post, jail.spec.root == "local"
         activity, loop = Activity(), asyncio.get_running_loop()
+        await asyncio.sleep(first_scan_s)
         try:
             for beat in itertools.count():
                 pids, is_full_scan = jail.pids(), beat % _FULL_SCAN_BEATS == 0

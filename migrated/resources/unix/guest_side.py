@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
 from migrated.core.recall import Cause
@@ -188,16 +188,7 @@ class GuestUnix(GuestSide):
         """Tell home which listeners, datagram sockets and shut-down connections the body has closed."""
         self._namespace.listeners.report_closed()
         self._namespace.datagrams.report_closed()
-        for relay in self.guest.relays:
-            source, sink = relay.source, relay.sink
-            if (
-                isinstance(source, SocketSource)
-                and isinstance(sink, SocketSink)
-                and source.ended
-                and source.report_if_closed()
-            ):
-                source.close()
-                sink.close()
+        report_closed_connections(self.guest.relays)
 
     def handle(self, message: Message) -> None:
         relays = self.guest.relays.by_number
@@ -305,3 +296,17 @@ class GuestUnix(GuestSide):
         else:
             departure.answer.add(SocketDetails(read_details(departure.tree, self._peers.known)))
         yield
+
+
+def report_closed_connections(relays: Iterable[GuestRelay]) -> None:
+    """Tell home which connections the body has closed after shutting them down."""
+    for relay in relays:
+        source, sink = relay.source, relay.sink
+        if (
+            isinstance(source, SocketSource)
+            and isinstance(sink, SocketSink)
+            and source.ended
+            and source.report_if_closed()
+        ):
+            source.close()
+            sink.close()

@@ -33,14 +33,26 @@ class SentDescriptors(NamedTuple):
 
 def sent_descriptors(tid: int, address: int, messages: int | None) -> SentDescriptors:
     """Read the msghdr at `address`, or an array of that many mmsghdr.  What cannot be read passes nothing."""
-    size = _HEADER.size if messages is None else min(messages, _MESSAGES_MAX) * _ENTRY_BYTES
-    headers, fds, has_address = _read(tid, address, size), [], False
-    for at in range(0, len(headers) - _HEADER.size + 1, _ENTRY_BYTES):
-        name, name_bytes, control, control_bytes = _HEADER.unpack_from(headers, at)
-        if control_bytes and (found := list(_rights(_read(tid, control, min(control_bytes, _CONTROL_BYTES_MAX))))):
+    fds, has_address = [], False
+    for name, name_bytes, control, control_bytes in _headers(tid, address, messages):
+        if control_bytes and (
+            found := list(_rights(read_memory(tid, control, min(control_bytes, _CONTROL_BYTES_MAX))))
+        ):
             fds += found
             has_address |= bool(name and name_bytes)
     return SentDescriptors(fds, has_address)
+
+
+def names_destination(tid: int, address: int, messages: int | None) -> bool:
+    """Whether any message of the call has an address.  The arguments are those of `sent_descriptors`."""
+    return any(name and name_bytes for name, name_bytes, _, _ in _headers(tid, address, messages))
+
+
+def _headers(tid: int, address: int, messages: int | None) -> Iterator[tuple[int, ...]]:
+    size = _HEADER.size if messages is None else min(messages, _MESSAGES_MAX) * _ENTRY_BYTES
+    headers = read_memory(tid, address, size)
+    for at in range(0, len(headers) - _HEADER.size + 1, _ENTRY_BYTES):
+        yield _HEADER.unpack_from(headers, at)
 
 
 def _rights(control: bytes) -> Iterator[int]:
@@ -54,8 +66,8 @@ def _rights(control: bytes) -> Iterator[int]:
         at += (length + 7) & ~7
 
 
-def _read(tid: int, address: int, size: int) -> bytes:
-    """Unlike /proc/PID/mem, this waits for a page that is supplied on demand."""
+def read_memory(tid: int, address: int, size: int) -> bytes:
+    """As much as is readable.  Unlike /proc/PID/mem, this waits for a page that is supplied on demand."""
     buffer = ctypes.create_string_buffer(size)
     local, remote = _IOVEC.pack(ctypes.addressof(buffer), size), _IOVEC.pack(address, size)
     count = libc.process_vm_readv(tid, local, 1, remote, 1, 0)
