@@ -232,7 +232,7 @@ NAMES: dict[str, dict[str, str]] = {
     "cluster_files.places": {"node_meant": "resolve_link"},
     "core.addresses": {"UnacceptedCall": "UnacceptedConnection"},
     "core.cpu_time": {"MOST_NS": "MAX_NS", "Used": "CpuUsage"},
-    "core.devices": {"told_apart": "mix_in_device", "Row": "DeviceRow"},
+    "core.devices": {"told_apart": "mix_in_device", "Row": "DeviceRow", "Identity": "FileIdentity"},
     "core.file_locks": {
         "Answer": "LockReply",
         "Asked": "LockOperation",
@@ -250,6 +250,7 @@ NAMES: dict[str, dict[str, str]] = {
         "refusal": "reset_for",
     },
     "core.processor": {"Feature": "CpuFeature"},
+    "core.recall": {"Rule": "RecallRule"},
     "core.refusals": {
         "NAME_CHANGED": "core.reasons.released.NAME_CHANGED",
         "NOT_MOUNTED": "core.reasons.released.NOT_MOUNTED",
@@ -397,6 +398,7 @@ NAMES: dict[str, dict[str, str]] = {
     "jail.shepherd": {"Shepherd": "Subreaper"},
     "known": {"members_told": "reported_descendants"},
     "leftovers": {"FATE_KEPT_S": "OUTCOME_KEPT_S"},
+    "linux.procfs": {"Task": "TaskPath"},
     "memory.stream": {"Sink": "PageSink"},
     "mfs.access_lists": {
         "ACCESS_LISTS": "ACL_PREFIX",
@@ -461,9 +463,10 @@ NAMES: dict[str, dict[str, str]] = {
     },
     "mfs.server": {"ServeEnd": "mfs.server.server.ServeEnd", "serve": "mfs.server.server.serve"},
     "mfs.server.dispatch": {"Connection": "ServedConnection"},
+    "mfs.server.inotify_backlog": {"Event": "InotifyEvent"},
     "mfs.server.open_file": {"OpenFile": "ServedFile"},
     "mfs.server.readdir_prefetch": {"Listing": "DirectoryListing"},
-    "mfs.server.session": {"Session": "ServerSession"},
+    "mfs.server.session": {"Session": "ServerSession", "Operation": "FuseOperation"},
     "mfs.session": {"Credentials": "linux.credentials.Credentials", "OpenFile": "mfs.server.open_file.OpenFile"},
     "mfs.slow_news": {"SlowNews": "BlockingNotifier"},
     "mfs.syscalls": {"long_attribute": "getxattr_once"},
@@ -534,6 +537,7 @@ NAMES: dict[str, dict[str, str]] = {
     "probe.status": {"ProcessFacts": "ProcessStatus"},
     "probe.unix_diag": {"messages": "linux.netlink.messages"},
     "processes": {"LOOK_AGAIN": "RELOAD_SIGNAL"},
+    "ptrace.syscall_trampoline": {"Part": "BufferPart"},
     "shim_client": {"ShimOver": "ShimExited"},
     "survey.anonymous": {"acquired_kinds": "unsupported_descriptors"},
     "survey.common_pipes": {"with_parted_pipes": "with_split_pipes"},
@@ -584,7 +588,7 @@ NAMES: dict[str, dict[str, str]] = {
         "put_down": "write_time_left",
     },
     "terminal_care": {"TerminalCare": "TerminalModeRepair"},
-    "wire.messages": {"LeaseAsked": "LeaseRequest", "Usage": "UsageReport"},
+    "wire.messages": {"LeaseAsked": "LeaseRequest", "Usage": "UsageReport", "Images": "ImageFiles"},
 }
 """Old module -> old name -> present name, with its module if that is not the one given by MODULES."""
 

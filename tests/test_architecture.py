@@ -150,12 +150,11 @@ def type_definitions(source: str) -> dict[str, str]:
 
 
 def ambiguous_names(sources: dict[str, str]) -> dict[str, list[str]]:
-    """The names of more than one type, with their modules.  The aliases of `migrated` are not compared."""
+    """The names of more than one type, with their modules."""
     meanings: dict[str, dict[str, str]] = {}
     for module, source in sources.items():
         for name, text in type_definitions(source).items():
-            if text == "class" or not module.startswith("migrated."):
-                meanings.setdefault(name, {})[module] = module if text == "class" else text
+            meanings.setdefault(name, {})[module] = module if text == "class" else text
     return {name: sorted(places) for name, places in meanings.items() if len(set(places.values())) > 1}
 
 

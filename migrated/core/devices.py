@@ -18,7 +18,7 @@ _DEVICE_SHIFT = 44
 _ATIME_BITS, _MINOR_BITS = 35, 20
 _ATIME_LIMIT_S = 1 << _ATIME_BITS - 1
 """544 years.  That leaves 9 bits for a major number, and no file system has a larger one."""
-Identity = tuple[int, int]
+FileIdentity = tuple[int, int]
 """st_dev and st_ino."""
 
 

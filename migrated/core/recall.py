@@ -34,7 +34,7 @@ NEWER_CAUSES: Final = frozenset(
 """The causes that a home shim of release 0.2.0 does not know.  It is sent SYSTEM_V, which it always acts on."""
 
 
-class Rule(NamedTuple):
+class RecallRule(NamedTuple):
     """How one cause of a recall is handled.
 
     `text`: the explanation for the user; {name} is the file, command or action.  `error`: the system call's errno if
@@ -51,20 +51,20 @@ class Rule(NamedTuple):
 
 
 RULES: Final = {
-    Cause.MAPPING: Rule("it was about to map {name}, which another process uses", errno.ENODEV, True),
-    Cause.MAPPED: Rule("another process opened {name}, which it has mapped shared", 0, True),
-    Cause.SYSTEM_V: Rule("it was about to look up a System V object of its home node", errno.ENOSYS, True),
-    Cause.MESSAGE_QUEUE: Rule("it was about to use the name of a POSIX message queue", errno.ENOSYS, True),
-    Cause.IO_URING: Rule("it was about to create an io_uring", errno.ENOSYS, True, is_optional=True),
-    Cause.AMX: Rule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP, True),
-    Cause.PROGRAM_32_BIT: Rule("it was about to start the 32-bit program {name}", 0, False),
-    Cause.COMMAND: Rule("it started the openMosix command {name}", errno.EREMOTE, False, needs_place=True),
-    Cause.HPC_TREE: Rule("it was about to use the hpc tree", errno.EREMOTE, False),
-    Cause.SYSTEM_CALL: Rule("it was about to {name}", errno.ENOSYS, True),
-    Cause.NAMESPACE: Rule("it was about to {name}", errno.EPERM, True, is_optional=True, needs_place=True),
-    Cause.SECCOMP: Rule("it was about to use a seccomp filter", 0, True, is_optional=True),
-    Cause.DESCRIPTOR: Rule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
-    Cause.RELAYED_DESCRIPTOR: Rule("it was about to pass on a relayed descriptor", 0, False, needs_place=True),
+    Cause.MAPPING: RecallRule("it was about to map {name}, which another process uses", errno.ENODEV, True),
+    Cause.MAPPED: RecallRule("another process opened {name}, which it has mapped shared", 0, True),
+    Cause.SYSTEM_V: RecallRule("it was about to look up a System V object of its home node", errno.ENOSYS, True),
+    Cause.MESSAGE_QUEUE: RecallRule("it was about to use the name of a POSIX message queue", errno.ENOSYS, True),
+    Cause.IO_URING: RecallRule("it was about to create an io_uring", errno.ENOSYS, True, is_optional=True),
+    Cause.AMX: RecallRule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP, True),
+    Cause.PROGRAM_32_BIT: RecallRule("it was about to start the 32-bit program {name}", 0, False),
+    Cause.COMMAND: RecallRule("it started the openMosix command {name}", errno.EREMOTE, False, needs_place=True),
+    Cause.HPC_TREE: RecallRule("it was about to use the hpc tree", errno.EREMOTE, False),
+    Cause.SYSTEM_CALL: RecallRule("it was about to {name}", errno.ENOSYS, True),
+    Cause.NAMESPACE: RecallRule("it was about to {name}", errno.EPERM, True, is_optional=True, needs_place=True),
+    Cause.SECCOMP: RecallRule("it was about to use a seccomp filter", 0, True, is_optional=True),
+    Cause.DESCRIPTOR: RecallRule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
+    Cause.RELAYED_DESCRIPTOR: RecallRule("it was about to pass on a relayed descriptor", 0, False, needs_place=True),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""

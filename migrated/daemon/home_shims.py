@@ -32,7 +32,7 @@ from migrated.wire.requests import (
     MoveRequest,
     MovingRequest,
     NoResult,
-    Progress,
+    ReportProgress,
     ShimStatus,
     StatusRequest,
 )
@@ -177,7 +177,7 @@ class HomeShims:
         finally:
             self._starting.discard(pid)
 
-    async def move(self, facts: ProcessStatus, request: MovingRequest, progress: Progress) -> MoveReport:
+    async def move(self, facts: ProcessStatus, request: MovingRequest, progress: ReportProgress) -> MoveReport:
         """Have the process's shim move it, and note where it is then.  Raises ShimExited or another MosixError."""
         pid, key = facts.pid, (facts.pid, facts.start_ticks)
         report = await self._request(pid, request, progress)
@@ -189,7 +189,7 @@ class HomeShims:
             self._away[pid] = Away(pid, facts.start_ticks, to, facts.uid, moves, report.members)
         return report
 
-    async def _request(self, pid: int, request: MovingRequest, progress: Progress) -> MoveReport:
+    async def _request(self, pid: int, request: MovingRequest, progress: ReportProgress) -> MoveReport:
         self._outcomes.pop(pid, None)
         answer = await send_request(self._work_dir(pid), request, MoveReport, progress)
         if answer is not None:

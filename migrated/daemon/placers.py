@@ -23,7 +23,7 @@ from migrated.linux.records import UnreadableRecord
 from migrated.linux.spawn import Shims
 from migrated.wire.placed_records import PLACERS, ShimRecord, placer_directory, read_shim
 from migrated.wire.request_socket import send_request
-from migrated.wire.requests import Destination, MoveReport, NoResult, Progress, ShimStatus
+from migrated.wire.requests import Destination, MoveReport, NoResult, ReportProgress, ShimStatus
 from migrated.wire.standing_requests import (
     JobHomeRequest,
     JobStatusRequest,
@@ -85,7 +85,7 @@ class Placers:
                 await self._start(directory, owner)
         await self._ask(directory, LinkRequest(owner, destination), NoResult, _LINK_TIMEOUT_S)
 
-    async def bring_home(self, pid: int, progress: Progress) -> MoveReport | None:
+    async def bring_home(self, pid: int, progress: ReportProgress) -> MoveReport | None:
         """Have the process restored in place.  Returns None if it is not placed any more.  Raises MosixError."""
         if (directory := self._directory_of(pid)) is None:
             return None

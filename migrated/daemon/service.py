@@ -37,8 +37,8 @@ from migrated.wire.requests import (
     MoveReport,
     MoveRequest,
     MovingRequest,
-    Progress,
     RejoinRequest,
+    ReportProgress,
     ShimStatus,
 )
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -130,13 +130,13 @@ class MigrationService:
             return {"pid": self.root_of(pid), "origin": to, "target": to, "already": True}
         return as_json(report)
 
-    async def _move(self, pid: int, to: int, progress: Progress, hints: Hints) -> MoveReport | None:
+    async def _move(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
         """Returns None if the process is there already."""
         if (placed := self._placers.entry(pid)) is not None:
             return await self._move_placed(placed, to, progress, hints) if placed.node != to else None
         return await self._move_tree(pid, to, progress, hints)
 
-    async def _move_placed(self, placed: Away, to: int, progress: Progress, hints: Hints) -> MoveReport | None:
+    async def _move_placed(self, placed: Away, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
         """A placed process has no move onward: it comes home, and leaves again like any other process."""
         if to != self._node.number:
             self._destination(placed.pid, to)  # refuse while it is still untouched
@@ -148,14 +148,14 @@ class MigrationService:
         out.frozen_ms, out.total_ms = back.frozen_ms + out.frozen_ms, back.total_ms + out.total_ms
         return out
 
-    async def _bring_placed_home(self, pid: int, progress: Progress) -> MoveReport | None:
+    async def _bring_placed_home(self, pid: int, progress: ReportProgress) -> MoveReport | None:
         facts = read_facts(pid)
         if (report := await self._placers.bring_home(pid, progress)) is not None:
             self._homes.add_moves(facts, 2)  # its start, and this return
             self._came_home(report)
         return report
 
-    async def _move_tree(self, pid: int, to: int, progress: Progress, hints: Hints) -> MoveReport | None:
+    async def _move_tree(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
         facts, entry, node = read_facts(pid), self._homes.entry(pid), self._node
         if to == node.number:
             here = Destination(to, node.address, node.peer_port)
@@ -169,7 +169,7 @@ class MigrationService:
             await self._homes.start(facts)
         return await self._ask_shim(facts, MoveRequest(there, hints), progress)
 
-    async def _ask_shim(self, facts: ProcessStatus, request: MovingRequest, progress: Progress) -> MoveReport:
+    async def _ask_shim(self, facts: ProcessStatus, request: MovingRequest, progress: ReportProgress) -> MoveReport:
         report = await self._homes.move(facts, request, progress)
         if report.in_place and not isinstance(request, MoveRequest):
             self._came_home(report)
@@ -191,7 +191,7 @@ class MigrationService:
             return ""
         return f"it left under another release of openMosix and can only come home (`migrate {pid} home`)"
 
-    async def _bring_descendants_home(self, root: int, progress: Progress) -> None:
+    async def _bring_descendants_home(self, root: int, progress: ReportProgress) -> None:
         """Bring home the descendants that migrated separately, since a tree moves as a unit.  Raises MosixError."""
         for pid in descendants(root):
             try:

@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from migrated.wire.link import Link, LinkLost, ReservationCancelled
-from migrated.wire.messages import BadMessage, Images, LeaseRequest, Message, Prepare, Refuse
+from migrated.wire.messages import BadMessage, ImageFiles, LeaseRequest, Message, Prepare, Refuse
 from omprotocol.timeouts import scaled
 
 HEARTBEAT_S = 1.0
 PREPARE_TIMEOUT_S = scaled(180.0)
-_Order = TypeVar("_Order", Prepare, Images)
+_Order = TypeVar("_Order", Prepare, ImageFiles)
 
 
 async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
@@ -23,7 +23,7 @@ async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
     Raises LinkLost, TimeoutError, and what `write_images` raises.
     """
     async with asyncio.timeout(PREPARE_TIMEOUT_S):
-        while isinstance(order := await link.receive(), Images):
+        while isinstance(order := await link.receive(), ImageFiles):
             write_images(images, order.images)
             if order.are_complete:
                 break

@@ -14,7 +14,7 @@ from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
 from migrated.ptrace.vdso import complete_proxy
 from migrated.resources.interface.guest_side import Arrival
-from migrated.wire.messages import Images
+from migrated.wire.messages import ImageFiles
 from omprotocol.timeouts import scaled
 
 _PAGES_TIMEOUT_S = scaled(120.0)
@@ -30,7 +30,7 @@ class CriuBodyMaker(BodyMaker):
 
     async def receive(self, arrival: Arrival) -> None:
         self._memory.begin(_PAGES_TIMEOUT_S)
-        await next_order(self._guest.link, Images, self._images)
+        await next_order(self._guest.link, ImageFiles, self._images)
         adapt_droppable(str(self._images))
         arrival.images_dir = str(self._images)
         arrival.is_confined = (self._images / GUESTS_FILTERS).exists()

@@ -31,7 +31,7 @@ from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import Capture, Captured, Finish
-from migrated.wire.requests import MoveProgress, MoveReport, Progress
+from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -41,7 +41,12 @@ OUTPUT_TIMEOUT_S = scaled(0.5)
 
 
 async def migrate_back(
-    home: HomeState, dispatcher: HomeDispatcher, memory: DeputyMemory, progress: Progress, *, with_new_children: bool
+    home: HomeState,
+    dispatcher: HomeDispatcher,
+    memory: DeputyMemory,
+    progress: ReportProgress,
+    *,
+    with_new_children: bool,
 ) -> MoveReport:
     """Restore the body into its deputy.  On success the process runs at home, and the state is HOME.
 

@@ -23,7 +23,7 @@ from migrated.resources.interface.home_side import Move
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import Finish
 from migrated.wire.offer import Reservation
-from migrated.wire.requests import Destination, MoveProgress, MoveReport, Progress
+from migrated.wire.requests import Destination, MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -38,7 +38,7 @@ class StaysThere(MosixError):
 
 
 async def prepare_onward(
-    home: HomeState, destination: Destination, old: HomeDispatcher, progress: Progress, *, root: str = "mfs"
+    home: HomeState, destination: Destination, old: HomeDispatcher, progress: ReportProgress, *, root: str = "mfs"
 ) -> tuple[Reservation, Rounds]:
     """While the body runs and is supervised: reserve a place, and have the rounds sent there.  Raises MosixError.
 
@@ -67,7 +67,7 @@ async def prepare_onward(
 
 
 async def migrate_on(
-    home: HomeState, reservation: Reservation, old: HomeDispatcher, dispatch: Dispatch, progress: Progress
+    home: HomeState, reservation: Reservation, old: HomeDispatcher, dispatch: Dispatch, progress: ReportProgress
 ) -> MoveReport:
     """Move the body to the place that `prepare_onward` has reserved.
 

@@ -45,7 +45,7 @@ from migrated.survey.check import survey
 from migrated.survey.retry import survey_with_retries
 from migrated.wire.memory_messages import MemoryLayout
 from migrated.wire.offer import Reservation
-from migrated.wire.requests import Destination, MoveProgress, MoveReport, Progress
+from migrated.wire.requests import Destination, MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -62,7 +62,7 @@ class NotNow(CannotMove):
 
 
 async def migrate_out_once(
-    home: HomeState, destination: Destination, dispatch: Dispatch, progress: Progress
+    home: HomeState, destination: Destination, dispatch: Dispatch, progress: ReportProgress
 ) -> MoveReport:
     """Make one attempt to move the process from home to `destination`.
 
@@ -74,7 +74,7 @@ async def migrate_out_once(
 
 
 async def _attempt_move(
-    home: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: Progress
+    home: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: ReportProgress
 ) -> MoveReport:
     began = time.monotonic()
     await _check(home, precopy)
@@ -115,7 +115,7 @@ async def _freeze_and_move(
     reserved: Callable[[], Awaitable[Reservation]],
     precopy: Precopy,
     dispatch: Dispatch,
-    progress: Progress,
+    progress: ReportProgress,
 ) -> MoveReport:
     """Everything after the rounds.  `reserved` is awaited while the process enters the freezer's cgroup."""
     await home.relays.find_other_ends(home.tree)

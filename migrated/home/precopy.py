@@ -28,7 +28,7 @@ from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.wire.link import LinkLost
 from migrated.wire.memory_messages import InspectMemory, MemoryLayout, RoundsStatus, StartRounds
 from migrated.wire.offer import Reservation
-from migrated.wire.requests import MoveProgress, MoveReport, Progress
+from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
 
 
@@ -55,7 +55,7 @@ def reason_against(home: HomeState, layout: MemoryLayout) -> str:
 
 
 async def precopy_out(
-    home: HomeState, reservation: Reservation, layout: MemoryLayout, precopy: Precopy, progress: Progress
+    home: HomeState, reservation: Reservation, layout: MemoryLayout, precopy: Precopy, progress: ReportProgress
 ) -> Rounds:
     """Send the rounds from home.  The state is LOCAL before and after.  Raises MosixError."""
     began, there = _begin(home), reservation.destination
@@ -86,7 +86,11 @@ async def inspect_body(home: HomeState, dispatcher: HomeDispatcher) -> MemoryLay
 
 
 async def precopy_on(
-    home: HomeState, dispatcher: HomeDispatcher, reservation: Reservation, layout: MemoryLayout, progress: Progress
+    home: HomeState,
+    dispatcher: HomeDispatcher,
+    reservation: Reservation,
+    layout: MemoryLayout,
+    progress: ReportProgress,
 ) -> Rounds:
     """Have the host send the rounds to the next host.  Raises MosixError."""
     assert home.session is not None
@@ -96,7 +100,9 @@ async def precopy_on(
         return _outcome(await home.cancellation.during(_follow(home, dispatcher, progress)), began)
 
 
-async def precopy_back(home: HomeState, dispatcher: HomeDispatcher, memory: DeputyMemory, progress: Progress) -> Rounds:
+async def precopy_back(
+    home: HomeState, dispatcher: HomeDispatcher, memory: DeputyMemory, progress: ReportProgress
+) -> Rounds:
     """Receive the host's rounds into the deputies.  Raises MosixError."""
     session = home.session
     assert session is not None
@@ -180,13 +186,13 @@ async def _start_tracking(home: HomeState, layout: MemoryLayout, precopy: Precop
     home.journal.write(home.record, sync=False)
 
 
-async def _follow(home: HomeState, dispatcher: HomeDispatcher, progress: Progress) -> RoundsStatus:
+async def _follow(home: HomeState, dispatcher: HomeDispatcher, progress: ReportProgress) -> RoundsStatus:
     while not (status := await dispatcher.answer(RoundsStatus, STALL_S)).is_over:
         await _show(home, status, progress)
     await home.at("home-precopied")
     return status
 
 
-async def _show(home: HomeState, status: RoundsStatus, progress: Progress) -> None:
+async def _show(home: HomeState, status: RoundsStatus, progress: ReportProgress) -> None:
     await progress(MoveProgress("pre-copy", status.rounds, status.left_bytes, round(status.bytes_per_s)))
     await home.at("home-round")

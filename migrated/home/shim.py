@@ -28,8 +28,8 @@ from migrated.wire.requests import (
     MoveProgress,
     MovingRequest,
     NoResult,
-    Progress,
     ProgressLine,
+    ReportProgress,
     ShimRequest,
     ShimResult,
     ShimStatus,
@@ -142,7 +142,7 @@ class HomeShim:
             writer.write(encode_line(answer))
             await writer.drain()
 
-    async def _answer_to(self, request: ShimRequest, progress: Progress) -> AnswerLine[ShimResult]:
+    async def _answer_to(self, request: ShimRequest, progress: ReportProgress) -> AnswerLine[ShimResult]:
         home, result, failure = self._home, None, None
         try:
             result = await self._do(request, progress)
@@ -164,7 +164,7 @@ class HomeShim:
         text = f"Process {home.pid} has ended on node {home.record.node}; it is listed until its output has been read."
         return MosixError("ended", text, EXIT_NOT_FOUND)
 
-    async def _do(self, request: ShimRequest, progress: Progress) -> ShimResult:
+    async def _do(self, request: ShimRequest, progress: ReportProgress) -> ShimResult:
         if isinstance(request, StatusRequest):
             return self._status()
         if isinstance(request, CancelRequest):

@@ -56,7 +56,7 @@ from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
 BodyEvent = BodyEnded | DescendantGone | DescendantStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
-Event = BodyEvent | Callable[[], Awaitable[None]]
+SupervisedEvent = BodyEvent | Callable[[], Awaitable[None]]
 
 
 class HomeSpec(msgspec.Struct):
@@ -130,7 +130,7 @@ class HomeState:
     usage: UsageReport = field(default_factory=lambda: UsageReport(0.0, 0))
     remote_children: RemoteChildren = field(init=False)
     remote_pids: range = field(default_factory=unused_pid_range)
-    events: asyncio.Queue[Event] = field(default_factory=asyncio.Queue)
+    events: asyncio.Queue[SupervisedEvent] = field(default_factory=asyncio.Queue)
     """The supervisor's queue.  It is not read during a move."""
     recall_needed: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when input has arrived that cannot be relayed, so that the process must come home to read it."""

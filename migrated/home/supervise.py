@@ -18,7 +18,7 @@ from migrated.home.descendants import is_ours
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
-from migrated.home.state import Event, HomeState
+from migrated.home.state import HomeState, SupervisedEvent
 from migrated.linux.clock import now
 from migrated.probe.status import state_of
 from migrated.relay.messages import Broken, Closed, EndOfInput
@@ -55,7 +55,7 @@ class Supervisor:
         """Whether the terminal has stopped the whole job, which may include children that home does not know yet."""
         self._turn = 0
         self._closed: set[int] = set()
-        self._begun: Event | None = None
+        self._begun: SupervisedEvent | None = None
         self._was_waiting = False
         self.ended = asyncio.Event()
 
@@ -82,7 +82,7 @@ class Supervisor:
     async def _until_over(self, dispatcher: HomeDispatcher) -> None:
         lost = asyncio.create_task(dispatcher.lost.wait(), name="link lost")
         killed = asyncio.create_task(self._killed.wait(), name="original killed")
-        event: asyncio.Task[Event] | None = None
+        event: asyncio.Task[SupervisedEvent] | None = None
         try:
             while True:
                 event = event or asyncio.create_task(self._next_event(), name="body event")
@@ -110,7 +110,7 @@ class Supervisor:
             event = "process.waiting_for_host" if self._was_waiting else "process.resumed"
             _log.warning(event, extra={"pid": self._home.pid, "node": self._home.record.node})
 
-    async def _next_event(self) -> Event:
+    async def _next_event(self) -> SupervisedEvent:
         """The next event.  One whose handling a move interrupted is returned again: it may be the process's exit."""
         if self._begun is None:
             self._begun = await self._home.events.get()
@@ -170,7 +170,7 @@ class Supervisor:
         self._home.job_control.before_continue()
         return self._turn
 
-    async def _body_event(self, event: Event, dispatcher: HomeDispatcher) -> bool:
+    async def _body_event(self, event: SupervisedEvent, dispatcher: HomeDispatcher) -> bool:
         match event:
             case BodyEnded():
                 await self._body_ended(event, dispatcher)

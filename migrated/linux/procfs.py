@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable
 from typing import BinaryIO, NamedTuple
 
-Task = int | str
+TaskPath = int | str
 """A directory below /proc: a process or thread id, "self", or "PID/task/TID"."""
 
 _STAT_BYTES = 4096
@@ -30,44 +30,44 @@ class Mount(NamedTuple):
     options: list[str]
 
 
-def read_proc(task: Task, name: str, limit: int = -1) -> bytes:
+def read_proc(task: TaskPath, name: str, limit: int = -1) -> bytes:
     """The content of /proc/`task`/`name`.  With a `limit` in bytes it takes a single read(2)."""
     with open(f"/proc/{task}/{name}", "rb", buffering=0) as file:
         return file.read(limit)
 
 
-def read_stat_line(task: Task) -> tuple[bytes, list[str]]:
+def read_stat_line(task: TaskPath) -> tuple[bytes, list[str]]:
     """The command name, and the fields after it: index 0 is the state, field 3 of proc_pid_stat(5)."""
     head, _, rest = read_proc(task, "stat", _STAT_BYTES).rpartition(b")")
     return head.partition(b"(")[2], rest.decode().split()
 
 
-def status_fields(task: Task) -> dict[str, str]:
+def status_fields(task: TaskPath) -> dict[str, str]:
     """All fields of the status file, by name."""
     return fields_of(_lines(read_proc(task, "status")))
 
 
-def status_field(task: Task, name: str) -> str:
+def status_field(task: TaskPath, name: str) -> str:
     """One field of the status file, without parsing the others; empty if there is none."""
     return _field(read_proc(task, "status"), name)
 
 
-def innermost_id(task: Task) -> int:
+def innermost_id(task: TaskPath) -> int:
     """The id that a thread has in its own PID namespace."""
     return int(status_field(task, "NSpid").split()[-1])
 
 
-def fdinfo_lines(task: Task, fd: int | str) -> list[str]:
+def fdinfo_lines(task: TaskPath, fd: int | str) -> list[str]:
     """The lines of a descriptor's fdinfo.  `migrated.probe.fdinfo` parses those that are lists of records."""
     return _lines(read_proc(task, f"fdinfo/{fd}"))
 
 
-def fdinfo_field(task: Task, fd: int | str, name: str) -> str:
+def fdinfo_field(task: TaskPath, fd: int | str, name: str) -> str:
     """One field of a descriptor's fdinfo, without parsing the others; empty if there is none."""
     return _field(read_proc(task, f"fdinfo/{fd}"), name)
 
 
-def file_position(task: Task, fd: int | str) -> int:
+def file_position(task: TaskPath, fd: int | str) -> int:
     """A descriptor's file offset.  Reads the first line of its fdinfo only."""
     return int(_field(read_proc(task, f"fdinfo/{fd}", _POSITION_BYTES), "pos"))
 
@@ -82,18 +82,18 @@ def fields_of(lines: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def cgroup_paths(task: Task) -> dict[str, str]:
+def cgroup_paths(task: TaskPath) -> dict[str, str]:
     """The task's control group in each hierarchy, by that hierarchy's comma-separated controllers; "" is version 2."""
     rows = (line.split(":", 2) for line in _lines(read_proc(task, "cgroup")))
     return {controllers: path for _, controllers, path in rows}
 
 
-def read_mounts(task: Task, kind_prefix: str = "") -> list[Mount]:
+def read_mounts(task: TaskPath, kind_prefix: str = "") -> list[Mount]:
     """The task's mounts in the order of mounting; only those whose file system type starts with `kind_prefix`."""
     return parse_mounts(read_proc(task, "mountinfo"), kind_prefix)
 
 
-def read_mount_ids(task: Task) -> set[int]:
+def read_mount_ids(task: TaskPath) -> set[int]:
     """The ids of the task's mounts, without parsing the rest."""
     return {int(line.partition(" ")[0]) for line in _lines(read_proc(task, "mountinfo"))}
 

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from migrated.linux.procfs import Task, read_proc, read_stat_line, status_fields
+from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_fields
 from omprotocol.errors import MosixError
 
 _LINE_BYTES = 256
@@ -261,17 +261,17 @@ def auxv_value(pid: int, kind: int) -> int:
     return entries.get(kind, 0)
 
 
-def read_comm(task: Task) -> bytes:
+def read_comm(task: TaskPath) -> bytes:
     """The name of a process or thread.  Raises OSError."""
     return read_proc(task, "comm", _LINE_BYTES).rstrip(b"\n")
 
 
-def read_schedstat(task: Task) -> tuple[int, ...]:
+def read_schedstat(task: TaskPath) -> tuple[int, ...]:
     """Nanoseconds on a processor, nanoseconds in a run queue, and time slices; 0 if not counted.  Raises OSError."""
     return tuple(map(int, read_proc(task, "schedstat", _LINE_BYTES).split()))
 
 
-def read_syscall(task: Task) -> SyscallState:
+def read_syscall(task: TaskPath) -> SyscallState:
     """The system call that a thread is in.  Raises OSError."""
     text = read_proc(task, "syscall", _LINE_BYTES).decode()
     words = text.split()

@@ -25,7 +25,7 @@ from migrated.probe.status import read_syscall
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.resume_syscall import resume_interrupted_call
 from migrated.ptrace.seize import Freezable, release_all, seize_all, seize_tree
-from migrated.ptrace.syscall_trampoline import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, Part, continue_call
+from migrated.ptrace.syscall_trampoline import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, BufferPart, continue_call
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 from migrated.ptrace.vdso import leave_vdso, vdso_ranges
 
@@ -199,7 +199,7 @@ def _may_return_early(pid: int, registers: Registers) -> bool:
     return bool(open_flags(pid, registers.rdi) & os.O_NONBLOCK or call_flags & socket.MSG_DONTWAIT)
 
 
-def _parts(tracee: Tracee, registers: Registers) -> list[Part]:
+def _parts(tracee: Tracee, registers: Registers) -> list[BufferPart]:
     """Return the buffers that were passed to the call."""
     if registers.orig_rax == _GETRANDOM:
         return [(registers.rdi, registers.rsi)]
@@ -211,7 +211,7 @@ def _parts(tracee: Tracee, registers: Registers) -> list[Part]:
     return list(IOV.iter_unpack(tracee.read(address, IOV.size * min(count, _PARTS_MAX))))
 
 
-def _remaining(done: int, parts: list[Part]) -> list[Part]:
+def _remaining(done: int, parts: list[BufferPart]) -> list[BufferPart]:
     """Return what remains of the buffers after the first `done` bytes."""
     rest = []
     for address, length in parts:
@@ -222,7 +222,7 @@ def _remaining(done: int, parts: list[Part]) -> list[Part]:
     return rest
 
 
-def _fill(tracee: Tracee, rest: list[Part], source: Callable[[int], bytes]) -> int:
+def _fill(tracee: Tracee, rest: list[BufferPart], source: Callable[[int], bytes]) -> int:
     """Fill the buffers `rest` with bytes from `source`, and return their total length."""
     for address, length in rest:
         for at in range(0, length, _CHUNK_BYTES):

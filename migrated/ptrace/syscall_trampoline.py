@@ -16,7 +16,7 @@ from migrated.core.x86 import ERESTARTNOHAND, PAGE_BYTES, WORD, Call, Registers
 from migrated.probe.maps import read_mappings
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 
-Part = tuple[int, int]
+BufferPart = tuple[int, int]
 """Address and length of a buffer passed to a system call."""
 
 WRITEV: Final = 20
@@ -41,7 +41,7 @@ _MESSAGE: Final = struct.Struct("=QQQQQQQ")  # struct msghdr
 _PROTECTION, _PRIVATE_ANONYMOUS = 5, 0x22
 
 
-def continue_call(tracee: Tracee, registers: Registers, rest: Sequence[Part]) -> None:
+def continue_call(tracee: Tracee, registers: Registers, rest: Sequence[BufferPart]) -> None:
     """Point a prepared thread, whose call returned a short count, at a trampoline that transfers `rest`.
 
     Changes `registers` in place. Does nothing if the list of buffers does not fit in a page. Raises OSError,

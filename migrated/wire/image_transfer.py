@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from migrated.wire.link import Link
-from migrated.wire.messages import Images
+from migrated.wire.messages import ImageFiles
 
 _PART_BYTES = 4 << 20
 
@@ -13,8 +13,8 @@ _PART_BYTES = 4 << 20
 async def send_images(link: Link, images: Mapping[str, bytes]) -> None:
     """Send the images, and then a message that marks them complete.  Raises LinkLost."""
     for part in _parts(images):
-        await link.send(Images(part, are_complete=False))
-    await link.send(Images({}))
+        await link.send(ImageFiles(part, are_complete=False))
+    await link.send(ImageFiles({}))
 
 
 def _parts(images: Mapping[str, bytes]) -> Iterator[dict[str, bytes]]:

@@ -140,7 +140,7 @@ class Prepare(Sectioned, tag="Prepare"):
     revision: int = 0
 
 
-class Images(Message, tag="Images"):
+class ImageFiles(Message, tag="Images"):
     """CRIU images, or parts of them, by file name.  After the last one the guest restores up to the barrier."""
 
     images: dict[str, bytes]

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from migrated.wire.requests import AnswerLine, MoveProgress, Progress, ProgressLine, ShimRequest
+from migrated.wire.requests import AnswerLine, MoveProgress, ProgressLine, ReportProgress, ShimRequest
 from migrated.wire.standing_requests import PlacerRequest
 from omprotocol.errors import MosixError
 from omprotocol.reason import as_text
@@ -53,7 +53,7 @@ def decode_reply(line: bytes, result: type[_Result]) -> ProgressLine | AnswerLin
 
 
 async def send_request(
-    work_dir: Path, request: ShimRequest | PlacerRequest, result: type[_Result], progress: Progress | None = None
+    work_dir: Path, request: ShimRequest | PlacerRequest, result: type[_Result], progress: ReportProgress | None = None
 ) -> AnswerLine[_Result] | None:
     """Send `request` to the shim in `work_dir`.  Returns None if there is no shim or it exits without an answer.
 
@@ -80,7 +80,7 @@ async def lines_from_shim(work_dir: Path, sent: bytes) -> AsyncGenerator[bytes, 
 
 
 async def serve_placer_requests(
-    directory: Path, handle: Callable[[PlacerRequest, Progress], Awaitable[msgspec.Struct]]
+    directory: Path, handle: Callable[[PlacerRequest, ReportProgress], Awaitable[msgspec.Struct]]
 ) -> asyncio.Server:
     """Listen in `directory`.  `handle` returns a request's result or raises MosixError; requests run side by side."""
 

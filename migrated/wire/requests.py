@@ -65,7 +65,7 @@ class MoveProgress(msgspec.Struct, frozen=True, omit_defaults=True):
     bytes_per_s: int | None = None
 
 
-Progress = Callable[[MoveProgress], Awaitable[None]]
+ReportProgress = Callable[[MoveProgress], Awaitable[None]]
 
 
 class MoveReport(msgspec.Struct):

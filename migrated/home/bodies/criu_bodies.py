@@ -18,8 +18,8 @@ from migrated.memory.rounds import Precopy
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.interface.home_side import HomeDump, Move
 from migrated.wire.image_transfer import send_images
-from migrated.wire.messages import Dumped, Images, SendOn
-from migrated.wire.requests import MoveProgress, Progress
+from migrated.wire.messages import Dumped, ImageFiles, SendOn
+from migrated.wire.requests import MoveProgress, ReportProgress
 
 
 @dataclass
@@ -30,7 +30,7 @@ class FromOriginal:
     freezer: Freezer
     helper: PreforkedHelper
     precopy: Precopy
-    progress: Progress
+    progress: ReportProgress
 
     async def make(self, move: Move, session: HostSession, dispatcher: HomeDispatcher) -> int:
         home = self.home
@@ -63,7 +63,7 @@ class FromHost:
 
     home: HomeState
     old: HomeDispatcher
-    progress: Progress
+    progress: ReportProgress
 
     async def make(self, move: Move, session: HostSession, dispatcher: HomeDispatcher) -> int:
         assert move.source is not None
@@ -99,7 +99,7 @@ async def receive_dumped(dispatcher: HomeDispatcher, timeout_s: float) -> tuple[
     """
     images: dict[str, list[bytes]] = {}
     while not isinstance(answer := await dispatcher.next_answer(timeout_s), Dumped):
-        if isinstance(answer, Images):
+        if isinstance(answer, ImageFiles):
             for name, data in answer.images.items():
                 images.setdefault(name, []).append(data)
     return answer, {name: b"".join(parts) for name, parts in images.items()}

@@ -19,7 +19,7 @@ from migrated.images.image import images_of
 from migrated.linux.fork_child import Child, fork_child
 from migrated.memory.last_pass import LastPass
 from migrated.wire.fault_points import fault_point_blocking
-from migrated.wire.messages import Hello, Images
+from migrated.wire.messages import Hello, ImageFiles
 from migrated.wire.tls_streams import dial, join
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -49,7 +49,7 @@ class ToPageStream:
         for path in images_of(request.images_dir, "pages-"):
             with path.open("rb") as image:
                 while data := image.read(_PART_BYTES):
-                    await self.session.link.send(Images({path.name: data}, are_complete=False))
+                    await self.session.link.send(ImageFiles({path.name: data}, are_complete=False))
             path.write_bytes(b"")  # sent with the other images: the file must exist even if it is empty
 
 

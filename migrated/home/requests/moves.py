@@ -27,8 +27,8 @@ from migrated.wire.requests import (
     HomeRequest,
     MoveReport,
     MovingRequest,
-    Progress,
     RejoinRequest,
+    ReportProgress,
 )
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -71,7 +71,7 @@ class HomeMoves:
         """Whether the body has ended while its deputy lives on, until the last output is read."""
         return self._home.state is State.AWAY and self._dispatcher is not None and self._dispatcher.has_body_ended
 
-    async def carry_out(self, request: MovingRequest, progress: Progress, *, is_recall: bool) -> MoveReport:
+    async def carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         """Make the requested move.  One call at a time.  Raises a MosixError that says where the process is."""
         home = self._home
         home.cancellation.reset()
@@ -89,7 +89,7 @@ class HomeMoves:
         async with offering_early(home, destination) if home.state is State.LOCAL else contextlib.nullcontext():
             return await Retries(*_RULES).run(lambda: self._move(destination, progress))
 
-    async def _move(self, destination: Destination, progress: Progress) -> MoveReport:
+    async def _move(self, destination: Destination, progress: ReportProgress) -> MoveReport:
         if self._home.state is not State.LOCAL:
             return await self._move_on(destination, progress)
         report = await migrate_out_once(self._home, destination, self._dispatch, progress)
@@ -97,7 +97,7 @@ class HomeMoves:
         self._start_supervisor()
         return report
 
-    async def _move_on(self, destination: Destination, progress: Progress, root: str = "mfs") -> MoveReport:
+    async def _move_on(self, destination: Destination, progress: ReportProgress, root: str = "mfs") -> MoveReport:
         old = self._current_dispatcher()
         reservation, rounds = await prepare_onward(self._home, destination, old, progress, root=root)
         async with cancelling_on_failure(self._home.spec, reservation), resuming_on_failure(old):
@@ -113,7 +113,7 @@ class HomeMoves:
         self._start_supervisor()
         return report
 
-    async def _bring_home(self, here: Destination, progress: Progress, retries: Retries) -> MoveReport:
+    async def _bring_home(self, here: Destination, progress: ReportProgress, retries: Retries) -> MoveReport:
         """Restore in place.  If that is impossible and not to be retried, make the body a local guest."""
         home = self._home
         try:
@@ -127,7 +127,7 @@ class HomeMoves:
             _log.info("home.behind_the_deputy", extra={"pid": home.pid, "why": obstacle.message})
             return await self._move_on(here, progress, root="local")
 
-    async def _in_place(self, progress: Progress, *, with_new_children: bool) -> MoveReport:
+    async def _in_place(self, progress: ReportProgress, *, with_new_children: bool) -> MoveReport:
         home, dispatcher = self._home, self._current_dispatcher()
         with DeputyMemory() as memory:
             async with resuming_on_failure(dispatcher):
@@ -143,7 +143,7 @@ class HomeMoves:
                 raise
         return rounds.add_to(report)
 
-    async def _home_as_guest(self, here: Destination, progress: Progress) -> MoveReport:
+    async def _home_as_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
         """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""
         if self._home.record.node == here.node:
             return MoveReport(self._home.pid, here.node, here.node, in_place=False)

@@ -50,7 +50,7 @@ from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
 from migrated.mfs.server.lookup_prefetch import prefetch_directory, prefetch_paths
-from migrated.mfs.server.session import AnsweredLater, Operation, ServerSession
+from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 
 FLAGS: Final = (
     InitFlag.ASYNC_READ
@@ -80,7 +80,7 @@ _USERLESS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
 _REVEALING_NOTHING: Final = _USERLESS | {Opcode.FLUSH}
 """Requests whose replies reveal nothing about changes at home."""
 
-_OPERATIONS: Final[dict[int, Operation]] = {
+_OPERATIONS: Final[dict[int, FuseOperation]] = {
     **ops_names.OPERATIONS,
     **ops_attributes.OPERATIONS,
     **ops_files.OPERATIONS,

@@ -19,7 +19,7 @@ from migrated.ptrace.fd_state import is_same_open_file
 KEPT_S = 5.0
 """How long events are kept: longer than a restore in place takes."""
 
-Event = tuple[int, int, int, bytes]
+InotifyEvent = tuple[int, int, int, bytes]
 """An event: the id of the watched file, mask, cookie and name."""
 REPLAYED = 0x3CE
 """The kinds of event that a host can replay: from IN_MODIFY to IN_DELETE, without those of opening and reading."""
@@ -103,7 +103,7 @@ class InotifyBacklog:
         taken.inodes = set(taken._inodes.values())
         return taken
 
-    def events(self) -> Iterator[Event]:
+    def events(self) -> Iterator[InotifyEvent]:
         """Drain the queues. Each event names its file by inode number."""
         for fd in filter(fs_syscalls.waiting_bytes, self._noted_bytes):
             self.state.has_only_copy = True  # first, since the shim sets `is_stopped` and then reads this

@@ -17,7 +17,7 @@ from typing import Final
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.inotify_backlog import REPLAYED, Event, InotifyBacklog
+from migrated.mfs.server.inotify_backlog import REPLAYED, InotifyBacklog, InotifyEvent
 
 MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE = 0x2, 0x4, 0x8, 0x40, 0x80, 0x100, 0x200
 IS_DIRECTORY: Final = 0x40000000
@@ -44,8 +44,8 @@ class InotifyLog:
         self._nodes = nodes
         self._fd = -1
         self._watched: dict[int, Inode] = {}  # by watch descriptor
-        self._events: list[Event] = []  # files identified by node id
-        self._inherited: list[Event] | None = []  # files identified by inode number
+        self._events: list[InotifyEvent] = []  # files identified by node id
+        self._inherited: list[InotifyEvent] | None = []  # files identified by inode number
         self._has_read = False
         self._is_handed_over = False
         """Whether the host has fetched all events that came from `old`."""
@@ -80,7 +80,7 @@ class InotifyLog:
             del self._watched[number]
             fs_syscalls.inotify_rm_watch(self._fd, number)
 
-    def fetch(self, unread_bytes: int) -> list[Event]:
+    def fetch(self, unread_bytes: int) -> list[InotifyEvent]:
         """Take up to FETCH_MAX events. `unread_bytes` is how much of the earlier ones the guest has not read yet."""
         state = self.old.state
         if state.is_stopped:
@@ -145,13 +145,13 @@ class InotifyLog:
         if is_gone:
             self.old.state.recall()
 
-    def _add(self, events: list[Event], event: Event) -> None:
+    def _add(self, events: list[InotifyEvent], event: InotifyEvent) -> None:
         if len(events) >= EVENTS_MAX:
             self.old.state.lose()
         elif event[1] & REPLAYED and events[-1:] != [event]:
             events.append(event)
 
-    def _is_same(self, before: Event, event: Event) -> bool:
+    def _is_same(self, before: InotifyEvent, event: InotifyEvent) -> bool:
         """Whether `event` on a file duplicates the event `before` of its parent. Replaying `before` produces both."""
         file = None if event[3] else self._nodes.known(event[0])
         return file is not None and file.parent is not None and before == (file.parent.id, *event[1:3], file.name)

@@ -19,7 +19,7 @@ from migrated.mfs.protocol.fuse_structs import GETXATTR_IN, OPEN_OUT, RENAME_IN,
 from migrated.mfs.protocol.fuse_wire import changed_names, name_at, pack_attr_out, pack_entry
 from migrated.mfs.server import ops_attributes
 from migrated.mfs.server.inotify_log import InotifyLog
-from migrated.mfs.server.session import DIRECTORY, REGULAR, Operation, ServerSession, checked_name
+from migrated.mfs.server.session import DIRECTORY, REGULAR, FuseOperation, ServerSession, checked_name
 
 REPLAY_UID: Final = 0xFFFFFFE0
 """The uid of replay requests. Their gid is this value combined with the flags below."""
@@ -43,7 +43,7 @@ class ReplayOperations:
         self._last = _PHANTOM
         self._phantom_names: set[tuple[int, bytes]] = set()
         """The names that resolved to phantoms during the host's current system call."""
-        self.operations: dict[int, Operation] = {
+        self.operations: dict[int, FuseOperation] = {
             Opcode.LOOKUP: self._lookup,
             **dict.fromkeys((Opcode.MKNOD, Opcode.MKDIR), self._create),
             **dict.fromkeys((Opcode.UNLINK, Opcode.RMDIR, Opcode.RENAME), self._remove),

@@ -24,7 +24,7 @@ from migrated.mfs.protocol.fuse_structs import (
 )
 from migrated.mfs.protocol.fuse_wire import name_at
 from migrated.mfs.server.lookup_prefetch import PREFETCH_BUDGET
-from migrated.mfs.server.session import Operation, ServerSession
+from migrated.mfs.server.session import FuseOperation, ServerSession
 
 _TIMES: Final = SetattrValid.ATIME | SetattrValid.MTIME | SetattrValid.ATIME_NOW | SetattrValid.MTIME_NOW
 _OWNER: Final = SetattrValid.UID | SetattrValid.GID
@@ -161,7 +161,7 @@ def removexattr(session: ServerSession, header: Header, body: memoryview) -> byt
     return b""
 
 
-OPERATIONS: Final[dict[int, Operation]] = {
+OPERATIONS: Final[dict[int, FuseOperation]] = {
     Opcode.GETATTR: getattr_,
     Opcode.SETATTR: setattr_,
     Opcode.STATFS: statfs,

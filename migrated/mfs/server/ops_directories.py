@@ -22,7 +22,7 @@ from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
 from migrated.mfs.server.lookup_prefetch import prefetch_end
 from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, DirectoryListing, PrefetchedListing
 from migrated.mfs.server.readdirplus import look_up_all
-from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, OpenDirectory, Operation, ServerSession
+from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, FuseOperation, OpenDirectory, ServerSession
 
 _GETDENTS_BYTES: Final = 32 << 10
 _MAX_READ_BYTES: Final = 1 << 20
@@ -228,7 +228,7 @@ def _next_entries(session: ServerSession, directory: OpenDirectory) -> list[Entr
     return entries
 
 
-OPERATIONS: Final[dict[int, Operation]] = {
+OPERATIONS: Final[dict[int, FuseOperation]] = {
     Opcode.OPENDIR: opendir,
     Opcode.RELEASEDIR: releasedir,
     Opcode.FSYNCDIR: fsyncdir,

@@ -49,7 +49,7 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
-from migrated.mfs.server.session import REGULAR, AnsweredLater, Operation, ServerSession, checked_name
+from migrated.mfs.server.session import REGULAR, AnsweredLater, FuseOperation, ServerSession, checked_name
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 
 _DROPPED: Final = (
@@ -394,7 +394,7 @@ def copy_file_range(session: ServerSession, header: Header, body: memoryview) ->
     return WRITE_OUT.pack(os.copy_file_range(source.fd, target.fd, size, args.off_in, args.off_out))
 
 
-OPERATIONS: Final[dict[int, Operation]] = {
+OPERATIONS: Final[dict[int, FuseOperation]] = {
     Opcode.OPEN: open_,
     Opcode.CREATE: create,
     Opcode.TMPFILE: tmpfile,

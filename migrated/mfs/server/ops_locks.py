@@ -9,7 +9,7 @@ from migrated.core.file_locks import NONE, READ, TO_THE_END, WRITE
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import INTERRUPT_IN, LOCK_IN, Header, LockIn
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import AnsweredLater, Operation, ServerSession
+from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 
 
 def getlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
@@ -44,7 +44,7 @@ def _locks(session: ServerSession) -> Locks:
     return session.locks
 
 
-OPERATIONS: Final[dict[int, Operation]] = {
+OPERATIONS: Final[dict[int, FuseOperation]] = {
     Opcode.GETLK: getlk,
     Opcode.SETLK: setlk,
     Opcode.SETLKW: setlk,

@@ -16,7 +16,7 @@ from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKN
 from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
 from migrated.mfs.server.lookup_prefetch import prefetch_target
-from migrated.mfs.server.session import AnsweredLater, Operation, ServerSession, checked_name
+from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession, checked_name
 from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
 
 
@@ -170,7 +170,7 @@ def link(session: ServerSession, header: Header, body: memoryview) -> bytes:
     return session.entry(*nodes.lookup(parent, name))
 
 
-OPERATIONS: Final[dict[int, Operation]] = {
+OPERATIONS: Final[dict[int, FuseOperation]] = {
     Opcode.LOOKUP: lookup,
     Opcode.FORGET: forget,
     Opcode.BATCH_FORGET: batch_forget,

@@ -408,7 +408,7 @@ class AnsweredLater(Exception):
     """Raised by an operation whose reply is deferred, or was already given by the proxy."""
 
 
-Operation = Callable[[ServerSession, Header, memoryview], bytes]
+FuseOperation = Callable[[ServerSession, Header, memoryview], bytes]
 
 
 def checked_name(body: memoryview, offset: int) -> tuple[bytes, int]:

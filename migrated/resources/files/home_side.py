@@ -15,7 +15,7 @@ from migrated.ptrace.freezer import Freezer
 from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.kernel_files import KernelFiles
 from migrated.resources.files.messages import FilePlan, OffsetMoved
-from migrated.resources.files.renamed import Names, check_names, names_held, names_served
+from migrated.resources.files.renamed import FileNames, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
 from migrated.resources.interface.file_server import FileServerPart
@@ -32,7 +32,7 @@ class HomeFiles(HomeSide):
         super().__init__(home)
         self._files = SharedFiles(home.pid, home.run_dir)
         self._kernel = KernelFiles(home.pid)
-        self._names_before: Names = set()
+        self._names_before: FileNames = set()
         self._ghosts: dict[Session, list[str]] = {}
         """Directories that a restore creates at home for a moment, to open deleted files in them."""
 
@@ -116,7 +116,7 @@ class HomeFiles(HomeSide):
         file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
         return FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems)
 
-    def _names(self, source: Session | None) -> Names:
+    def _names(self, source: Session | None) -> FileNames:
         """The files that the tree has open or mapped, by the names that they have at home now."""
         if source is None:
             return names_held(one.facts.pid for one in self.home.tree.all_processes)

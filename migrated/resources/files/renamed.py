@@ -25,14 +25,14 @@ from migrated.ptrace.process_state import BodyState
 from migrated.resources.files.kernel_files import is_alias
 from omprotocol.errors import MosixError
 
-Names = set[tuple[int, str]]
+FileNames = set[tuple[int, str]]
 """Inode number and path of files."""
 _BY_PATH = ("file", "deleted", "directory")
 
 
-def names_held(pids: Iterable[int]) -> Names:
+def names_held(pids: Iterable[int]) -> FileNames:
     """The open files, mapped files and working directories of these local processes.  Ended ones are skipped."""
-    names: Names = set()
+    names: FileNames = set()
     for pid in pids:
         with contextlib.suppress(MosixError, FileNotFoundError, ProcessLookupError):
             names.add((identity(f"/proc/{pid}/cwd")[1], os.readlink(f"/proc/{pid}/cwd")))
@@ -41,13 +41,13 @@ def names_held(pids: Iterable[int]) -> Names:
     return names
 
 
-def names_served(server: int) -> Names:
+def names_served(server: int) -> FileNames:
     """The files that the file server with PID `server` holds by name for a tree that is away.  Raises OSError."""
     served, aliased = served_files(server), kernel_file_systems()
     return {(inode, use.path) for (device, inode), uses in served.items() if device not in aliased for use in uses}
 
 
-def check_names(pid: int, changed: Names, images: dict[str, bytes]) -> None:
+def check_names(pid: int, changed: FileNames, images: dict[str, bytes]) -> None:
     """Raise MosixError if a file that was renamed or deleted is not in the `images` under its new name or as a copy.
 
     `changed` holds the inode numbers and new paths of such files in the tree of `pid`.

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from migrated.core.devices import DeviceRow, Identities, Identity
+from migrated.core.devices import DeviceRow, FileIdentity, Identities
 from migrated.jail.jail import Jail
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
@@ -66,11 +66,11 @@ class HomeCopies:
     def __init__(self, jail: Jail) -> None:
         """Raises OSError."""
         self._trees = tuple(f"{path}/" for path in jail.spec.dfsa)
-        self._found: dict[Identity, Identity] = {}
+        self._found: dict[FileIdentity, FileIdentity] = {}
         with ThreadPoolExecutor(1) as own_thread:
             self._root = own_thread.submit(_uncovered_root, jail.init_pid).result()
 
-    def identity(self, fd: int, here: Identity, identities: Identities) -> Identity:
+    def identity(self, fd: int, here: FileIdentity, identities: Identities) -> FileIdentity:
         """The identity at home of the host's file `fd`, which is `here` on the host.  May block on home."""
         if here in self._found:
             return self._found[here]
@@ -107,7 +107,7 @@ def _file_systems(cluster_files: str | None) -> tuple[str, ...]:
     return "/", "/proc", "/sys", "/dev/pts", *filter(None, [cluster_files])
 
 
-def _identities(root: str, paths: Iterable[str]) -> dict[str, Identity]:
+def _identities(root: str, paths: Iterable[str]) -> dict[str, FileIdentity]:
     found = {}
     for path in paths:
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):

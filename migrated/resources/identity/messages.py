@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from migrated.core.devices import Identity, KnownDevices
+from migrated.core.devices import FileIdentity, KnownDevices
 from migrated.wire.messages import Captured, Dumped, Prepare, Section
 
 
@@ -10,7 +10,7 @@ class HomeNumbers(Section):
     """Home's numbers for "/" and for the `places` that a jail does not get from MFS.  Empty if home knows no tags."""
 
     carriers = (Prepare,)
-    places: dict[str, Identity] = {}
+    places: dict[str, FileIdentity] = {}
     inode_fingerprints: dict[str, str] = {}
 
 

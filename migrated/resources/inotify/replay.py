@@ -23,7 +23,7 @@ import msgspec
 
 from migrated.linux import fs_syscalls
 from migrated.linux.cached_stat import stat_cached
-from migrated.mfs.server.inotify_backlog import Event
+from migrated.mfs.server.inotify_backlog import InotifyEvent
 from migrated.mfs.server.inotify_log import (
     ATTRIB,
     CLOSE_WRITE,
@@ -102,7 +102,7 @@ class EventReplayer:
 
         `unread_bytes` is the current size of the guest's event queue.
         """
-        events = msgspec.msgpack.decode(self._control("fetch", 0, unread_bytes), type=list[Event])
+        events = msgspec.msgpack.decode(self._control("fetch", 0, unread_bytes), type=list[InotifyEvent])
         arrivals = {event[2]: event for event in events if event[1] & MOVED_TO}
         departures = {event[2] for event in events if event[1] & MOVED_FROM}
         for event in events:
@@ -131,7 +131,7 @@ class EventReplayer:
         finally:
             os.close(fd)
 
-    def _try_to_replay(self, event: Event, arrival: Event | None) -> None:
+    def _try_to_replay(self, event: InotifyEvent, arrival: InotifyEvent | None) -> None:
         for _ in range(_TRIES):
             try:
                 self._replay_event(event, arrival)
@@ -143,7 +143,7 @@ class EventReplayer:
         with contextlib.suppress(OSError):  # home has release 0.2.0
             self._control("lose", 0)
 
-    def _replay_event(self, event: Event, arrival: Event | None) -> None:
+    def _replay_event(self, event: InotifyEvent, arrival: InotifyEvent | None) -> None:
         node, mask, _, name = event
         kind = OF_DIRECTORY if mask & IS_DIRECTORY else 0
         _set_replay_flags(kind)

@@ -41,7 +41,7 @@ from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 _BACKLOG = 128
 _NAMES_MAX = 256
 
-Key = int | bytes
+ProxyKey = int | bytes
 """Identifies a proxy: its number, or the abstract name that it represents."""
 
 
@@ -59,8 +59,8 @@ class GuestProxies:
         self._relays = relays
         self._post = post
         self._is_at_home = is_at_home
-        self._proxies: dict[Key, socket.socket] = {}
-        self._datagrams: dict[Key, int] = {}
+        self._proxies: dict[ProxyKey, socket.socket] = {}
+        self._datagrams: dict[ProxyKey, int] = {}
         self._external: dict[int, ExternalSocket] = {}
         self._tasks: set[asyncio.Task[object]] = set()
         self._loop = asyncio.get_running_loop()
@@ -183,7 +183,7 @@ class GuestProxies:
             raise
         return sock
 
-    def _watch(self, key: Key, sock: socket.socket) -> None:
+    def _watch(self, key: ProxyKey, sock: socket.socket) -> None:
         self._sockets.limit_passing(sock)
         if sock.type != socket.SOCK_DGRAM:
             sock.setblocking(False)
@@ -194,14 +194,14 @@ class GuestProxies:
         relay.source = _ProxySource(number, sock.dup(), self._post, lambda: self._drop(key), self._sockets.channel)
         self._request_connection(key, number, with_sender=True)
 
-    def _request_connection(self, key: Key, relay: int, *, with_sender: bool = False) -> None:
+    def _request_connection(self, key: ProxyKey, relay: int, *, with_sender: bool = False) -> None:
         """Ask home to connect the new relay to the socket that the proxy represents."""
         if isinstance(key, bytes):
             self._post(AbstractNameConnected(name=key, relay=relay, with_sender=with_sender))
         else:
             self._post(ProxyConnected(proxy=key, relay=relay, with_sender=with_sender))
 
-    def _accept(self, key: Key, proxy: socket.socket) -> bool:
+    def _accept(self, key: ProxyKey, proxy: socket.socket) -> bool:
         try:
             sock, _ = proxy.accept()
         except BlockingIOError:
@@ -218,7 +218,7 @@ class GuestProxies:
         self._relays[number] = relay = GuestRelay(spec, -1, link)
         return relay
 
-    def _drop(self, key: Key) -> None:
+    def _drop(self, key: ProxyKey) -> None:
         sock = self._proxies.pop(key, None)
         if sock is None:
             return

@@ -28,7 +28,18 @@ from migrated.memory.receive import Memory
 from migrated.relay.messages import Data
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
-from migrated.wire.messages import AtBarrier, BodyEnded, Dumped, Failed, Go, Hello, Images, Message, Prepare, Running
+from migrated.wire.messages import (
+    AtBarrier,
+    BodyEnded,
+    Dumped,
+    Failed,
+    Go,
+    Hello,
+    ImageFiles,
+    Message,
+    Prepare,
+    Running,
+)
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.certificates import Identity
 from tests.support.guest_lab import LIMIT_S, Guest
@@ -129,7 +140,7 @@ async def at_barrier(program: Guest, images: Path, keys: Mapping[int, str]) -> A
         serving = asyncio.create_task(home.shim.run())
         try:
             await ours.send(prepare)
-            await ours.send(Images({}))
+            await ours.send(ImageFiles({}))
             await home.expect(AtBarrier)
             yield home
         finally:

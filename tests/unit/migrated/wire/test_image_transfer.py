@@ -10,7 +10,7 @@ import pytest
 from migrated.home.bodies.criu_bodies import receive_dumped
 from migrated.wire.framing import pack
 from migrated.wire.image_transfer import send_images
-from migrated.wire.messages import Dumped, Images
+from migrated.wire.messages import Dumped, ImageFiles
 
 
 class Recorded:
@@ -34,7 +34,7 @@ def test_images_arrive_unchanged(sizes: list[int]) -> None:
 
     async def carry() -> dict[str, bytes]:
         await send_images(link, images)  # type: ignore[arg-type]
-        assert [one.are_complete for one in link.messages if isinstance(one, Images)][-1]
+        assert [one.are_complete for one in link.messages if isinstance(one, ImageFiles)][-1]
         await link.send(Dumped(keys={}, unread={}, offsets={}))
         return (await receive_dumped(link, 1.0))[1]  # type: ignore[arg-type]
 
