@@ -17,7 +17,6 @@ import os
 import signal
 import struct
 import time
-from collections.abc import Iterator
 
 from migrated.core import xsave
 from migrated.core.errors import ProcessGone
@@ -231,25 +230,25 @@ class Tracee:
 
     def read(self, address: int, size: int) -> bytes:
         """Read memory, whatever its protection. Raises OSError where nothing is mapped."""
-        with self._address_in_errors(address, size):
+        try:
             return os.pread(self._open_memory(), size, address)
+        except OSError as error:
+            raise self._with_address(error, address, size) from error
 
     def write(self, address: int, data: bytes) -> None:
         """Write memory, whatever its protection. Raises OSError, ProcessGone."""
         done = 0
         while done < len(data):
-            with self._address_in_errors(address + done, len(data) - done):
+            try:
                 count = os.pwrite(self._open_memory(), data[done:], address + done)
+            except OSError as error:
+                raise self._with_address(error, address + done, len(data) - done) from error
             if count == 0:
                 raise ProcessGone(self.tid)  # a write to a dead process returns 0, not an error
             done += count
 
-    @contextlib.contextmanager
-    def _address_in_errors(self, address: int, size: int) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            raise OSError(error.errno, f"{error.strerror} at {address:#x}, {size} bytes of {self.tid}") from error
+    def _with_address(self, error: OSError, address: int, size: int) -> OSError:
+        return OSError(error.errno, f"{error.strerror} at {address:#x}, {size} bytes of {self.tid}")
 
     def _open_memory(self) -> int:
         if self._memory < 0:

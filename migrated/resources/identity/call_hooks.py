@@ -14,7 +14,9 @@ from __future__ import annotations
 
 import functools
 import mmap
+import re
 import struct
+from collections.abc import Iterator
 from typing import Final
 
 from migrated.core.devices import Identities
@@ -35,6 +37,14 @@ _ROW: Final = struct.Struct("=4Q")
 _ROWS_MAX: Final = (_CODE_OFFSET - len(_MARK) - _WORD.size - _HEADER.size) // _ROW.size
 _REACH_BYTES: Final = (1 << 31) - _SIZE_BYTES
 _ANONYMOUS_IF_FREE: Final = 0x100022  # MAP_FIXED_NOREPLACE | MAP_ANONYMOUS | MAP_PRIVATE
+_DISTANCE: Final = struct.Struct("=i")
+_FIELD: Final = re.compile(rb"[^\0]...", re.DOTALL)
+_Parts = tuple[tuple[int, tuple[Excerpt, ...]], ...]
+"""The start of each mapping, and its excerpts."""
+_Plan = tuple[bytes, list[tuple[int, bytes]]]
+"""The trampolines, and the address and new text of each excerpt."""
+_Field = tuple[int, int, int, int]
+"""A jump's distance in a plan: 0 or the excerpt's number from 1, the offset there, its value, and 1 or -1."""
 
 
 def update_table(tracee: Tracee, identities: Identities, mappings: list[Mapping] | None = None) -> bool:
@@ -73,10 +83,41 @@ def install_hooks(tracee: Tracee, identities: Identities, mappings: list[Mapping
 
 
 @functools.lru_cache(maxsize=16)
-def _plan(parts: tuple[tuple[int, tuple[Excerpt, ...]], ...]) -> tuple[bytes, list[tuple[int, bytes]]]:
+def _plan(parts: _Parts) -> _Plan:
+    """The result of `_assemble`, by relocation.  The place of a library differs between runs of a large program."""
+    (trampolines, patches), fields = _relocatable(tuple(excerpts for _, excerpts in parts))
+    pieces = [bytearray(trampolines), *(bytearray(text) for _, text in patches)]
+    for (start, _), of_part in zip(parts, fields, strict=True):
+        for piece, at, value, sign in of_part:
+            _DISTANCE.pack_into(pieces[piece], at, value + sign * start)
+    places = [start + excerpt.offset for start, excerpts in parts for excerpt in excerpts]
+    return bytes(pieces[0]), list(zip(places, map(bytes, pieces[1:]), strict=True))
+
+
+@functools.lru_cache(maxsize=16)
+def _relocatable(parts: tuple[tuple[Excerpt, ...], ...]) -> tuple[_Plan, list[list[_Field]]]:
+    """The plan for mappings that all start at 0, and for each mapping the jump distances that change when it moves."""
+    plan, *moved = (
+        _assemble(tuple((int(index == chosen), excerpts) for index, excerpts in enumerate(parts)))
+        for chosen in (None, *range(len(parts)))
+    )
+    return plan, [list(_changed_fields(plan, other)) for other in moved]
+
+
+def _changed_fields(plan: _Plan, moved: _Plan) -> Iterator[_Field]:
+    """The distances that differ after a mapping has moved by one byte.  Each begins with a byte that differs."""
+    before, after = ([trampolines, *(text for _, text in patches)] for trampolines, patches in (plan, moved))
+    for piece, (old, new) in enumerate(zip(before, after, strict=True)):
+        differences = (int.from_bytes(old) ^ int.from_bytes(new)).to_bytes(len(old))
+        for found in _FIELD.finditer(differences):
+            (value,), (changed,) = (_DISTANCE.unpack_from(code, found.start()) for code in (old, new))
+            yield piece, found.start(), value, changed - value
+
+
+def _assemble(parts: _Parts) -> _Plan:
     """The trampolines for the excerpts of these mappings, and the excerpts with jumps to them.
 
-    Addresses count from the start of the new pages, so that the result serves every run of a program.
+    Addresses count from the start of the new pages.
     """
     trampolines, patches = b"", []
     for start, excerpts in parts:
