@@ -19,6 +19,8 @@ from migrated.probe.fds import Descriptor
 
 SPAWNER_DIR: Final = "/dev/.om"
 """A tmpfs in the jail that only root can enter."""
+OWN_MOUNTS: Final = ("/proc", "/dev/pts")
+"""The file systems that a job can have to itself.  The event BORN carries their device numbers."""
 REQUEST_BYTES_MAX: Final = 1 << 21
 DESCRIPTORS_MAX: Final = 64
 SIGINFO_BYTES: Final = 128
@@ -52,7 +54,7 @@ class SpawnerNews(enum.IntEnum):
 
 
 class SpawnerEvent(NamedTuple):
-    """`value`: a wait status or an errno.  `tail`: the step that failed, the refused command, or the file offsets."""
+    """`value`: a wait status or an errno.  `tail`: device numbers, the failed step, the refused command, or offsets."""
 
     kind: int
     value: int

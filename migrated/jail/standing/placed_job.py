@@ -19,6 +19,7 @@ from migrated.images.processes import sender_uid, signal_number
 from migrated.jail.spec import JailSpec
 from migrated.jail.standing.job_cgroups import JobCgroups
 from migrated.jail.standing.packets import (
+    OWN_MOUNTS,
     SIGINFO_BYTES,
     SpawnerEvent,
     SpawnerNews,
@@ -49,7 +50,7 @@ class PlacedJob:
       signal, queue, foreground, leave, mark, offsets, kill
 
     Events (`receive`):
-      listener(), ready(pid)    the job waits before its execve(2); from here on `init_pid` and `body` are valid
+      listener(), ready(pid)    the job waits before its execve(2); `init_pid`, `body` and `devices` are valid
       never-ran(message)        the program has not run and never will.  This is the last event, and can follow "go".
       exit, signaled, stopped, continued, told, offsets, refused-op
 
@@ -59,6 +60,7 @@ class PlacedJob:
     def __init__(self, spec: JailSpec, cgroups: JobCgroups, attributes: Attributes, tracked: Sequence[int]) -> None:
         self.spec = spec
         self.init_pid = self.body = 0  # in the host's PID namespace
+        self.devices: dict[str, int] = {}  # of its /proc and /dev/pts
         self.mounted = False
         self.tty_master_fd: int | None = None
         self.terminal_fd = -1  # as for Jail
@@ -139,6 +141,7 @@ class PlacedJob:
                 return self._report_never_ran("the spawner has ended"), []
             if event.kind == SpawnerNews.BORN:
                 self.init_pid = sender
+                self.devices = dict(zip(OWN_MOUNTS, array.array("Q", event.tail), strict=True))
             elif event.kind == SpawnerNews.READY:
                 self._on_ready(sender)
                 return {"ev": "listener"}, fds

@@ -326,15 +326,20 @@ static __attribute__((noreturn)) void be_leader(void) {
     for (;;) CALL(pause, 0);
 }
 
+static unsigned long device_of(const char *path) {
+    struct stat found;
+    must(path, CALL(stat, path, &found));
+    return found.st_dev;
+}
+
 /* As root, like CRIU: the user may hold a file that only root could open.  The file server decides. */
 static int open_for_job(const struct descriptor *wanted) {
     struct open_how how = {.flags = wanted->flags | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, .resolve = RESOLVE_NO_SYMLINKS};
     int fd = must(AT(wanted->path), CALL(openat2, AT_FDCWD, AT(wanted->path), &how, sizeof how));
     if (wanted->inode) {
-        struct stat root, found;
-        must("stat", CALL(stat, "/", &root));
+        struct stat found;
         must("stat", CALL(fstat, fd, &found));
-        if (found.st_dev != root.st_dev || (long)found.st_ino != wanted->inode) must(AT(wanted->path), -ESTALE);
+        if (found.st_dev != device_of("/") || (long)found.st_ino != wanted->inode) must(AT(wanted->path), -ESTALE);
         must(AT(wanted->path), CALL(lseek, fd, wanted->position, 0 /* SEEK_SET */));
     }
     must(AT(wanted->path), CALL(fcntl, fd, F_SETFL, wanted->flags));
@@ -344,13 +349,14 @@ static int open_for_job(const struct descriptor *wanted) {
 static __attribute__((noreturn)) void be_init(void) {
     set_ignored(SIGCHLD, 0);
     if (!must("read the request", receive(state.control, &job, REQUEST_BYTES))) quit(0);
-    report((struct event){.kind = BORN}, 0, 0, NONE);
     unsigned long wanted = 1 << (SIGCHLD - 1) | 1 << (SIGUSR1 - 1); /* each reader gets its own */
     state.signals = must("signalfd", CALL(signalfd4, -1, &wanted, SIGSET_BYTES, O_CLOEXEC));
     must("mount /proc", CALL(mount, "proc", "/proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC));
     write_file("/proc/sys/kernel/ns_last_pid", 0, job.last_pid);
     if (job.devpts != NONE)
         must("mount /dev/pts", CALL(move_mount, FD(job.devpts), "", AT_FDCWD, "/dev/pts", MOVE_MOUNT_F_EMPTY_PATH));
+    unsigned long devices[] = {device_of("/proc"), device_of("/dev/pts")};
+    report((struct event){.kind = BORN}, devices, sizeof devices, NONE);
     state.terminal = job.terminal ? must("open the terminal", CALL(open, AT(job.terminal), O_RDWR | O_NOCTTY | O_CLOEXEC)) : NONE;
     int *opened = state.opened;
     EACH(struct descriptor, one, job.descriptors)

@@ -8,13 +8,14 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
 from migrated.core.devices import DeviceRow, FileIdentity, Identities
 from migrated.jail.jail import Jail
+from migrated.jail.standing.packets import OWN_MOUNTS
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.libc import libc
@@ -48,11 +49,27 @@ def pair_with_home(home: HomeNumbers, jail: Jail, run_dir: Path) -> Identities:
     trees = [
         DeviceRow(ours, 0, homes, 0) for ours, homes in wanted if homes and sum(one == ours for one, _ in wanted) == 1
     ]
-    systems = [DeviceRow(ours[0], 0, homes[0], 0) for path, (ours, homes) in pairs.items() if path in mounts]
-    files = [DeviceRow(*ours, *homes) for path, (ours, homes) in pairs.items() if path in _FILES]
+    systems, files = _rows(here, home, mounts)
     asks = len(trees) < len(wanted)
     nameless = [DeviceRow(device, 0, device, 0) for device in _nameless_devices()] if asks else []
     return Identities(here["/"][0], (*systems[:1], *trees, *nameless, *systems[1:], *files), asks)
+
+
+def pair_standing_jail(home: HomeNumbers, init_pid: int, cluster_files: str | None) -> Identities:
+    """The translation for a standing jail, without /proc and /dev/pts, which differ by job.  May block on home."""
+    mounts = [path for path in _file_systems(cluster_files) if path not in OWN_MOUNTS]
+    here = _identities(f"/proc/{init_pid}/root", (*mounts, *_FILES))
+    systems, files = _rows(here, home, mounts)
+    return Identities(here["/"][0], (*systems, *files))
+
+
+def _rows(here: dict[str, FileIdentity], home: HomeNumbers, mounts: Container[str]) -> tuple[list[DeviceRow], ...]:
+    """The rows for the file systems `mounts`, and those for the files in /dev."""
+    pairs = [(path, ours, home.places[path]) for path, ours in here.items() if path in home.places]
+    return (
+        [DeviceRow(ours[0], 0, homes[0], 0) for path, ours, homes in pairs if path in mounts],
+        [DeviceRow(*ours, *homes) for path, ours, homes in pairs if path in _FILES],
+    )
 
 
 def copied_devices(jail: Jail) -> frozenset[int]:

@@ -45,10 +45,11 @@ class NewPrograms(PendingSyscalls):
 
     def take(self, listener: int, call: InterceptedCall, identities: Identities) -> None:
         """Start a task that lets the call run and hooks its caller."""
-        self._begin(listener, lambda copy: asyncio.to_thread(_hook, copy, call, identities), "new program")
+        self._begin(listener, lambda copy: asyncio.to_thread(hook_new_program, copy, call, identities), "new program")
 
 
-def _hook(listener: int, call: InterceptedCall, identities: Identities) -> None:
+def hook_new_program(listener: int, call: InterceptedCall, identities: Identities) -> None:
+    """Let a call of set_tid_address(2) run, and hook its caller.  Blocks."""
     traced: list[Tracee] = []
     try:
         try:

@@ -49,20 +49,23 @@ class StatEmulator(PendingSyscalls):
     """Answers the stat(2) family for one guest.  A call with invalid arguments is left to the kernel.
 
     `root`: the path of the jail's root.  `prompt`: the devices for whose files neither stat(2) nor `translate` blocks.
+    `proc_device`: that of the jail's /proc; if it is given, `root` is not used.
     """
 
-    def __init__(self, root: str, translate: Translate, prompt: frozenset[int] = frozenset()) -> None:
+    def __init__(
+        self, root: str, translate: Translate, prompt: frozenset[int] = frozenset(), *, proc_device: int = 0
+    ) -> None:
         super().__init__()
-        self._proc_device = stat_cached(f"{root}/proc").st_dev
+        self._proc_device = proc_device or stat_cached(f"{root}/proc").st_dev
         self._translate = translate
         self._prompt = prompt
 
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Answer the call, at once if that cannot block, or else in a thread."""
         if (request := self._prompt_request(call)) is not None:
-            self._answer(listener, call, request)
+            self.answer(listener, call, request)
         else:
-            self._begin(listener, lambda copy: asyncio.to_thread(self._answer, copy, call, None), "stat")
+            self._begin(listener, lambda copy: asyncio.to_thread(self.answer, copy, call), "stat")
 
     def _prompt_request(self, call: InterceptedCall) -> _StatRequest | None:
         """The request if it is for an open file on a prompt device.  A loader makes one for each library."""
@@ -76,7 +79,8 @@ class StatEmulator(PendingSyscalls):
             return None
         return None if request.path else request
 
-    def _answer(self, listener: int, call: InterceptedCall, request: _StatRequest | None) -> None:
+    def answer(self, listener: int, call: InterceptedCall, request: _StatRequest | None = None) -> None:
+        """Answer the call.  May block on home."""
         error = None
         try:
             error = self._emulate(listener, call, request or _decode_request(call))
@@ -124,6 +128,13 @@ def _write(tid: int, address: int, data: bytes) -> bool:
     return bool(libc.process_vm_writev(tid, local, 1, remote, 1, 0) == len(data))
 
 
+def _is_empty(tid: int, address: int) -> bool:
+    """Whether the caller has an empty string at `address`, as in glibc's fstat(3).  Cheaper than reading a path."""
+    first = ctypes.create_string_buffer(1)
+    local, remote = _IOVEC.pack(ctypes.addressof(first), 1), _IOVEC.pack(address, 1)
+    return bool(libc.process_vm_readv(tid, local, 1, remote, 1, 0) == 1 and first.raw == b"\0")
+
+
 def _decode_request(call: InterceptedCall) -> _StatRequest:
     """Decode the arguments of an intercepted call.  Raises OSError or ValueError."""
     words = call.words
@@ -134,7 +145,7 @@ def _decode_request(call: InterceptedCall) -> _StatRequest:
     if call.number in (STAT, LSTAT):
         flags = _AT_SYMLINK_NOFOLLOW if call.number == LSTAT else 0
         return _StatRequest(AT_FDCWD, read_path(call, words[0]), flags, words[1])
-    path = read_path(call, words[1]) if words[1] else b""
+    path = read_path(call, words[1]) if words[1] and not _is_empty(call.tid, words[1]) else b""
     if call.number == NEWFSTATAT:
         return _StatRequest(call.integer(0), path, call.integer(3), words[2])
     return _StatRequest(call.integer(0), path, call.integer(2), words[4])

@@ -1,0 +1,56 @@
+"""Files have their numbers of home for the jobs of a standing jail."""
+
+import ctypes
+import os
+import subprocess
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from migrated.jail.needs import JailNeeds
+from migrated.jail.standing.terminal import JobTerminal
+from migrated.linux.seccomp_notify import STATS
+from migrated.mfs.server.session import ServerOptions
+from migrated.probe.maps import read_layout
+from migrated.resources.identity import call_hooks
+from migrated.resources.identity.call_sites import find_sites, library_code
+from migrated.resources.identity.identities import describe_home
+from migrated.resources.identity.placed import PlacedIdentity
+from tests.support.standing_lab import OWNER, Standing
+
+
+@pytest.fixture
+def standing() -> Iterator[Standing]:
+    built = Standing(ServerOptions(may_tag_devices=True))
+    yield built
+    built.close()
+
+
+@pytest.mark.root
+@pytest.mark.fuse
+def test_each_job_sees_the_numbers_of_home(standing: Standing) -> None:
+    script = "stat -c '%n %d %i' / /etc/passwd /dev/shm /dev/null /proc /sys /dev/pts" + " /" * 50
+    at_home = subprocess.check_output(script, shell=True, text=True)
+    identity, terminal = PlacedIdentity(describe_home(standing.directory), standing.jail), JobTerminal(0, OWNER.uid)
+    with open(terminal.master, "rb"), open(terminal.slave, "rb"):
+        jobs = [
+            standing.start(standing.describe("/bin/sh", "-c", script), True, terminal=one) for one in (None, terminal)
+        ]
+        terminal.close()
+        for job in jobs:
+            guest: Any = SimpleNamespace(jail=job.placed)
+            arrival: Any = SimpleNamespace(needs=JailNeeds())
+            job.intercept = identity.for_job(guest, arrival).intercept
+            assert job.go().output() == at_home
+            assert sum(call.number in STATS for call in job.calls) < 20  # those of the two loaders
+    identity.threads.shutdown()
+
+
+@pytest.mark.parametrize("starts", [(-0x1E_0000, -0x3_0000), (-0x4000_0000, 0x5000), (0x3000, 0x7000_0000)])
+def test_relocated_hooks_equal_assembled_ones(starts: tuple[int, int]) -> None:
+    excerpts = [find_sites(code, ctypes.string_at) for code in library_code(read_layout(os.getpid()))]
+    parts = tuple(zip(starts, excerpts, strict=True))
+    assert all(excerpts)
+    assert call_hooks._plan(parts) == call_hooks._assemble(parts)
