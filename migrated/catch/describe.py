@@ -29,7 +29,7 @@ from migrated.probe.sched_attributes import Attributes, read_attributes
 from migrated.probe.status import ProcessVanished, children_or_empty, read_rlimits, stat_fields
 
 DESCRIPTORS_MAX: Final = 64
-_KINDS: Final = frozenset({"file", "pipe", "fifo", "tty", "null", "socket"})
+_KINDS: Final = frozenset({"file", "deleted", "pipe", "fifo", "tty", "null", "socket"})
 _NAMESPACES: Final = ("pid", "pid_for_children", "mnt", "net", "ipc", "uts", "user", "time", "cgroup")
 _CAPABILITIES: Final = ("CapInh", "CapPrm", "CapEff", "CapAmb")
 _POLICIES: Final = (os.SCHED_OTHER, os.SCHED_BATCH, os.SCHED_IDLE)
@@ -155,11 +155,11 @@ def _descriptors(pid: int, rlimits: dict[int, tuple[int, int]]) -> list[Descript
         raise StaysHome(NotPlaced.START_TOO_LARGE(what="descriptors"))
     for one in descriptors:
         what = ""
-        if one.kind not in _KINDS or (one.kind == "file" and one.target.startswith(("/proc/", "/sys/"))):
+        if one.kind not in _KINDS or one.target.startswith(("/proc/", "/sys/", "/memfd:")):
             what = one.target
         elif one.flags & (os.O_PATH | os.O_ASYNC):
             what = "open with O_PATH or O_ASYNC"
-        elif one.kind == "file" and any(descriptor_locks(pid, one.fd)):
+        elif one.kind in ("file", "deleted") and any(descriptor_locks(pid, one.fd)):
             what = "locked"
         if what:
             raise StaysHome(NotPlaced.START_DESCRIPTOR(fd=one.fd, what=what))

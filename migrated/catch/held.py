@@ -35,12 +35,11 @@ _MARGIN_NS: Final = 20_000_000
 _POLL_S, _TRACED_POLL_S = 0.001, 0.1
 _REPLAYED_MAX: Final = 64
 _PR_SET_DUMPABLE: Final = 4
-_JOB_CONTROL: Final = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCONT)
-_SIGINFO: Final = struct.Struct("=i4xi4xi")  # number, code, sender
+_SIGINFO: Final = struct.Struct("=i124x")
 
 
 class HeldProcess:
-    """One caught process.  Call `release`, `end` or `hand_over` last.  `report` sends a message to the catcher.
+    """One caught process.  Call `release`, `end` or `came_home` last.  `report` sends a message to the catcher.
 
     The constructor raises OSError if the process has ended.
     """
@@ -120,42 +119,23 @@ class HeldProcess:
             traced.set_mask(0)
         if stop.stopped_by:
             if not self._is_stopped:  # since before the commit
-                self._pass_on(_SIGINFO.pack(stop.stopped_by, 0, 0).ljust(128, b"\0"))
+                self._pass_on(_SIGINFO.pack(stop.stopped_by))
             self._is_stopped = True
             traced.keep_stopped()
         else:
-            traced.resume(self._take_signal(traced) if stop.arriving else 0)
+            traced.resume(self._take_signal(traced, stop.arriving) if stop.arriving else 0)
 
-    def _take_signal(self, traced: Traced) -> int:
-        """Pass on the arriving signal, unless it is from `stop` or `resume`.  Returns the signal to deliver here."""
-        info = traced.siginfo()
-        signo, code, sender = _SIGINFO.unpack_from(info)
-        is_own = code == 0 and sender == os.getpid() and signo in _JOB_CONTROL
-        if not is_own:
-            self._pass_on(info)
-        if signo == signal.SIGCONT:
-            self._is_stopped = False
-        elif is_own or signo == signal.SIGSTOP:
-            self._is_stopped = True
-            return int(signo)
-        return 0
+    def _take_signal(self, traced: Traced, signo: int) -> int:
+        """Pass on the arriving signal.  Returns the signal to deliver here: only SIGSTOP, which no body can catch."""
+        self._pass_on(traced.siginfo())
+        if signo in (signal.SIGSTOP, signal.SIGCONT):
+            self._is_stopped = signo == signal.SIGSTOP
+        return signo if signo == signal.SIGSTOP else 0
 
     def _pass_on(self, info: bytes) -> None:
         if len(self._passed_on) < _REPLAYED_MAX:
             self._passed_on.append(_SIGINFO.unpack_from(info)[0])
         self._on_signal(info)
-
-    def stop(self, signo: int) -> None:
-        """Stop the deputy, because `signo` has stopped the body."""
-        if not self._is_stopped:
-            self._is_stopped = True
-            self._send(signal.SIGSTOP if signo not in _JOB_CONTROL or self._ignores(signo) else signo)
-
-    def resume(self) -> None:
-        """Continue the deputy, because the body runs again."""
-        if self._is_stopped:
-            self._is_stopped = False
-            self._send(signal.SIGCONT)
 
     async def release(self, reason: Reason) -> None:
         """Run the program at home.  After `commit`, only if the host has said that it never started it."""
@@ -201,7 +181,8 @@ class HeldProcess:
         self._finish(RanAway(self.pid, cpu_s))
 
     async def _exit(self, traced: Traced, signo: int, code: int, core_dir: str) -> None:
-        self.resume()
+        if self._is_stopped:
+            self._send(signal.SIGCONT)
         await self._halt(traced)
         registers = traced.registers()
         traced.set_mask(ALL_SIGNALS)
@@ -230,20 +211,21 @@ class HeldProcess:
                 pass
         return traced.registers().rax
 
-    async def hand_over(self, reason: Reason) -> None:
+    async def detach(self) -> None:
         """Stop tracing the deputy, so that `make_deputy` can take it.  Raises ProcessGone.
 
-        It stays in pause(2) with all signals blocked, and nobody can release it.  `reason`: why it is recalled.
+        It stays in pause(2) with all signals blocked, and nobody can release it.  The job still counts on its host.
         """
-        try:
-            if (traced := self._traced) is None:
-                raise ProcessGone(self.pid)
-            stop = await self._halt(traced)
-            traced.set_registers(waiting.calling(traced.registers()))
-            traced.set_mask(ALL_SIGNALS)
-            traced.detach(stop.arriving)  # which is queued again
-        finally:
-            self._finish(RunsAtHome(self.pid, reason.to_wire(), has_run_away=True))
+        if (traced := self._traced) is None:
+            raise ProcessGone(self.pid)
+        stop = await self._halt(traced)
+        traced.set_registers(waiting.calling(traced.registers()))
+        traced.set_mask(ALL_SIGNALS)
+        traced.detach(stop.arriving)  # which is queued again
+
+    def came_home(self, reason: Reason) -> None:
+        """After `detach`: the job runs at home again.  `reason`: why it was recalled; NO_REASON if on request."""
+        self._finish(RunsAtHome(self.pid, reason.to_wire(), has_run_away=True))
 
     def _halt(self, traced: Traced) -> asyncio.Future[PtraceStop]:
         self._traced, traced.on_death = None, lambda: None

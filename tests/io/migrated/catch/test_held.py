@@ -258,8 +258,8 @@ def test_signals_are_passed_on_and_stops_are_shown(shell: Path) -> None:
 
             await send(signal.SIGTERM)
             await send(signal.SIGTSTP)
-            catch.held.stop(signal.SIGTSTP)
-            assert await catch.line() == f"stopped {signal.SIGTSTP}"
+            await send(signal.SIGSTOP)
+            assert await catch.line() == f"stopped {signal.SIGSTOP}"
             await send(signal.SIGCONT)
             await send(signal.SIGSTOP)
             assert await catch.line() == f"stopped {signal.SIGSTOP}"
@@ -280,11 +280,11 @@ def test_a_killed_deputy_is_reported(shell: Path) -> None:
     asyncio.run(check())
 
 
-def test_after_the_hand_over_it_cannot_be_released_and_becomes_a_deputy(shell: Path, run_label: str) -> None:
+def test_once_detached_it_cannot_be_released_and_becomes_a_deputy(shell: Path, run_label: str) -> None:
     async def check() -> None:
         async with caught(shell) as catch:
             await catch.commit()
-            await catch.held.hand_over(NO_REASON)
+            await catch.held.detach()
             pid = catch.held.pid
             try:
                 await release_waiting(pid, catch.deadline_ns)
