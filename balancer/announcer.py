@@ -56,7 +56,7 @@ class Announcer:
                 core.mem_free(),
                 utilisability.percent(core.efficiency, settings.cpus),
                 flags,
-                encode_fields(LoadFields(starts_programs=settings.starts_programs)),
+                encode_fields(LoadFields(settings.starts_programs, settings.processor_model)),
             ),
             now,
         )

@@ -29,3 +29,4 @@ class Settings(msgspec.Struct, frozen=True):
     place_lease_s: float = 2.0  # duration of a lease for a new program
     move_timeout_s: float = 600.0  # a move is no longer tracked after this long
     starts_programs: bool = False  # accept programs that other nodes place at exec
+    processor_model: int | None = None  # see `LoadFields`

@@ -35,13 +35,20 @@ def decisions(as_json: bool) -> int:
     if as_json:
         print_json("decisions", answer)
         return EXIT_OK
+    lines = []
+    for start in answer.get("starts", ()):
+        words = {"placed": "started on {node}", "stayed": "started at home", "came home": "came home from {node}"}
+        text = f"{start['pid']} ({start['program']}) {words.get(start['what'], '').format(node=start['node'])}"
+        lines.append((start["at"], f"{text}: {start['why']}"))
     for decision in answer["decisions"]:
         choice = decision["choice"]
         what = {"stay": "no move", "hold": "suspend {pid}", "move": "{pid} to {nodes}"}[decision["kind"]]
         nodes = " or ".join(str(node) for node in choice.get("targets", ()))
         what = what.format(pid=choice.get("pid"), nodes=nodes)
         outcome = f" - {decision['outcome']['text']}" if decision.get("outcome") else ""
-        print(f"{answer['now'] - decision['at']:7.0f} s ago  {what}: {printable(choice['why'] + outcome)}")
+        lines.append((decision["at"], f"{what}: {choice['why']}{outcome}"))
+    for at, text in sorted(lines, key=lambda line: line[0]):
+        print(f"{answer['now'] - at:7.0f} s ago  {printable(text)}")
     return EXIT_OK
 
 

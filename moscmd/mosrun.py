@@ -1,11 +1,13 @@
 """The command `mosrun`: runs a program with openMosix settings, optionally on a chosen node.
 
 mosrun applies the settings to its own process and then execs the program. The daemon stores settings by PID, which exec
-preserves. Any move happens after the program has started. Without a daemon, the program simply runs locally.
+preserves. The daemon starts the program on the chosen node, or else moves it there after its start. Without a daemon,
+the program simply runs locally.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
@@ -27,6 +29,7 @@ from omprotocol.timeouts import scaled
 EXIT_CANNOT_EXECUTE = 126
 EXIT_NOT_FOUND = 127
 ANSWER_S = scaled(10.0)
+FIRST_LINE_BYTES = 256
 BLOCK = 16
 UP = 2
 MPI_ENVIRONMENT = {
@@ -121,10 +124,24 @@ def _prepare(options: Wishes) -> None:
         request("process.set", {"set": settings}, timeout_s=ANSWER_S)
         os.environ[JOB_VARIABLE] = str(os.getpid())
     if node is not None:
-        request("process.place", {"to": node}, timeout_s=ANSWER_S)
+        request("process.place", {"to": node, "program": _loaded_file(options.program[0])}, timeout_s=ANSWER_S)
         watch_placement(node)
     elif options.lock is False and not (options.is_home or options.is_mpi):  # mpirun itself is to stay
         request("process.place", {"to": "balance"}, timeout_s=ANSWER_S)
+
+
+def _loaded_file(program: str) -> str:
+    """The file that an exec of `program` loads: for a script, its interpreter. Empty if unknown."""
+    for directory in [""] if "/" in program else os.get_exec_path():
+        path = os.path.join(directory, program)
+        with contextlib.suppress(OSError, ValueError):
+            if os.path.isfile(path) and os.access(path, os.X_OK):
+                with open(path, "rb") as file:
+                    line = file.readline(FIRST_LINE_BYTES)
+                words = line[2:].split() if line.startswith(b"#!") else []
+                path = os.path.realpath(os.fsdecode(words[0]) if words else path)
+                return path if path.isprintable() else ""
+    return ""
 
 
 def _choose(options: Wishes) -> int | None:

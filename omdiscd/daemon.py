@@ -43,6 +43,7 @@ from omdiscd.joining.inviting import Inviting
 from omdiscd.joining.joining import Joining, Restart
 from omdiscd.migration.log import MoveLog
 from omdiscd.migration.service import Migration
+from omdiscd.placement.service import PlacementService
 from omdiscd.services.administration import Administration
 from omdiscd.services.cluster_files import ClusterFiles
 from omdiscd.services.cluster_verbs import ClusterVerbs
@@ -138,6 +139,7 @@ class Daemon:
         balancing.announce_by(self.membership.gossip_to)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
         self.services += [balancing, moves, files, Accounting(self.node, migration)]
+        self.services.append(PlacementService(self.node, administration, migration, balancing, form))
         serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled
         ports = PortTests(
             self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs

@@ -1,4 +1,4 @@
-"""Moves a job started by `mosrun` as soon as it has exec'd its program.
+"""Moves a job started by `mosrun` as soon as it has exec'd its program, unless that was started on its node.
 
 A job that exits, or does not exec within EXEC_S, is dropped. For a job sent to a named node, the result is kept until
 mosrun can query it.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 
 from omdiscd.admin import process_facts
 from omdiscd.admin.evacuation import nobody_listens
@@ -34,10 +34,20 @@ class Placement:
         self._migration = migration
         self._waiting = 0
         self._results: dict[int, tuple[int, asyncio.Future[str]]] = {}
+        self._ordered: dict[int, asyncio.Future[bool]] = {}
+        self.order_start: Callable[[int, int, str], Awaitable[asyncio.Future[bool] | None]] | None = None
+        """Arranges that a PID's exec of a file starts the program on a node. Its result tells whether that happened."""
+
+    async def prepare(self, pid: int, node: int, program: str) -> None:
+        """Before `begin`: try to have the ELF file `program` started on `node`, which saves the move."""
+        if self.order_start is not None and (outcome := await self.order_start(pid, node, program)) is not None:
+            self._ordered[pid] = outcome
+            outcome.add_done_callback(lambda _outcome: self._ordered.pop(pid, None))
 
     def begin(self, who: ProcessIdentity, before: str, to: MoveTarget) -> Awaitable[None]:
         """Register a placement for `result`, and return the awaitable that performs it (`after_exec`)."""
         result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        ordered = self._ordered.get(who.pid)
         if to != "balance":
             self._results.pop(who.pid, None)
             self._results[who.pid] = process_facts.owner(who.pid), result
@@ -47,7 +57,7 @@ class Placement:
         async def place() -> None:
             why_not = "the daemon failed or was stopped: see its log."
             try:
-                why_not = await self.after_exec(who, before, to)
+                why_not = "" if ordered is not None and await ordered else await self.after_exec(who, before, to)
             finally:
                 result.set_result(why_not)
 

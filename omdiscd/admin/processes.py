@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -50,6 +50,15 @@ class ProcessSettings:
         self._table = ProcessRulesTable(self._stored)
         self._known: set[ProcessIdentity] = set()
         self._survey_lock = asyncio.Lock()
+        self._listeners: list[Callable[[], None]] = []
+
+    def on_change(self, listener: Callable[[], None]) -> None:
+        """Call `listener` after each `set`, before its caller gets the answer."""
+        self._listeners.append(listener)
+
+    def all_rules(self) -> dict[ProcessIdentity, ProcessRules]:
+        """The processes that have rules.  Their descendants inherit them."""
+        return self._table.all()
 
     def rules(self, pid: int) -> ProcessRules:
         """Rules in force for a process, own or inherited. Raises MosixError `no-such-process`."""
@@ -66,6 +75,8 @@ class ProcessSettings:
         rules = set_rule(self.rules(pid), name, value)
         self._table.put(who, rules)
         self._table.seen_program(who, process_facts.program(pid))
+        for listener in self._listeners:
+            listener()
         return rules
 
     def check_owner(self, pid: int, uid: int, is_admin: bool) -> None:

@@ -196,9 +196,13 @@ FORMS = {
         },
     ),
     "process.place": VerbForm(
-        "Moves a process once it has exec'd. Returns at once.",
+        "Starts a process's next program on a node, or moves the process after that exec. Returns before the exec.",
         PlaceResult,
-        {"pid": _OWN_PID, "to": VerbArgument(int | Literal["balance"], "the destination", True)},
+        {
+            "pid": _OWN_PID,
+            "to": VerbArgument(int | Literal["balance"], "the destination", True),
+            "program": VerbArgument(str, "the ELF file that the exec will load; without it the process is moved"),
+        },
     ),
     "process.placed": VerbForm("Waits for the end of a `process.place` to a node.", PlacedResult, {"pid": PID}),
     "process.list": VerbForm("The place of every process of this node.", ProcessListResult, {"cantmove": _CANTMOVE}),

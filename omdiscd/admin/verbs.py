@@ -161,6 +161,8 @@ class AdminVerbs:
         pid = whole(args, "pid", caller.pid) or caller.pid
         self._service.processes.check_owner(pid, caller.uid, caller.is_admin)
         to: MoveTarget = "balance" if args.get("to") == "balance" else whole(args, "to")
+        if isinstance(to, int) and isinstance(program := args.get("program"), str):
+            await self._service.placement.prepare(pid, to, program)
         self._service.start_placement(pid, to)
         return {"pid": pid}
 

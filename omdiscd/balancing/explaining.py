@@ -62,6 +62,8 @@ class Explaining:
         self._migration = migration
         self._facts = None if isinstance(facts, bool) else facts
         self._why_off = why_off or (lambda: "" if is_automatic else _NOT_AUTOMATIC)
+        self.explain_start: Callable[[int], list[str]] = lambda _pid: []
+        """Returns the lines on where a process's program was started."""
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
@@ -75,6 +77,7 @@ class Explaining:
             identity = process_facts.read_stat(pid).identity
             here = self._explain_local(pid, node)
             here.text[1:1] = self._migration.recalls.history(pid, identity.start_ticks, time.monotonic())
+            here.text.extend(self.explain_start(pid))
             return _plain(here)
         host = away.node
         if away.pid != pid:
@@ -87,7 +90,8 @@ class Explaining:
             raise MosixError("bad-answer", f"Node {host} sent an explanation that cannot be read: {error}.") from None
         where = f"It runs on node {host}, as process {remote.pid} there"
         first = f"{where}, and stays: {remote.reason}." if remote.reason else " ".join([f"{where}.", *remote.text[:1]])
-        return _plain(Explained(pid, [first, *self._why_it_left(pid), *remote.text[1:]], remote.terms, remote.reason))
+        why = self.explain_start(pid) if away.is_placed else self._why_it_left(pid)
+        return _plain(Explained(pid, [first, *why, *remote.text[1:]], remote.terms, remote.reason))
 
     def _why_it_left(self, pid: int) -> list[str]:
         last = self._core.ring.last_about(pid)

@@ -97,6 +97,10 @@ class Balancing:
         self._obstacles: dict[int, str] = {}
         self._count_moves: Callable[[], int] = lambda: 0
         self._starts_programs: Callable[[], bool] = lambda: False
+        self._processor_model: int | None = None
+        self._sample_listener: Callable[[Sequence[ProcessSample], float], None] = lambda _samples, _now: None
+        self._explain_start: Callable[[int], list[str]] = lambda _pid: []
+        self._start_decisions: Callable[[], dict[str, object]] = dict
         incarnation = int(time.time()) & 0xFFFFFFFF
         self.core = BalancerCore(node.number, self._settings(), SystemRandom().getrandbits(63), incarnation)
         node.use_gossip(LoadGossip(self.core, self._vector, self._added_flags))
@@ -111,6 +115,7 @@ class Balancing:
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs of balancing."""
         explaining = Explaining(self.core, self._node, self._migration, self._facts, self._why_off)
+        explaining.explain_start = self._explain_start
         explaining.register(verbs, peer_verbs)
         verbs.add("balancing.decisions", self._decisions, "admin")
         verbs.add("balancing.lending", self._lending_state, "anyone")
@@ -185,9 +190,17 @@ class Balancing:
         """Set the function whose migration count is gossiped with the load."""
         self._count_moves = count
 
-    def start_programs_while(self, accepts: Callable[[], bool]) -> None:
+    def start_programs_while(self, accepts: Callable[[], bool], processor_model: int | None = None) -> None:
         """Set the function that says whether this node accepts programs placed at exec. It is asked every tick."""
-        self._starts_programs = accepts
+        self._starts_programs, self._processor_model = accepts, processor_model
+
+    def on_sample(self, listener: Callable[[Sequence[ProcessSample], float], None]) -> None:
+        """Set the function that gets the busy processes of each tick, and the time at which they were sampled."""
+        self._sample_listener = listener
+
+    def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: Callable[[], dict[str, object]]) -> None:
+        """Set the functions that add to `explain` and `balancing.decisions` what was decided at exec."""
+        self._explain_start, self._start_decisions = explain, decisions
 
     def announce_by(self, gossip_to: Callable[[Iterable[int]], None]) -> None:
         """Set the function that sends the load vector to some members at once."""
@@ -234,6 +247,7 @@ class Balancing:
         is_short = self._delivery.is_short
         self._feed(Tick(processes=tuple(processes), mem_total=total, mem_used=used, away=away, is_short=is_short))
         self._lending.observe(core.processes, now)
+        self._sample_listener(processes, now)
         jobs = [sample.pid for sample in processes if sample.program or sample.home != core.node]
         self._exits.watch([*core.departures.pids(), *(sample.pid for sample in away), *jobs])
 
@@ -279,7 +293,7 @@ class Balancing:
         return {}
 
     async def _decisions(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
-        return {"now": time.monotonic(), "decisions": self.core.ring.plain()}
+        return {"now": time.monotonic(), "decisions": self.core.ring.plain(), **self._start_decisions()}
 
     async def _lending_state(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
         return {"lent": self._lending.is_on, "owner_active": self._lending.is_owner_active}
@@ -305,4 +319,5 @@ class Balancing:
             ask_timeout_s=ASK_S,
             place_lease_s=PLACE_LEASE_S,
             starts_programs=self._starts_programs(),
+            processor_model=self._processor_model,
         )

@@ -5,14 +5,17 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from migrated.probe.fds import socket_links
 from migrated.probe.inet_diag import inet_sockets, open_diag
 from migrated.probe.unix_diag import unix_sockets
 from omdiscd.balancing.automatic import Selection
 from omdiscd.balancing.cgroups import read_file
-from omdiscd.configuration.sections import BalancingForm
 from omdiscd.io.user_names import uid_of
+
+if TYPE_CHECKING:  # the catcher uses this module, and must stay small
+    from omdiscd.configuration.sections import BalancingForm
 
 _SERVERS = (
     ("display", re.compile(rb"/\.X11-unix/X\d+$|/wayland-\d+$")),

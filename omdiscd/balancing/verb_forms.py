@@ -1,6 +1,6 @@
 """The arguments and results of the verbs of balancing."""
 
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from balancer.ring import MoveOutcome
 from omdiscd.balancing.explaining import Explained
@@ -16,9 +16,20 @@ class DecisionRow(TypedDict):
     outcome: MoveOutcome | None
 
 
+class StartRow(TypedDict):
+    at: Annotated[float, "when it happened, by the clock of `now`"]
+    pid: int
+    node: Annotated[int, "the node that it was meant for; 0 if none was chosen"]
+    what: Literal["placed", "stayed", "came home"]
+    program: str
+    why: str
+
+
 class DecisionsResult(TypedDict):
     now: Annotated[float, "the node's monotonic clock, in seconds"]
     decisions: Annotated[list[DecisionRow], "oldest first"]
+    starts: NotRequired[Annotated[list[StartRow], "with `place_at_exec`: the latest starts, oldest first"]]
+    placed: NotRequired[Annotated[int, "with `place_at_exec`: the programs placed since the daemon started"]]
 
 
 class LendingResult(TypedDict):

@@ -80,6 +80,17 @@ def program_key(
     return " ".join([str(uid), *names, str(zlib.crc32(operands))])
 
 
+def is_interpreter(name: str) -> bool:
+    """Whether a program with this file name is known to run scripts."""
+    return _INTERPRETER.fullmatch(name) is not None
+
+
+def script_checksum(name: str, arguments: Iterable[bytes]) -> int:
+    """Identifies the script, module or code that the interpreter `name` runs; 0 for any other program."""
+    interpreter = _INTERPRETER.fullmatch(name)
+    return zlib.crc32(_operand(interpreter[1], arguments)) or 1 if interpreter else 0
+
+
 def program_of(pid: int) -> str:
     """The `program_key` of a process or a deputy; empty if it has ended."""
     try:

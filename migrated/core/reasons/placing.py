@@ -18,6 +18,7 @@ class NotPlaced(Catalog):
     START_CONFINED = "it is confined by {what}"
     START_32_BIT = "it is a 32-bit program"
     START_TRACED = "it is traced"
+    START_THREADS = "it had several threads when it started its program"
     START_HAS_CHILDREN = "it had children before it started its program"
     START_SIGNAL_PENDING = "a signal was pending or had stopped it"
     START_INHERITED_STATE = "it has inherited {what}"
@@ -35,6 +36,7 @@ class NotPlaced(Catalog):
 
     # The moment.
     START_LATE = "it was not caught in time"
+    START_NO_LINK = "the link to the node was not open yet"
     START_ENDED = "it ended before its program could start"
     START_UNREADABLE = "it could not be inspected ({error})"
 

@@ -1,0 +1,151 @@
+"""Learns which programs are worth starting on another node.
+
+A program is tried once several of its runs compete for home's processors and have used some CPU time.  Its placed runs
+then tell whether it deserves that: one that is too short, is slow away or cannot stay away rests for a while.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import Final, Literal, TypeVar
+
+import msgspec
+
+PROGRAMS_MAX: Final = 64
+RESTS_MAX: Final = 256
+SHORTEST_S: Final = 0.02
+"""The mean CPU time, children included, below which a start elsewhere costs home about as much as it saves."""
+SLOWEST: Final = 0.5
+"""A program rests if its runs get less than this part of the CPU time per second that they would get at home."""
+FIRST_REST_S, LONGEST_REST_S = 60.0, 3600.0
+_JUDGED_AFTER, _WINDOW = 8, 32  # runs
+_RUNS_PER_RECALL: Final = 5
+_Key = TypeVar("_Key")
+_Value = TypeVar("_Value")
+
+
+class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """A program: an ELF file and, if that is an interpreter, a checksum that stands for the script."""
+
+    path: str
+    script: int = 0
+
+
+class BusyJob(msgspec.Struct, frozen=True):
+    """A process that wants a processor.
+
+    `driver`: the program of its parent, if that may do nothing but wait for it, as gcc does for cc1.
+    """
+
+    uid: int
+    program: Executable
+    cpu_s: float
+    parent: int
+    driver: Executable | None = None
+
+
+class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
+    """How one attempt to place a program has ended.  `home_cpu_s`: what it would have got at home in the same time."""
+
+    uid: int
+    program: Executable
+    end: Literal["ended", "recalled", "refused"]
+    why: str = ""
+    cpu_s: float = 0.0
+    home_cpu_s: float = 0.0
+
+
+class ProgramRest(msgspec.Struct, frozen=True):
+    """A time in which one user's runs of a program start at home."""
+
+    why: str
+    until: float
+    length_s: float
+
+
+class Lifetimes:
+    """The programs that are worth placing, and the rests of some.  `now` is in seconds on a monotonic clock."""
+
+    def __init__(self, known: Iterable[Executable] = ()) -> None:
+        self._programs: dict[Executable, None] = {}
+        self._rests: dict[tuple[int, Executable], ProgramRest] = {}
+        self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
+        for program in known:
+            self._use(program)
+
+    @property
+    def programs(self) -> list[Executable]:
+        """Those that are worth placing; the one used last comes last."""
+        return list(self._programs)
+
+    def rest_of(self, uid: int, program: Executable, now: float) -> ProgramRest | None:
+        """The rest that is in force, if any."""
+        rest = self._rests.get((uid, program))
+        return rest if rest is not None and now < rest.until else None
+
+    def resting(self, now: float) -> list[tuple[int, Executable]]:
+        """User and program of each rest in force."""
+        return [key for key, rest in self._rests.items() if now < rest.until]
+
+    def observe(self, jobs: Iterable[BusyJob], now: float) -> list[Executable]:
+        """Take the jobs of an overloaded node at one moment.  Returns the programs that are new."""
+        jobs = list(jobs)
+        children = Counter(job.parent for job in jobs)
+        used: dict[tuple[int, Executable], list[float]] = defaultdict(list)
+        for job in jobs:
+            program, driver = job.program, job.driver
+            is_driven = driver in self._programs or children[job.parent] == 1
+            if driver is not None and is_driven and self.rest_of(job.uid, driver, now) is None:
+                program = driver
+            used[job.uid, program].append(job.cpu_s)
+        new = []
+        for (_, program), times in used.items():
+            if program not in self._programs and len(times) > 1 and sum(times) >= 2 * SHORTEST_S:
+                self._use(program)
+                new.append(program)
+        return new
+
+    def note(self, run: PlacedRun, now: float) -> ProgramRest | None:
+        """Take the result of a run.  Returns the rest that it begins, if any."""
+        key = run.uid, run.program
+        if run.program not in self._programs or self.rest_of(*key, now) is not None:
+            return None
+        self._use(run.program)
+        runs = self._runs.pop(key, [])[1 - _WINDOW :]
+        runs.append(run)
+        if not (why := _verdict(runs)):
+            self._runs[key] = runs
+            _trim(self._runs, RESTS_MAX)
+            return None
+        before = self._rests.pop(key, None)
+        is_again = before is not None and now < before.until + LONGEST_REST_S
+        length_s = min(2 * before.length_s, LONGEST_REST_S) if before and is_again else FIRST_REST_S
+        self._rests[key] = rest = ProgramRest(why, now + length_s, length_s)
+        _trim(self._rests, RESTS_MAX)
+        return rest
+
+    def _use(self, program: Executable) -> None:
+        self._programs.pop(program, None)
+        self._programs[program] = None
+        _trim(self._programs, PROGRAMS_MAX)
+
+
+def _verdict(runs: list[PlacedRun]) -> str:
+    """Why a program with these latest runs should rest; empty if it should not."""
+    last, ends = runs[-1], Counter(run.end for run in runs)
+    if last.end == "recalled" and ends["recalled"] * _RUNS_PER_RECALL > ends["ended"]:
+        return f"a run was brought home because {last.why}"
+    if last.end == "refused" and ends["refused"] >= max(_JUDGED_AFTER, 3 * ends["ended"]):
+        return f"its runs could not be placed because {last.why}"
+    if ends["ended"] < _JUDGED_AFTER:
+        return ""
+    cpu_s, home_cpu_s = sum(run.cpu_s for run in runs), sum(run.home_cpu_s for run in runs)
+    if cpu_s < SHORTEST_S * ends["ended"]:
+        return f"its runs use only {1000 * cpu_s / ends['ended']:.0f} ms of CPU time"
+    return "its runs wait more on another node than at home" if cpu_s < SLOWEST * home_cpu_s else ""
+
+
+def _trim(table: dict[_Key, _Value], limit: int) -> None:
+    while len(table) > limit:
+        del table[next(iter(table))]

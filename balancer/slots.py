@@ -1,0 +1,132 @@
+"""Chooses the node on which a program starts.
+
+Gossip is too slow for jobs that last a fraction of a second.  So home counts the jobs that it has placed on each host,
+and takes from the gossip only the load that these do not explain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from typing import Final
+
+import msgspec
+
+JOBS_PER_CPU_MAX: Final = 8
+"""On a host.  Up to this, the jobs of a `make -j` that exceeds the cluster are spread evenly; the rest stay at home."""
+SERVING_SHARE: Final = 0.05
+"""What home spends on files and messages for each second of CPU time that its placed jobs use."""
+GOSSIP_LAG_S: Final = 4.0
+FIRST_REST_S, LONGEST_REST_S = 0.5, 60.0
+_NOISE: Final = 0.5
+
+
+class NodeSize(msgspec.Struct, frozen=True, array_like=True):
+    """A node that takes jobs.  `cpus` may be a quota; `speed` is 1 for the standard processor; `load` is gossiped."""
+
+    node: int
+    cpus: float
+    speed: float
+    load: float = 0.0
+
+
+class _Host:
+    def __init__(self, size: NodeSize) -> None:
+        self.size = size
+        self.is_offered = False
+        self.jobs = 0
+        self.others = 0.0
+        self.peak, self.peak_at = 0, 0.0
+        self.rest_s = self.rests_until = 0.0
+
+    def note_peak(self, now: float) -> None:
+        if self.jobs >= self.peak or now - self.peak_at > GOSSIP_LAG_S:
+            self.peak, self.peak_at = self.jobs, now
+
+    @property
+    def load(self) -> float:
+        return self.jobs + self.others
+
+
+def _rate(cpus: float, speed: float, load: float) -> float:
+    """The work per second of one more job."""
+    return speed * min(1.0, cpus / (load + 1))
+
+
+def _has_free_cpu(cpus: float, load: float) -> bool:
+    return load + min(1.0, cpus) / 2 <= cpus
+
+
+class Slots:
+    """The jobs of one home node.  The caller keeps `home_load`, the runnable processes at home, up to date."""
+
+    def __init__(self) -> None:
+        self.home = NodeSize(0, 1.0, 1.0)
+        self.home_load = 0.0
+        self.jobs_away = 0
+        self._hosts: dict[int, _Host] = {}
+        self._serving = 0.0
+
+    def offer(self, home: NodeSize, hosts: Iterable[NodeSize], now: float) -> None:
+        """Take the latest gossip.  `hosts`: the nodes that accept placed jobs."""
+        self.home = home
+        self._hosts = {node: host for node, host in self._hosts.items() if host.jobs or host.is_offered}
+        for host in self._hosts.values():
+            host.is_offered = False
+        for size in hosts:
+            host = self._hosts.setdefault(size.node, _Host(size))
+            host.note_peak(now)
+            others = size.load - host.peak
+            host.size, host.is_offered, host.others = size, True, others if others >= _NOISE else 0.0
+
+    def count(self, node: int, change: int, now: float) -> None:
+        """Count a job that starts (1) or ends (-1) on a host."""
+        host = self._hosts.setdefault(node, _Host(NodeSize(node, 1.0, 1.0)))
+        host.note_peak(now)
+        host.jobs += change
+        self.jobs_away += change
+        self._serving = SERVING_SHARE * sum(min(one.jobs, one.size.cpus) for one in self._hosts.values())
+
+    def failed(self, node: int, now: float) -> None:
+        """Leave a host alone for a time that doubles with each failure.  Jobs that fail together count once."""
+        if (host := self._hosts.get(node)) is not None and now >= host.rests_until:
+            host.rest_s = min(max(FIRST_REST_S, 2 * host.rest_s), LONGEST_REST_S)
+            host.rests_until = now + host.rest_s
+
+    def succeeded(self, node: int) -> None:
+        """A host has started a job."""
+        if (host := self._hosts.get(node)) is not None:
+            host.rest_s = 0.0
+
+    @property
+    def has_room_at_home(self) -> bool:
+        """Whether home has a processor that neither its jobs nor the service of those away need."""
+        return _has_free_cpu(self.home.cpus, self.home_load + self._serving)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether a process waits for a processor at home, or would if the placed jobs were here."""
+        return self.jobs_away > 0 or self.home_load > max(1.0, self.home.cpus) + _NOISE
+
+    @property
+    def share_at_home(self) -> float:
+        """The part of a processor that each job would get if none were placed."""
+        return min(1.0, self.home.cpus / max(1.0, self.home_load + self.jobs_away))
+
+    def has_room_on(self, node: int) -> bool:
+        """Whether a host has a free processor."""
+        host = self._hosts[node]
+        return _has_free_cpu(host.size.cpus, host.load)
+
+    def better_hosts(self, now: float, allowed: Container[int] | None = None) -> list[int]:
+        """The hosts on which one more job would run faster than at home, best first.  None while home has room."""
+        if self.has_room_at_home:
+            return []
+        at_home = _rate(max(0.0, self.home.cpus - self._serving), self.home.speed, self.home_load)
+        found = []
+        for node, host in self._hosts.items():
+            size, load = host.size, host.load
+            if not host.is_offered or now < host.rests_until or (allowed is not None and node not in allowed):
+                continue
+            if load < JOBS_PER_CPU_MAX * max(1.0, size.cpus) and (rate := _rate(size.cpus, size.speed, load)) > at_home:
+                found.append((-rate, load, node))
+        return [node for *_, node in sorted(found)]

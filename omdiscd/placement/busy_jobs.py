@@ -1,0 +1,53 @@
+"""Finds out which programs the busy processes run, and which of their parents could be placed in their stead."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Final
+
+from balancer.lifetimes import BusyJob, Executable
+from migrated.probe.status import ProcessVanished, stat_fields
+from omdiscd.io.program_keys import arguments_of, is_interpreter, script_checksum
+
+PATH_BYTES_MAX: Final = 255
+"""So that all programs and rests fit into one message to the catcher."""
+_FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC
+_FLAGS, _CHILDREN_TIMES = 6, slice(13, 15)
+_SCHEDULERS: Final = frozenset({"make", "gmake", "ninja", "samu", "xargs", "find", "cargo", "go", "cmake", "ctest"})
+"""These may have one child at the moment, but start many."""
+
+
+def executable_of(pid: int) -> Executable:
+    """The program that a process runs.  Raises OSError."""
+    path = os.readlink(f"/proc/{pid}/exe")
+    return Executable(path, script_checksum(os.path.basename(path), arguments_of(pid)))
+
+
+def busy_job(pid: int, cpu_s: float, known: list[Executable]) -> BusyJob | None:
+    """None for a process that has ended, or that is only a fork: no exec could have placed it."""
+    with contextlib.suppress(OSError, ProcessVanished):
+        stat = stat_fields(pid)
+        if not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC:
+            uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[1])
+            job = BusyJob(uid, executable_of(pid), cpu_s, parent, _driver(parent, uid, known))
+            if all(len(os.fsencode(one.path)) <= PATH_BYTES_MAX for one in (job.program, job.driver) if one):
+                return job
+    return None
+
+
+def _driver(pid: int, uid: int, known: list[Executable]) -> Executable | None:
+    """The program of a parent that has been started just for its child.
+
+    An interpreter is never taken for one: its script may be a whole build.
+    """
+    with contextlib.suppress(OSError, ProcessVanished):
+        stat, program = stat_fields(pid), executable_of(pid)
+        if program in known:
+            return program
+        name = os.path.basename(program.path)
+        is_first_child = stat[_CHILDREN_TIMES] == ["0", "0"] and not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC
+        is_plain = not is_interpreter(name) and name not in _SCHEDULERS
+        if is_first_child and is_plain and os.stat(f"/proc/{pid}").st_uid == uid:
+            return program
+    return None

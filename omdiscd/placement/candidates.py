@@ -1,0 +1,82 @@
+"""Applies the balancer's rules for whom it may move to a process that is inside its execve(2)."""
+
+from __future__ import annotations
+
+import os
+from typing import NamedTuple
+
+from balancer.lifetimes import Executable
+from migrated.catch.describe import owner_of
+from migrated.catch.description import JobOwner
+from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.linux.procfs import read_stat_line, status_fields
+from omdiscd.admin import process_facts
+from omdiscd.balancing.automatic import Selection, exempt_reason
+from omdiscd.balancing.programs import control_group
+from omdiscd.balancing.sampler import Seen
+from omdiscd.io.program_keys import arguments_of, is_interpreter, program_names, script_checksum
+from omdiscd.placement.messages import CatchPrograms, CatchRules
+
+
+class ExecCaller(NamedTuple):
+    """A process that may be stopped at the end of its exec."""
+
+    pid: int
+    parent: int
+    owner: JobOwner
+
+
+class NotWanted(Exception):
+    """The process is not meant for another node, so there is nothing to report."""
+
+
+def read_caller(pid: int) -> ExecCaller:
+    """Raises StaysHome for a process that must not be made to wait, and OSError."""
+    status = status_fields(pid)
+    if status.get("Seccomp", "0") != "0":
+        raise StaysHome(NotPlaced.START_CONFINED(what="a seccomp filter"))
+    if status["TracerPid"] != "0":
+        raise StaysHome(NotPlaced.START_TRACED())
+    if status["Threads"] != "1":
+        raise StaysHome(NotPlaced.START_THREADS())
+    return ExecCaller(pid, int(status["PPid"]), owner_of(status))
+
+
+def allowed_nodes(pid: int, rules: CatchRules) -> frozenset[int] | None:
+    """The nodes that the process's own or inherited settings allow; None for all."""
+    allowed = rules.allowed
+    if not allowed or pid in allowed:
+        return allowed.get(pid)
+    for ancestor in process_facts.parents(pid):
+        if ancestor.pid in allowed:
+            return allowed[ancestor.pid]
+    return allowed.get(process_facts.job_of(pid))
+
+
+def check_before_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> None:
+    """Raise NotWanted if that is clear without the new command line, which is not visible yet.  Raises OSError."""
+    name = os.path.basename(path)
+    if (caller.owner.uid, Executable(path)) in wanted.resting:
+        raise NotWanted
+    if not wanted.lists.include_programs and _is_exempt(caller, name, {path, name}, wanted.lists):
+        raise NotWanted
+
+
+def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Executable:
+    """The program that the stopped process has started.  Raises NotWanted, OSError."""
+    name, lists = os.path.basename(path), wanted.lists
+    program = Executable(path, script_checksum(name, arguments_of(caller.pid)) if is_interpreter(name) else 0)
+    if program not in wanted.programs or (caller.owner.uid, program) in wanted.resting:
+        raise NotWanted
+    if lists.include_programs or lists.exclude_programs:
+        command = read_stat_line(caller.pid)[0].decode(errors="replace")
+        if _is_exempt(caller, command, program_names(caller.pid, command), lists):
+            raise NotWanted
+    return program
+
+
+def _is_exempt(caller: ExecCaller, command: str, names: set[str], lists: Selection) -> bool:
+    _, _, group, session, terminal = read_stat_line(caller.pid)[1][:5]
+    ids = caller.parent, int(group), int(session), int(terminal), caller.owner.uid
+    seen = Seen(caller.pid, 0, *ids, command, 1, 0.0, 0.0, 0, True, 0.0)
+    return bool(exempt_reason(seen, control_group(caller.pid), names, "", lists))

@@ -1,0 +1,50 @@
+"""The catcher's process.  Its argument is the run directory, and its standard input the connection with the daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import logging
+import os
+import resource
+import socket
+import sys
+from pathlib import Path
+from typing import Final
+
+from migrated.linux.process_title import set_title
+from omdiscd.placement.catcher import Catcher
+
+EXIT_NO_FANOTIFY: Final = 3
+_DESCRIPTORS: Final = 4096
+"""Far more than the catcher's tables can hold: the kernel fails an exec if it finds no descriptor for the event."""
+
+
+async def _serve(run_dir: Path, connection: socket.socket) -> int:
+    async with asyncio.TaskGroup() as tasks:
+        try:
+            catcher = Catcher(run_dir, connection, tasks)
+        except OSError as error:
+            logging.error("the catcher cannot start: %s", error)
+            return EXIT_NO_FANOTIFY
+        await catcher.run()
+    return 0
+
+
+def main() -> int:
+    """Serve until the daemon has gone and no process waits any more."""
+    run_dir = Path(sys.argv[1])
+    set_title("catcher", "")
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(_DESCRIPTORS, hard), hard))
+    gc.freeze()
+    with contextlib.suppress(PermissionError):  # in a container: more processes are then caught too late
+        os.setpriority(os.PRIO_PROCESS, 0, -20)
+    with contextlib.suppress(PermissionError):
+        os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
+    return asyncio.run(_serve(run_dir, socket.socket(fileno=0)))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,93 @@
+"""The messages between the daemon and its catcher.  Both are always of the same release."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from balancer.lifetimes import Executable, PlacedRun
+from balancer.slots import NodeSize
+from migrated.catch.description import JobOwner
+from migrated.catch.exec_events import ProgramFile
+from omdiscd.balancing.automatic import NO_LISTS, Selection
+
+
+class CatchPrograms(msgspec.Struct, tag=True):
+    """What to place.  `resting`: by user, the programs that are excepted."""
+
+    files: list[ProgramFile] = []
+    programs: frozenset[Executable] = frozenset()
+    resting: frozenset[tuple[int, Executable]] = frozenset()
+    lists: Selection = NO_LISTS
+
+
+class CatchLoads(msgspec.Struct, tag=True):
+    """Sent at each tick of the balancer.  Without them, or without `hosts`, only ordered programs are placed.
+
+    `busy`: the load of each process that runs at home, by PID.  `alike`: the hosts with home's model of processor.
+    """
+
+    at: float
+    home: NodeSize
+    hosts: list[NodeSize]
+    busy: dict[int, float]
+    alike: frozenset[int] = frozenset()
+
+
+class CatchRules(msgspec.Struct, tag=True):
+    """By PID, the nodes that a process and its descendants may use; None for all."""
+
+    allowed: dict[int, frozenset[int] | None] = {}
+
+
+class CatchOrder(msgspec.Struct, tag=True):
+    """Place this process on `node` when it executes `file`, whatever the loads and rules are."""
+
+    pid: int
+    node: int
+    file: ProgramFile
+
+
+class LinkOutcome(msgspec.Struct, tag=True):
+    """The answer to LinkWanted."""
+
+    owner: JobOwner
+    node: int
+    is_open: bool
+
+
+class LinkWanted(msgspec.Struct, tag=True):
+    """From the catcher: start the owner's placer if necessary, and have it link to `node`."""
+
+    owner: JobOwner
+    node: int
+
+
+class OrderTaken(msgspec.Struct, tag=True):
+    """From the catcher: the file of the CatchOrder is marked."""
+
+    pid: int
+
+
+class StartEvent(msgspec.Struct, array_like=True):
+    """What has become of a process that was meant for `node`.  `why` is empty if it came home on request."""
+
+    at: float
+    pid: int
+    node: int
+    what: Literal["placed", "stayed", "came home"]
+    path: str
+    why: str = ""
+    is_ordered: bool = False
+
+
+class CatchReport(msgspec.Struct, tag=True):
+    """From the catcher: what has happened since its last report."""
+
+    events: list[StartEvent] = []
+    runs: list[PlacedRun] = []
+
+
+ToCatcher = CatchPrograms | CatchLoads | CatchRules | CatchOrder | LinkOutcome
+FromCatcher = LinkWanted | OrderTaken | CatchReport

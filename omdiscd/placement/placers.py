@@ -1,0 +1,113 @@
+"""The catcher's connections with the placers, and what it knows of their links."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from migrated.catch.description import JobOwner
+from migrated.catch.messages import FromPlacer, OpenHosts, placer_socket
+from migrated.catch.packets import PacketChannel
+from omdiscd.placement.messages import LinkOutcome, LinkWanted
+
+OPENING_MAX: Final = 4
+"""The links of one owner that are opened at a time.  A job that needs one link is usually followed by more."""
+LINK_REST_S: Final = 30.0
+_DECODER: Final = msgspec.msgpack.Decoder(FromPlacer)
+
+
+class PlacerEnd:
+    """One placer.  `is_late`: it has missed a deadline and said nothing since, so it gets no processes."""
+
+    def __init__(self, path: Path, connection: socket.socket, placers: Placers) -> None:
+        self.path = path
+        self.owner: JobOwner | None = None
+        self.nodes: frozenset[int] = frozenset()
+        self.is_late = False
+        self.channel: PacketChannel[FromPlacer] = PacketChannel(
+            connection, _DECODER, lambda message: placers.heard(self, message), lambda: placers.lost(self)
+        )
+
+
+class Placers:
+    """`on_message` gets each message of a placer, and None when it is gone.  `ask` sends a request to the daemon."""
+
+    def __init__(
+        self,
+        run_dir: Path,
+        on_message: Callable[[PlacerEnd, FromPlacer | None], None],
+        ask: Callable[[LinkWanted], object],
+    ) -> None:
+        self._run_dir, self._on_message, self._ask = run_dir, on_message, ask
+        self._by_path: dict[Path, PlacerEnd] = {}
+        self._by_owner: dict[JobOwner, PlacerEnd] = {}
+        self._opening: set[tuple[JobOwner, int]] = set()
+        self._failed_until: dict[tuple[JobOwner, int], float] = {}
+
+    def connect_all(self) -> None:
+        """Connect to the placers that an earlier catcher has left."""
+        pattern = placer_socket(self._run_dir, JobOwner(0, 0))
+        for path in pattern.parent.glob(f"*{pattern.suffix}"):
+            self._connect(path)
+
+    def of(self, owner: JobOwner) -> PlacerEnd | None:
+        """The owner's placer, with all that it has said so far taken into account."""
+        if (placer := self._by_owner.get(owner)) is not None:
+            placer.channel.receive()
+        return self._by_owner.get(owner)
+
+    def open_some(self, owner: JobOwner, nodes: list[int], now: float) -> bool:
+        """Have links to the first of `nodes` opened.  Returns whether one of them is being opened."""
+        opening = {node for one, node in self._opening if one == owner}
+        for node in nodes:
+            is_resting = now < self._failed_until.get((owner, node), 0.0)
+            if len(opening) < OPENING_MAX and node not in opening and not is_resting:
+                opening.add(node)
+                self._opening.add((owner, node))
+                self._ask(LinkWanted(owner, node))
+        return not opening.isdisjoint(nodes)
+
+    def link_settled(self, outcome: LinkOutcome, now: float) -> None:
+        """Take the daemon's answer."""
+        key = outcome.owner, outcome.node
+        self._failed_until = {one: until for one, until in self._failed_until.items() if now < until}
+        if outcome.is_open:
+            self._connect(placer_socket(self._run_dir, outcome.owner))
+        placer = self.of(outcome.owner)
+        if not outcome.is_open or placer_socket(self._run_dir, outcome.owner) not in self._by_path:
+            self._failed_until[key] = now + LINK_REST_S
+        elif placer is None:
+            return  # it stays in `_opening` until the placer has named its links
+        self._opening.discard(key)
+
+    def heard(self, placer: PlacerEnd, message: FromPlacer) -> None:
+        """Handle a message."""
+        placer.is_late = False
+        if isinstance(message, OpenHosts):
+            placer.owner, placer.nodes = message.owner, frozenset(message.nodes)
+            self._by_owner[message.owner] = placer
+            self._opening -= {(message.owner, node) for node in message.nodes}
+        self._on_message(placer, message)
+
+    def lost(self, placer: PlacerEnd) -> None:
+        """Handle the end of a connection."""
+        del self._by_path[placer.path]
+        self._by_owner = {owner: one for owner, one in self._by_owner.items() if one is not placer}
+        self._opening = {key for key in self._opening if placer_socket(self._run_dir, key[0]) != placer.path}
+        self._on_message(placer, None)
+
+    def _connect(self, path: Path) -> None:
+        if (known := self._by_path.get(path)) is not None:
+            known.channel.receive()  # it may be the connection with a placer that has just ended
+        if path not in self._by_path:
+            connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+            with contextlib.suppress(OSError):  # the placer has ended
+                connection.connect(str(path))
+                self._by_path[path] = PlacerEnd(path, connection, self)
+                return
+            connection.close()

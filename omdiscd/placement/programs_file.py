@@ -1,0 +1,51 @@
+"""Keeps the programs that are worth placing in `programs.json` in the state directory.  Everything here blocks."""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from balancer.lifetimes import Executable
+from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
+
+log = logging.getLogger(__name__)
+
+FILE_NAME: Final = "programs.json"
+COMPILERS: Final = ("cc", "c++", "gcc", "g++", "gfortran", "clang", "clang++", "rustc")
+"""Known from the start.  A build begins with as many runs as it has slots, before anything can be learned of them."""
+_SEARCHED: Final = "/usr/local/bin:/usr/bin"
+
+
+class _Stored(msgspec.Struct):
+    version: int
+    programs: list[Executable]
+
+
+def load_programs(state_dir: Path) -> list[Executable]:
+    """The stored programs, and this machine's compilers."""
+    try:
+        stored = read_record(state_dir / FILE_NAME, _Stored, FIRST_VERSION)
+    except UnreadableRecord as error:
+        log.warning("placement.programs_unreadable", extra={"error": str(error)})
+        stored = None
+    compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in COMPILERS))
+    return [*(stored.programs if stored else ()), *(Executable(os.path.realpath(path)) for path in compilers)]
+
+
+def save_programs(state_dir: Path, programs: list[Executable]) -> None:
+    """Replace the file atomically.  Only root can read it, since it names the programs of all users."""
+    path = state_dir / FILE_NAME
+    draft = path.with_suffix(".new")
+    try:
+        draft.touch(mode=0o600)
+        draft.write_bytes(
+            msgspec.json.encode(_Stored(FIRST_VERSION, [one for one in programs if one.path.isprintable()]))
+        )
+        os.replace(draft, path)
+    except OSError as error:
+        log.warning("placement.programs_not_stored", extra={"path": str(path), "error": error.strerror})

@@ -1,0 +1,247 @@
+"""The placement service: learns which programs to place, and tells the catcher what the daemon knows.
+
+No start depends on it.  Without its messages the catcher places nothing, and the programs run at home.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Coroutine, Sequence
+from typing import Any, Final
+
+from balancer.events import ProcessSample
+from balancer.facts import PeerFacts
+from balancer.lifetimes import Lifetimes
+from balancer.slots import NodeSize
+from balancer.speed import relative_speed
+from migrated.catch.description import JobOwner
+from migrated.catch.exec_events import ProgramFile, markable
+from omdiscd.balancing.plugin import Balancing
+from omdiscd.balancing.programs import selection_of
+from omdiscd.cluster.node import MemberView, ThisNode
+from omdiscd.configuration.sections import BalancingForm
+from omdiscd.control.registry import Registry
+from omdiscd.core.admin_process import ProcessRules
+from omdiscd.io.peer_server import PeerRegistry
+from omdiscd.migration.service import Migration
+from omdiscd.placement.busy_jobs import busy_job
+from omdiscd.placement.catcher_process import CatcherProcess
+from omdiscd.placement.history import StartHistory
+from omdiscd.placement.home_load import COUNTED_MAX
+from omdiscd.placement.messages import (
+    CatchLoads,
+    CatchPrograms,
+    CatchReport,
+    CatchRules,
+    FromCatcher,
+    LinkOutcome,
+    LinkWanted,
+    OrderTaken,
+)
+from omdiscd.placement.ordered_starts import OrderedStarts
+from omdiscd.placement.processor_model import processor_model
+from omdiscd.placement.programs_file import load_programs, save_programs
+from omdiscd.services.administration import Administration
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+log = logging.getLogger(__name__)
+
+OPEN_S: Final = scaled(20.0)
+RULES_MAX: Final = 2048
+"""With more processes that have settings of their own, nothing is placed: the catcher could not be told of all."""
+OBSERVED_MAX: Final = 32
+FILES_VALID_S: Final = 2.0
+"""On a busy node, how soon a program that was rebuilt is marked again."""
+_BUSY: Final = 0.5
+_FREE_BYTES, _FREE_SHARE = 256 << 20, 0.1
+
+
+class PlacementService:
+    """See `omdiscd.cluster.service.Service`."""
+
+    def __init__(
+        self,
+        node: ThisNode,
+        administration: Administration,
+        migration: Migration,
+        balancing: Balancing,
+        form: BalancingForm,
+    ) -> None:
+        self._node, self._admin, self._migration, self._form = node, administration.service, migration, form
+        self._core = balancing.core
+        self._model = processor_model()
+        balancing.start_programs_while(migration.can_start_programs, self._model)
+        if not form.place_at_exec:
+            return
+        self._lists = selection_of(form)
+        self._lifetimes = Lifetimes(load_programs(node.paths.state_dir))
+        self._history = StartHistory(self._lifetimes)
+        self._catcher = CatcherProcess(node.paths.run_dir, self._tell_all, self._heard)
+        self._orders = OrderedStarts(migration, self._open_link, self._catcher.send)
+        self._tasks: asyncio.TaskGroup | None = None
+        self._has_hosts, self._files_due = asyncio.Event(), asyncio.Event()
+        self._files: list[ProgramFile] = []
+        self._files_at = 0.0
+        self._busy: dict[int, float] = {}
+        self._sampled_at = 0.0
+        self._told: dict[type, CatchPrograms | CatchRules] = {}
+        self._has_too_many_rules = False
+        balancing.on_sample(self._sampled)
+        balancing.tell_of_starts(self._explain, self._history.plain)
+        self._admin.on_change(lambda _settings: self._tell())
+        self._admin.processes.on_change(self._tell)
+        self._admin.placement.order_start = self._order
+
+    def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
+        """It has no verbs of its own."""
+
+    def on_member_change(self, member: MemberView, before: str | None) -> None:
+        """The members reach it with the balancer's next sample."""
+
+    async def run(self) -> None:
+        """Serve until cancelled.  A node has no catcher before it has seen a host."""
+        if self._form.place_at_exec:
+            async with asyncio.TaskGroup() as self._tasks:
+                await self._has_hosts.wait()
+                self._tasks.create_task(self._catcher.run(), name="catcher")
+                await self._keep_files()
+
+    async def _keep_files(self) -> None:
+        """Find the files of the programs, and store the programs, outside the event loop."""
+        stored = set(self._lifetimes.programs)
+        while True:
+            self._files_due.clear()
+            programs, self._files_at = self._lifetimes.programs, time.monotonic()
+            self._files = await asyncio.to_thread(_files_of, {program.path for program in programs})
+            self._tell()
+            if set(programs) != stored:
+                stored = set(programs)
+                await asyncio.to_thread(save_programs, self._node.paths.state_dir, programs)
+            await self._files_due.wait()
+
+    def _sampled(self, samples: Sequence[ProcessSample], now: float) -> None:
+        tracked = self._core.processes.tracked
+        demands = ((one, tracked[one.pid].demand) for one in samples if not one.yields and one.pid in tracked)
+        busy = [(one, demand) for one, demand in demands if demand >= _BUSY][:COUNTED_MAX]
+        self._busy, self._sampled_at = {one.pid: demand for one, demand in busy}, now
+        is_crowded = sum(self._busy.values()) > max(1.0, self._core.settings.cpus) + _BUSY
+        if is_crowded and not self._why_off() and self._hosts(now):
+            self._learn([one for one, _ in busy if one.program and not one.locked][:OBSERVED_MAX], now)
+        self._tell()
+
+    def _learn(self, samples: list[ProcessSample], now: float) -> None:
+        known = self._lifetimes.programs
+        new = self._lifetimes.observe(filter(None, (busy_job(one.pid, one.cpu_s, known) for one in samples)), now)
+        for program in new:
+            log.info("placement.learned", extra={"program": program.path})
+        if new or now - self._files_at > FILES_VALID_S:
+            self._files_due.set()
+
+    def _why_off(self) -> str:
+        settings = self._core.settings
+        if self._has_too_many_rules:
+            return f"more than {RULES_MAX} processes have settings of their own"
+        if settings.stay or settings.lstay or self._admin.settings.stopped or settings.policy == "none":
+            return "the balancer moves no process of this node"
+        return self._catcher.problem
+
+    def _hosts(self, now: float) -> list[NodeSize]:
+        core = self._core
+        peers = filter(_takes_jobs, core.peers.facts(core.gossip, core.trust, now))
+        return [NodeSize(peer.node, peer.cpus, peer.speed, peer.load) for peer in peers]
+
+    def _tell_all(self) -> None:
+        self._told.clear()
+        self._tell()
+
+    def _tell(self) -> None:
+        now = time.monotonic()
+        if hosts := self._hosts(now):
+            self._has_hosts.set()
+        lifetimes, settings = self._lifetimes, self._core.settings
+        wanted = CatchPrograms(
+            self._files, frozenset(lifetimes.programs), frozenset(lifetimes.resting(now)), self._lists
+        )
+        for message in (wanted, self._rules(hosts)):
+            if self._told.get(type(message)) != message and self._catcher.send(message):
+                self._told[type(message)] = message
+        home = NodeSize(self._node.number, settings.cpus, relative_speed(settings.speed))
+        models = ((host.node, self._core.gossip.fields_of(host.node, now).processor_model) for host in hosts)
+        alike = frozenset(node for node, model in models if model is not None and model == self._model)
+        hosts = [] if self._why_off() else hosts
+        self._catcher.send(CatchLoads(self._sampled_at, home, hosts, self._busy if hosts else {}, alike))
+
+    def _rules(self, hosts: list[NodeSize]) -> CatchRules:
+        allowed = {who.pid: _allowed(rules, hosts) for who, rules in self._admin.processes.all_rules().items()}
+        is_needed = any(nodes is not None for nodes in allowed.values())
+        self._has_too_many_rules = (
+            is_needed and sum(1 + len(nodes or ()) // 2 for nodes in allowed.values()) > RULES_MAX
+        )
+        return CatchRules(allowed if is_needed and not self._has_too_many_rules else {})
+
+    def _heard(self, message: FromCatcher) -> None:
+        match message:
+            case LinkWanted(owner, node):
+                self._spawn(self._open_link(owner, node))
+            case OrderTaken(pid):
+                self._orders.was_taken(pid)
+            case CatchReport():
+                self._note(message)
+
+    def _note(self, report: CatchReport) -> None:
+        for event in report.events:
+            self._history.add(event)
+            if event.is_ordered and not self._orders.settle(event) and event.what != "placed" and event.why:
+                self._spawn(self._orders.send_again(event.pid, event.node))
+        for run in report.runs:
+            if rest := self._lifetimes.note(run, time.monotonic()):
+                log.info("placement.resting", extra={"program": run.program.path, "uid": run.uid, "why": rest.why})
+                self._tell()
+
+    def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        assert self._tasks is not None
+        self._tasks.create_task(work)
+
+    async def _open_link(self, owner: JobOwner, node: int) -> bool:
+        is_open = False
+        for _attempt in range(2):
+            try:
+                async with asyncio.timeout(OPEN_S):
+                    await self._migration.open_standing(owner, node)
+                is_open = True
+            except (MosixError, OSError) as error:
+                if isinstance(error, MosixError) and error.code == "shim-lost":
+                    continue  # an idle placer was just exiting
+                log.info("placement.no_link", extra={"uid": owner.uid, "node": node, "why": str(error) or "timeout"})
+            break
+        self._catcher.send(LinkOutcome(owner, node, is_open))
+        return is_open
+
+    async def _order(self, pid: int, node: int, program: str) -> asyncio.Future[bool] | None:
+        self._tell()
+        if self._catcher.problem or all(host.node != node for host in self._hosts(time.monotonic())):
+            return None
+        return await self._orders.order(pid, node, program)
+
+    def _explain(self, pid: int) -> list[str]:
+        now = time.monotonic()
+        why_off = self._why_off() or ("" if self._hosts(now) else "no other node accepts them")
+        return self._history.explain(pid, why_off, now)
+
+
+def _files_of(paths: set[str]) -> list[ProgramFile]:
+    return [file for path in sorted(paths) if (file := markable(path)) is not None and file.path == path]
+
+
+def _takes_jobs(peer: PeerFacts) -> bool:
+    has_memory = peer.mem_free >= min(_FREE_BYTES, _FREE_SHARE * peer.mem_total)
+    return bool(peer.starts_programs) and has_memory and not (peer.refuses or peer.distrust or peer.incompatible)
+
+
+def _allowed(rules: ProcessRules, hosts: list[NodeSize]) -> frozenset[int] | None:
+    if rules.lock or rules.decay == "iojob":
+        return frozenset()
+    return frozenset(host.node for host in hosts if rules.allows(host.node)) if rules.migfilter else None

@@ -1,0 +1,204 @@
+"""The catcher's record of each process from its catch to its end, and the release of those that nobody commits."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from balancer.lifetimes import Executable, PlacedRun
+from balancer.slots import Slots
+from migrated.catch.messages import Caught, FromPlacer, OpenHosts, RanAway, RunsAtHome, WasPlaced
+from migrated.catch.waiting import find_waiting, release_waiting
+from migrated.core.reasons.placing import NotPlaced
+from omdiscd.placement.home_load import HomeLoad
+from omdiscd.placement.messages import CatchReport, StartEvent
+from omdiscd.placement.placers import PlacerEnd
+from omprotocol.reason import Reason
+
+log = logging.getLogger(__name__)
+
+COUNTED_S: Final = 10.0
+"""For how long a placed job counts as load on its host.  After that the gossip knows better: the job may sleep."""
+_REPORT_S, _REPORT_ENTRIES = 0.25, 64
+_TRACED_POLL_S: Final = 0.1
+_OF_THE_HOST: Final = frozenset({NotPlaced.START_HOST_FULL.code, NotPlaced.START_HOST_FAILED.code})
+_OF_THE_MOMENT: Final = _OF_THE_HOST | {
+    why.code for why in (NotPlaced.START_LATE, NotPlaced.START_ENDED, NotPlaced.START_NO_LINK)
+}
+
+
+@dataclass
+class ProgramAttempt:
+    """A process that is meant for `node`.  `uid` is -1 if it is unknown."""
+
+    pid: int
+    node: int
+    uid: int
+    program: Executable
+    placer: PlacerEnd | None
+    is_ordered: bool = False
+    began: float = 0.0
+    share_at_home: float = 1.0
+    is_counted: bool = False
+    is_committed: bool = False
+    timer: asyncio.TimerHandle | None = None
+
+
+class Starts:
+    """`spawn` runs a coroutine in the catcher's task group; `send` passes a report to the daemon."""
+
+    def __init__(
+        self,
+        slots: Slots,
+        home: HomeLoad,
+        spawn: Callable[[Coroutine[Any, Any, object]], object],
+        send: Callable[[CatchReport], object],
+    ) -> None:
+        self._slots, self._home, self._spawn, self._send = slots, home, spawn, send
+        self._attempts: dict[int, ProgramAttempt] = {}
+        self._report = CatchReport([], [])
+        self._is_report_due = False
+
+    @property
+    def is_any_waiting(self) -> bool:
+        """Whether the catcher is responsible for a process that does not run."""
+        return any(not attempt.is_committed for attempt in self._attempts.values())
+
+    def begin(self, attempt: ProgramAttempt) -> None:
+        """Count a process as a job of its host."""
+        if (before := self._attempts.get(attempt.pid)) is not None:
+            self._forget(before)
+        attempt.began, attempt.is_counted = time.monotonic(), True
+        self._attempts[attempt.pid] = attempt
+        self._home.remove(attempt.pid)
+        self._slots.count(attempt.node, 1, attempt.began)
+        attempt.share_at_home = self._slots.share_at_home
+
+    def pass_on(self, attempt: ProgramAttempt, caught: Caught) -> None:
+        """Tell the placer of the waiting process, and release it at its deadline unless the placer has answered."""
+        assert attempt.placer is not None
+        attempt.placer.channel.send(caught)
+        loop = asyncio.get_running_loop()
+        attempt.timer = loop.call_at(caught.deadline_ns / 1e9, lambda: self._spawn(self._expire(attempt, caught)))
+
+    async def _expire(self, attempt: ProgramAttempt, caught: Caught) -> None:
+        assert attempt.placer is not None
+        attempt.placer.channel.receive()
+        while self._attempts.get(attempt.pid) is attempt and not attempt.is_committed:
+            attempt.placer.is_late = True
+            if await _release(attempt.pid, caught.deadline_ns):
+                self.stays(attempt, NotPlaced.START_LATE())
+                return
+            await asyncio.sleep(_TRACED_POLL_S)
+
+    def release_leftovers(self) -> None:
+        """Release the processes that an earlier catcher has left waiting."""
+        for pid, deadline_ns in find_waiting():
+            self._spawn(_release(pid, deadline_ns))
+
+    def stays(self, attempt: ProgramAttempt, reason: Reason | None) -> None:
+        """The process runs at home.  Without a `reason` that is not reported."""
+        self._forget(attempt)
+        self._home.add(attempt.pid, time.monotonic())
+        if reason is None:
+            return
+        if reason.code in _OF_THE_HOST:
+            self._slots.failed(attempt.node, time.monotonic())
+        elif reason.code not in _OF_THE_MOMENT:
+            self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "refused", reason.sentence))
+        self._add_event(attempt, "stayed", reason.sentence)
+
+    def heard(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
+        """Handle a placer's message; None means that it is gone, and with it its deputies."""
+        if message is None or isinstance(message, OpenHosts):
+            self._reconcile(placer, message.jobs if message else {})
+        elif (attempt := self._attempts.get(message.pid)) is None:
+            return
+        elif isinstance(message, WasPlaced):
+            self._committed(attempt)
+        elif isinstance(message, RanAway):
+            self._forget(attempt)
+            if message.cpu_s is not None:
+                home_cpu_s = (time.monotonic() - attempt.began) * attempt.share_at_home
+                self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", message.cpu_s, home_cpu_s))
+        else:
+            self._came_home(attempt, message)
+
+    def _committed(self, attempt: ProgramAttempt) -> None:
+        attempt.is_committed = True
+        if attempt.timer is not None:
+            attempt.timer.cancel()
+        self._slots.succeeded(attempt.node)
+        self._add_event(attempt, "placed", "")
+
+    def _came_home(self, attempt: ProgramAttempt, message: RunsAtHome) -> None:
+        reason = Reason.from_wire(message.reason)
+        if not message.has_run_away:
+            self.stays(attempt, reason)
+            return
+        self.stays(attempt, None)
+        if reason:
+            self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "recalled", reason.sentence))
+        self._add_event(attempt, "came home", reason.sentence)
+
+    def _reconcile(self, placer: PlacerEnd, jobs: dict[int, int]) -> None:
+        for attempt in list(self._attempts.values()):
+            if attempt.placer is placer and attempt.is_committed and attempt.pid not in jobs:
+                self._forget(attempt)
+        for pid in jobs.keys() - self._attempts.keys():
+            self.begin(ProgramAttempt(pid, jobs[pid], -1, Executable(""), placer, is_committed=True))
+
+    def uncount_old(self, now: float) -> None:
+        """Leave the jobs that are older than COUNTED_S to the gossip."""
+        for attempt in self._attempts.values():
+            if now - attempt.began > COUNTED_S:
+                self._uncount(attempt)
+
+    def _uncount(self, attempt: ProgramAttempt) -> None:
+        if attempt.is_counted:
+            attempt.is_counted = False
+            self._slots.count(attempt.node, -1, time.monotonic())
+
+    def _forget(self, attempt: ProgramAttempt) -> None:
+        if self._attempts.get(attempt.pid) is attempt:
+            del self._attempts[attempt.pid]
+        if attempt.timer is not None:
+            attempt.timer.cancel()
+        self._uncount(attempt)
+
+    def _add_run(self, attempt: ProgramAttempt, run: PlacedRun) -> None:
+        if not attempt.is_ordered and attempt.uid >= 0:
+            self._report.runs.append(run)
+            self._report_soon(is_urgent=run.end == "recalled")
+
+    def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: str) -> None:
+        path, is_ordered = attempt.program.path, attempt.is_ordered
+        self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, path, why, is_ordered))
+        self._report_soon(is_urgent=is_ordered)
+
+    def _report_soon(self, *, is_urgent: bool) -> None:
+        if is_urgent or len(self._report.events) + len(self._report.runs) >= _REPORT_ENTRIES:
+            self._flush()
+        elif not self._is_report_due:
+            self._is_report_due = True
+            asyncio.get_running_loop().call_later(_REPORT_S, self._flush)
+
+    def _flush(self) -> None:
+        report, self._report, self._is_report_due = self._report, CatchReport([], []), False
+        if report.events or report.runs:
+            self._send(report)
+
+
+async def _release(pid: int, deadline_ns: int) -> bool:
+    """`release_waiting`, but never before the deadline: until then a placer commits without asking."""
+    while (left_ns := deadline_ns - time.monotonic_ns()) >= 0:
+        await asyncio.sleep(left_ns / 1e9)
+    try:
+        return await release_waiting(pid, deadline_ns)
+    except OSError as error:
+        log.error("process %d could not be released, and may still wait for its start: %s", pid, error)
+        return True
