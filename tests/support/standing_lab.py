@@ -44,17 +44,17 @@ def descriptor(fd: int, kind: Any, flags: int = os.O_WRONLY, target: str | Path 
 class Standing:
     """The jail, its file server and its FUSE proxy.  `directory` belongs to the jobs' user."""
 
-    def __init__(self, options: ServerOptions | None = None) -> None:
+    def __init__(self, options: ServerOptions | None = None, owner: JobOwner = OWNER) -> None:
         self.directory = Path(tempfile.mkdtemp())
-        os.chown(self.directory, OWNER.uid, OWNER.gid)
+        os.chown(self.directory, owner.uid, owner.gid)
         home_end, host_end = socket.socketpair()
         self.helpers = [
-            fork_server(home_end, Export(credentials=Credentials(OWNER.uid, OWNER.gid, OWNER.groups)), options)
+            fork_server(home_end, Export(credentials=Credentials(owner.uid, owner.gid, owner.groups)), options)
         ]
         self.spec = StandingJailSpec(
             mid=secrets.token_hex(8),
             work_dir=tempfile.mkdtemp(),
-            owner=OWNER,
+            owner=owner,
             hostname="homenode",
             clocks_ahead_ns=(AHEAD_S * 10**9, AHEAD_S * 10**9),
         )
@@ -73,7 +73,7 @@ class Standing:
             "pgid": 5001,
             "sid": 5000,
             "start_ticks": 0,
-            "owner": OWNER,
+            "owner": self.spec.owner,
             "path": command[0].encode(),
             "arguments": [word.encode() for word in command],
             "environment": [b"PATH=/usr/bin:/bin"],

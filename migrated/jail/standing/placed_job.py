@@ -143,6 +143,8 @@ class PlacedJob:
                 self.init_pid = sender
                 self.devices = dict(zip(OWN_MOUNTS, array.array("Q", event.tail), strict=True))
             elif event.kind == SpawnerNews.READY:
+                if not fds:  # the kernel drops a descriptor for which the receiver has no room
+                    return self._report_never_ran("too many open files"), []
                 self._on_ready(sender)
                 return {"ev": "listener"}, fds
             elif not self._never_ran:

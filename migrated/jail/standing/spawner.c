@@ -351,6 +351,8 @@ static __attribute__((noreturn)) void be_init(void) {
     if (!must("read the request", receive(state.control, &job, REQUEST_BYTES))) quit(0);
     unsigned long wanted = 1 << (SIGCHLD - 1) | 1 << (SIGUSR1 - 1); /* each reader gets its own */
     state.signals = must("signalfd", CALL(signalfd4, -1, &wanted, SIGSET_BYTES, O_CLOEXEC));
+    /* The kernel detaches a mount whose mount point has been replaced at home. */
+    if (device_of("/dev") == device_of("/")) must("/dev", -ESTALE);
     must("mount /proc", CALL(mount, "proc", "/proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC));
     write_file("/proc/sys/kernel/ns_last_pid", 0, job.last_pid);
     if (job.devpts != NONE)

@@ -3,6 +3,7 @@
 import base64
 import os
 import resource
+import secrets
 import shutil
 import signal
 import subprocess
@@ -16,12 +17,14 @@ import pytest
 
 from migrated.catch.description import FileVersion, JobOwner
 from migrated.core.syscall_rules import Recall, decide
+from migrated.deputy.core_dump import writes_core_to_cwd
 from migrated.jail.interface import TreeJail
+from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.jail.standing.syscalls import placed_entry_for
 from migrated.jail.standing.terminal import JobTerminal
 from migrated.linux import guest_cgroup
 from migrated.linux.cgroup_limits import JobLimits
-from migrated.linux.cgroups import find_groups
+from migrated.linux.cgroups import find_groups, own_groups
 from migrated.linux.poll import readable
 from migrated.linux.procfs import status_fields
 from migrated.linux.syscalls import user_siginfo
@@ -329,19 +332,46 @@ def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
     ]
 
 
-def test_the_jobs_share_their_limits_and_leave_nothing_behind() -> None:
+@pytest.mark.parametrize("freezer", ["preferred", "version 1"])
+def test_the_jobs_share_their_limits_and_leave_nothing_behind(freezer: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    old_freezers = [path for version, path in own_groups("freezer") if version == 1]
+    if freezer == "version 1" and old_freezers:
+        monkeypatch.setattr(guest_cgroup, "_parents", lambda: old_freezers)
     standing = Standing()
     try:
-        job = standing.shell("sleep 60 & sleep 60 & echo two; sleep 60 & echo three", limits=JobLimits(tasks=3))
+        first = standing.shell("exec sleep 60", limits=JobLimits(tasks=4))
+        job = standing.shell("sleep 60 & sleep 60 & echo two; sleep 60 & echo three", limits=JobLimits(tasks=4))
         assert job.line() == "two\n"
         assert "fork" in job.line()
         pids = standing.jail.pids()
+        first.placed.freeze(LIMIT_S)
         standing.jail.hold()
+        assert standing.jail.kill(LIMIT_S)
     finally:
         standing.close()
     assert [pid for pid in (standing.jail.init_pid, job.placed.init_pid, *pids) if os.path.exists(f"/proc/{pid}")] == []
     assert find_groups(f"openmosix-jail-{standing.spec.mid}", f"openmosix-guest-{standing.spec.mid}") == []
     assert not os.path.exists(standing.spec.work_dir)
+
+
+def test_a_job_of_root_can_signal_its_parent_and_dump_core() -> None:
+    standing = Standing(owner=JobOwner(0, 0))
+    try:
+        job = standing.shell("kill -TERM $PPID; ulimit -c 8 && kill -ABRT $$")
+        dumps = writes_core_to_cwd()
+        event = job.event()
+        assert (event["ev"], event["signo"], event["core"] or not dumps) == ("signaled", signal.SIGABRT, True)
+    finally:
+        standing.close()
+
+
+async def test_a_jail_that_cannot_be_built_says_why(tmp_path: Path) -> None:
+    jail = StandingJail(StandingJailSpec(mid=secrets.token_hex(8), work_dir=str(tmp_path / "jail"), owner=OWNER))
+    try:
+        with open(os.devnull, "rb") as no_device, pytest.raises(MosixError, match="mount openmosix"):
+            await jail.build(no_device.fileno(), lambda: None)
+    finally:
+        assert jail.kill(LIMIT_S)
 
 
 def test_the_jail_ends_with_its_supervisor(tmp_path: Path) -> None:
