@@ -164,7 +164,9 @@ class HomeShims:
     async def start(self, facts: ProcessStatus) -> None:
         """Start a shim for a process that has none.  Raises MosixError."""
         pid, spec = facts.pid, home_spec(self._node, self._terms, facts)
-        if pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
+        if self._awaits_recovery(pid):  # it may be a deputy
+            await self._wait_for_recovery(pid)
+        if self._awaits_recovery(pid) or pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         self._starting.add(pid)
         shim = self._shim_of[pid] = _HomeShim()
@@ -212,6 +214,9 @@ class HomeShims:
                     await asyncio.sleep(_POLL_S)
         if self._journal.read(pid) is None:
             self._forget_shim(pid)
+
+    def _awaits_recovery(self, pid: int) -> bool:
+        return pid in self._recovering and self._journal.read(pid) is not None
 
     async def _wait_for_recovery(self, pid: int) -> None:
         with contextlib.suppress(TimeoutError):
@@ -300,7 +305,8 @@ class HomeShims:
 
     async def _recover(self, record: Record) -> None:
         while not is_free(self._work_dir(record.pid)):
-            if await self._adopt(record.pid, record.start_ticks):
+            # A placer may hold the lock.  If the process returns and gets a home shim, that one has the record.
+            if record.pid in self._shim_of or await self._adopt(record.pid, record.start_ticks):
                 return
             await asyncio.sleep(_RETRY_S)
         current = self._journal.read(record.pid)

@@ -21,6 +21,7 @@ from migrated.home.outcome_query import CopyOutcome
 from migrated.jail.guest_records import GuestRecord, GuestSpec, known_guests, read_guests
 from migrated.linux.spawn import Shims
 from migrated.wire.fault_points import fault_point
+from migrated.wire.placed_records import STANDING
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -99,13 +100,13 @@ class Hosting:
         return ports | {"protocol": spec.protocol}
 
     def outcome(self, migration_id: str) -> str:
-        """Return the outcome of a migration to this node.  "running" and "pending" are not final."""
+        """Return the outcome of a migration or a standing jail here.  "running" and "pending" are not final."""
         if not migration_id.isalnum():
             return RAN
         directory = self._node.paths.run_dir / "guests" / migration_id
         with contextlib.suppress(OSError):
             return directory.with_suffix(".fate").read_text()
-        if (directory / "ran").exists():
+        if (directory / "ran").exists() or (self._node.paths.run_dir / STANDING / migration_id).exists():
             return CopyOutcome.RUNNING
         return CopyOutcome.PENDING if directory.exists() else NEVER_RAN
 

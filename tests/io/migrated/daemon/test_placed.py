@@ -20,6 +20,7 @@ from migrated.core.compatibility import PROTOCOL, Profile
 from migrated.daemon import service as service_module
 from migrated.daemon import standing_jails
 from migrated.daemon.service import MigrationService
+from migrated.home.outcome_query import CopyOutcome
 from migrated.jail.placed_processes import placed_away, placed_guests
 from migrated.linux.spawn import Shims
 from migrated.probe.status import read_facts
@@ -111,6 +112,7 @@ async def test_a_jail_starts_jobs_only_while_a_daemon_takes_guests(
     assert not records.add(7, PID)
     async with daemon(tmp_path, lambda offer: "blocked" if offer["uid"] in refused_uids else None) as service:
         assert records.add(7, PID)
+        assert (service.outcome("jail"), service.outcome("other")) == (CopyOutcome.RUNNING, CopyOutcome.NEVER_RAN)
         refused_uids.add(OWNER.uid)
         assert [(guest.pid, guest.host_pid, guest.home) for guest in service.guests()] == [(7, PID, 2)]
         assert not records.add(8, PID)
