@@ -60,12 +60,16 @@ class HomeDispatcher:
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
-        self._settings_watch = SettingsWatch(lambda: {home.pid, *home.descendants.start_ticks})
+        self._settings_watch = SettingsWatch(self._steered_pids)
         for kind in home.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(home.relays.handles, home.relays.handle)
         self._add(get_args(BodyEvent), home.events.put_nowait)
         self._add((BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
+
+    def _steered_pids(self) -> set[int]:
+        """The deputies whose changed settings go with each lease on this link."""
+        return {self._home.pid, *self._home.descendants.start_ticks}
 
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
         for message in messages:

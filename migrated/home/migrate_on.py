@@ -80,11 +80,11 @@ async def migrate_on(
     report = MoveReport(home.pid, origin.destination.node, reservation.destination.node, in_place=False)
     async with resuming_on_failure(old):
         session = await open_session(home, reservation)
-    home.step(State.ONWARD)
-    home.relays.pause_input()
     move = Move(origin, session)
     frozen_at = time.monotonic()
     try:
+        home.step(State.ONWARD)
+        home.relays.pause_input()
         dispatcher = dispatch(session)
         with dispatcher.explaining_failures():
             report.bytes = await FromHost(home, old, progress).make(move, session, dispatcher)

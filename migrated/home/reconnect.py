@@ -11,10 +11,11 @@ import logging
 import ssl
 import time
 
+from migrated.core.lease import HomeLease
 from migrated.home.outcome_query import ENDED, ask_once
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.clock import now
-from migrated.wire.link import reconnect
+from migrated.wire.link import Link, reconnect
 from migrated.wire.messages import Hello
 from migrated.wire.requests import Destination
 from migrated.wire.tls_streams import dial, notice_outages, pauses
@@ -26,25 +27,28 @@ _log = logging.getLogger(__name__)
 
 def survive_outages(home: HomeState, session: HostSession) -> None:
     """Reconnect the link whenever it breaks from now on.  Call this just before sending Go."""
-    there = session.destination
+    arguments = session.link, session.destination, session.control_port, home.identity, home.lease, home.pid
+    session.link.survive_outages(lambda: restore_link(*arguments))
 
-    async def recover() -> str:
-        for pause_s in pauses():
-            try:
-                await reconnect(session.link, there.address, session.control_port, home.identity, there.node)
-            except MosixError as error:
-                _log.debug("link.not_restored", extra={"pid": home.pid, "node": there.node, "why": error.message})
-            else:
-                _log.info("link.restored", extra={"pid": home.pid, "node": there.node})
-                return ""
-            if await ask_once(home.identity, there.address, there.port, there.node, session.migration_id) in ENDED:
-                return f"node {there.node} says that the guest has ended"
-            if home.lease.certainly_gone(now()):
-                break
-            await asyncio.sleep(pause_s)
-        return f"node {there.node} could not be reached within lease_s and grace_s"
 
-    session.link.survive_outages(recover)
+async def restore_link(
+    link: Link, there: Destination, port: int, identity: Identity, lease: HomeLease, pid: int
+) -> str:
+    """Reconnect a broken link.  Returns the reason to give up, if any.  `pid` is for the log."""
+    for pause_s in pauses():
+        try:
+            await reconnect(link, there.address, port, identity, there.node)
+        except MosixError as error:
+            _log.debug("link.not_restored", extra={"pid": pid, "node": there.node, "why": error.message})
+        else:
+            _log.info("link.restored", extra={"pid": pid, "node": there.node})
+            return ""
+        if await ask_once(identity, there.address, there.port, there.node, link.hello.migration_id) in ENDED:
+            return f"node {there.node} says that the guest has ended"
+        if lease.certainly_gone(now()):
+            break
+        await asyncio.sleep(pause_s)
+    return f"node {there.node} could not be reached within lease_s and grace_s"
 
 
 def dial_again(there: Destination, port: int, identity: Identity, hello: Hello) -> ssl.SSLSocket:

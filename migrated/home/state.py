@@ -151,7 +151,10 @@ class HomeState:
         self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.remote_children = RemoteChildren(lambda: self.deputies)
-        self.kinds = [resource.home(self) for resource in RESOURCES]
+        self.kinds = self._make_kinds()
+
+    def _make_kinds(self) -> list[HomeSide]:
+        return [resource.home(self) for resource in RESOURCES]
 
     @property
     def pid(self) -> int:

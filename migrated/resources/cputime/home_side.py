@@ -32,7 +32,6 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 MIN_CREDIT_NS: Final = 100_000_000
-"""Less CPU time than this is not worth stopping an ancestor."""
 _LOCK_TIMEOUT_S: Final = scaled(1.0)
 """The wait for an ancestor's process lock, which the shims of its other children hold for a millisecond each."""
 
@@ -72,10 +71,11 @@ class HomeCpuTime(HomeSide):
             self._credit_ancestors(ended.section(TotalTime).used - counted.own - counted.children)
 
     def _credit_ancestors(self, uncounted: Times) -> None:
-        more = uncounted - self._credited
-        if more.user_ns + more.system_ns < MIN_CREDIT_NS:
-            return
-        self._credited += more
+        if is_worth_credit(more := uncounted - self._credited):
+            self._credited += more
+            self._credit_lineage(more)
+
+    def _credit_lineage(self, more: Times) -> None:
         for child, parent in itertools.pairwise(_lineage(self._pid)):
             try:
                 self._credit(parent, child, more)
@@ -101,6 +101,11 @@ class _Returning(ReturnSide):
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         self._side.write_accounts(self.back.captured.section(UsedTime).used, restore)
+
+
+def is_worth_credit(more: Times) -> bool:
+    """Whether this much CPU time is worth stopping an ancestor."""
+    return more.user_ns + more.system_ns >= MIN_CREDIT_NS
 
 
 def _lineage(pid: int) -> Iterator[int]:

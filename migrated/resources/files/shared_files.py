@@ -70,14 +70,14 @@ class SharedFiles(SharedDescriptions):
         self.tracked = {str(entry.fd): entry.fd for entry in found.files if is_shared(self._pid, entry)}
         # Compare inodes, not names: every rank of an MPI job has its own deleted /dev/shm/open_mpi.0000.
         theirs = {identity(_link(fd, pid)) for descriptors in others.values() for pid, fd in descriptors}
-        wanted.sort(key=lambda held: _is_like_a_log(held[1]))  # the last descriptor of each file wins
+        wanted.sort(key=lambda held: is_like_a_log(held[1]))  # the last descriptor of each file wins
         shared_by_key = {key: (pid, entry) for pid, entry in wanted if (key := (entry.device, entry.inode)) in theirs}
         if len(shared_by_key) > FILES_MAX:
             raise self._refusal(f"more than {FILES_MAX} files")
         deleted = {(one.device, one.inode): _link(one.fd, pid) for pid, one in wanted if one.kind == "deleted"}
         locks = {(pid, lock.fd) for pid in pids for lock in read_file_locks(pid)} if shared_by_key or deleted else set()
         for pid, entry in shared_by_key.values():
-            if _is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
+            if is_like_a_log(entry) and is_shared(pid, entry) and _is_plain(pid, entry, files, locks):
                 file = self.add(copy_descriptor(pid, entry.fd))
                 file.next_offset = entry.position if file.is_at_end() else None
             else:  # a duplicate would keep the locks after the tree has closed the file
@@ -230,7 +230,7 @@ def _may_change(pid: int, entry: Descriptor, uid: int) -> bool:
     return entry.access != os.O_RDONLY or (entry.kind == "deleted" and os.stat(_link(entry.fd, pid)).st_uid == uid)
 
 
-def _is_like_a_log(entry: Descriptor) -> bool:
+def is_like_a_log(entry: Descriptor) -> bool:
     """Whether the file is probably written sequentially: it is write-only, or is standard output or error."""
     mode = entry.flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT)
     return mode == os.O_WRONLY or (mode == os.O_RDWR and entry.fd in _OUTPUTS)

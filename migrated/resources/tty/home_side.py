@@ -65,18 +65,21 @@ class HomeTerminal(HomeSide):
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.source is not None:
             self._is_foreground = self._job.is_in_foreground()
-        path = next((entry.target for _, entry in self.home.tree.relayed if entry.kind == "tty"), "")
-        index = pseudo_terminal_index(path)
         prepare.jail |= {
             "ctty": self._is_controlling,
             "foreground": self._is_foreground and self._is_controlling,
-            "tty_index": index if index is not None and index <= INDEX_LIMIT else None,
+            "tty_index": self._index(),
         }
         prepare.add(RelayedTerminal(self._read_state()))
         if move.dumped is not None:
             prepare.add(move.dumped.section(TerminalFlags))
         elif (relay := self.home.relays.terminal) is not None:
             prepare.add(TerminalFlags(unusual_flags({pid: pid for pid in relay.numbers}, relay.key)))
+
+    def _index(self) -> int | None:
+        """The number of the terminal in /dev/pts, if a jail can give its own the same."""
+        index = pseudo_terminal_index(next((one.target for _, one in self.home.tree.relayed if one.kind == "tty"), ""))
+        return index if index is not None and index <= INDEX_LIMIT else None
 
     @contextlib.contextmanager
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:

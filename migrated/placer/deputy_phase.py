@@ -1,0 +1,129 @@
+"""Gives a placed job the usual deputy, and serves it from then on with the home shim's supervisor, recalls and return.
+
+The body stays in the standing jail.  The only move that it can make is a restore in place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final
+
+from migrated.catch.held import HeldProcess
+from migrated.core.commit_states import State
+from migrated.core.recall import RULES
+from migrated.deputy.process_lock import ProcessLock, ProcessLocked
+from migrated.home.become_deputies import become_deputies, begin_serving
+from migrated.home.dispatch import HomeDispatcher
+from migrated.home.recalls import HomeRecalls
+from migrated.home.remote_session import clear_directory
+from migrated.home.requests.moves import HomeMoves
+from migrated.placer.job_state import JobState, NoFreezer
+from migrated.wire.link import Link
+from migrated.wire.recall_messages import RecallWanted
+from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
+from omprotocol.errors import MosixError
+from omprotocol.reason import NO_REASON, Reason
+from omprotocol.timeouts import scaled
+
+_LOCK_TIMEOUT_S: Final = scaled(30.0)
+_LOCK_POLL_S: Final = 0.02
+
+
+class _JobMoves(HomeMoves):
+    def supervise(self, dispatcher: HomeDispatcher) -> None:
+        self._dispatcher = dispatcher
+        self._start_supervisor()
+
+
+class _JobRecalls(HomeRecalls):
+    """Recalls the job even without a daemon.  `wanted` is the last request that was acted on."""
+
+    def __init__(self, home: JobState, moving: asyncio.Lock, phase: DeputyPhase) -> None:
+        super().__init__(home, moving)
+        self._phase = phase
+        self.wanted: RecallWanted | None = None
+
+    async def _attempt(self, link: Link, why: str, wanted: RecallWanted) -> MosixError | None:
+        self.wanted = wanted
+        failure = await super()._attempt(link, why, wanted)
+        if failure is None or failure.code != "no-daemon":
+            return failure
+        try:
+            await self._phase.bring_home(_no_progress)
+        except MosixError as error:
+            return error
+        return None
+
+
+class DeputyPhase:
+    """One job from `begin` on.  Its tasks run in `tasks`."""
+
+    def __init__(self, home: JobState, tasks: asyncio.TaskGroup) -> None:
+        self._home, self._tasks = home, tasks
+        self._moving = asyncio.Lock()
+        self._over = asyncio.Event()
+        self._moves = _JobMoves(home, tasks, self._over)
+        self._recalls = _JobRecalls(home, self._moving, self)
+
+    async def begin(self, held: HeldProcess, dispatcher: HomeDispatcher) -> None:
+        """Make the deputy.  Blocks for some milliseconds.  Raises MosixError, OSError."""
+        home = self._home
+        home.lock = await _lock_of(home)
+        with contextlib.suppress(OSError):  # if the placer then dies, the deputy stays until it is killed
+            home.journal.write(home.record)
+        await held.detach()
+        become_deputies(home, NoFreezer(home.pid))
+        home.remote_children.exist = True
+        home.record.state = State.COMMITTED
+        begin_serving(home)
+        self._moves.supervise(dispatcher)
+
+    async def until_over(self) -> None:
+        """Serve until the process has ended or runs at home."""
+        recalling = self._tasks.create_task(self._recalls.run(), name="recalls")
+        try:
+            await self._over.wait()
+            async with self._moving:
+                pass
+        finally:
+            recalling.cancel()
+
+    async def bring_home(self, progress: ReportProgress) -> MoveReport:
+        """Restore the job in place.  Raises a MosixError that says where it is."""
+        async with self._moving:
+            try:
+                return await self._moves.carry_out(RejoinRequest(), progress, is_recall=True)
+            finally:
+                if self._home.state is State.HOME:
+                    self._over.set()
+
+    @property
+    def why_recalled(self) -> Reason:
+        """The cause of the recall; NO_REASON if the job was brought home on request."""
+        if (wanted := self._recalls.wanted) is None:
+            return NO_REASON
+        return Reason(RULES[wanted.cause].text.format(name=wanted.name))
+
+    def close(self) -> None:
+        """Release what a new shim for this process would need."""
+        home = self._home
+        with contextlib.suppress(OSError):
+            home.journal.remove(home.pid)
+        clear_directory(home.work_dir / "images")
+        home.lock.release()
+        if home.channel is not None:
+            home.channel.close()
+
+
+async def _lock_of(home: JobState) -> ProcessLock:
+    """Another shim may hold it for a moment, to credit CPU time or to find that an ancestor cannot move."""
+    async with asyncio.timeout(_LOCK_TIMEOUT_S):
+        while True:
+            with contextlib.suppress(ProcessLocked):
+                return ProcessLock.take(home.work_dir, home.pid)
+            await asyncio.sleep(_LOCK_POLL_S)
+
+
+async def _no_progress(_: MoveProgress) -> None:
+    """Nobody follows this move."""

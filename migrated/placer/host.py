@@ -1,0 +1,209 @@
+"""The placer's connection with one standing jail: the link, the lease and the file server, shared by all its jobs.
+
+If the link ends, all its jobs are lost.  An idle one is closed, and the standing jail then goes away.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import os
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from migrated.core.compatibility import REVISION
+from migrated.core.lease import HomeLease
+from migrated.deputy.renice import SettingsWatch
+from migrated.home.reconnect import dial_again, restore_link
+from migrated.home.state import HostSession
+from migrated.linux.clock import now, uptimes_ns
+from migrated.linux.credentials import Credentials
+from migrated.linux.fork_child import Child, fork_child
+from migrated.linux.resumable_stream import ResumableStream
+from migrated.mfs.protocol.content_digests import DigestTable
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.server.export import Export
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.server import serve
+from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.mfs.server.standing.leases import STANDING_LEASE_S
+from migrated.registry.placer_table import PLACER_SIDES
+from migrated.wire.job_link import JobLinks
+from migrated.wire.link import Link, LinkLost, connect
+from migrated.wire.messages import BadMessage, Failed, LeaseGranted, LeaseRequest, Message, Prepare
+from migrated.wire.offer import Reservation
+from migrated.wire.placement_messages import BuildJail, JailBuilt, StartJob, enclose
+from migrated.wire.requests import Destination
+from migrated.wire.standing_offer import reserve_standing
+from migrated.wire.standing_requests import PlacerSpec
+from migrated.wire.tls_streams import dial, notice_outages
+from omprotocol.errors import EXIT_TIMEOUT, MosixError
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+IDLE_S: Final = 60.0
+_BUILD_TIMEOUT_S: Final = scaled(30.0)
+_DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
+
+
+class _SharedServer(Child):
+    """The file server as one job sees it.  Neither its return nor its loss ends the server."""
+
+    def ended(self) -> bool:
+        return False
+
+    def kill(self, after_s: float = 0.0) -> None:
+        """The job's files are closed when its body is killed."""
+
+
+class StandingHost:
+    """One host.  Make it with `open`, and then call `run`.  `pids`: the processes whose bodies run there."""
+
+    def __init__(self, spec: PlacerSpec, reservation: Reservation, link: Link, order: InvalidationOrder) -> None:
+        self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
+        self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
+        self.files = InheritedFiles()
+        self.pids: set[int] = set()
+        self._spec, self._reservation, self._link, self._order = spec, reservation, link, order
+        self._links = JobLinks(link)
+        self._numbers = itertools.count(1)
+        self._settings = SettingsWatch(lambda: self.pids)
+        self._used_at = now()
+        self._why_closed = ""
+        keep = {order.asked, order.tell, *self.files.for_server}
+        self._server = fork_child("files", keep, self._serve_files)
+        order.server_pid = self._server.pid
+
+    @classmethod
+    async def open(cls, spec: PlacerSpec, destination: Destination) -> StandingHost:
+        """Return when `destination` has built a standing jail.  Raises MosixError, OSError; nothing stays open then."""
+        reservation = await reserve_standing(spec, destination)
+        order = InvalidationOrder(STANDING_LEASE_S)
+        link = None
+        try:
+            where = destination.address, reservation.ports.control, spec.identity, destination.node
+            link = await connect(*where, reservation.hello, order)
+            host = cls(spec, reservation, link, order)
+        except BaseException:
+            if link is not None:
+                link.close()
+            order.close()
+            raise
+        finally:
+            os.close(order.tell)
+        try:
+            await host._build()
+        except BaseException:
+            host._close()
+            raise
+        return host
+
+    async def _build(self) -> None:
+        spec, shared = self._spec, Prepare({}, [], revision=REVISION)
+        for side in PLACER_SIDES:
+            side.describe_jail(shared, Path(spec.run_dir))
+        names = os.uname().nodename, _DOMAIN_NAME.read_text().removesuffix("\n")
+        try:
+            async with asyncio.timeout(_BUILD_TIMEOUT_S):
+                await self._link.send(BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared)))
+                answer = await self._link.receive(self._take)
+        except TimeoutError:
+            text = f"Node {self.node} has not built a standing jail within {_BUILD_TIMEOUT_S:g} s"
+            raise MosixError("timeout", f"{text}; no program starts there.", EXIT_TIMEOUT) from None
+        if isinstance(answer, Failed):
+            raise MosixError("guest-failed", answer.why)
+        if not isinstance(answer, JailBuilt):
+            raise BadMessage(f"{type(answer).__name__} out of turn")
+        self.lease.answered(now())
+        there, port = self._reservation.destination, self._reservation.ports.control
+        self._link.survive_outages(partial(restore_link, self._link, there, port, spec.identity, self.lease, 0))
+
+    @property
+    def takes_jobs(self) -> bool:
+        """Whether a job is likely to start there now."""
+        return self._link.is_connected and not self._link.is_closed and not self.lease.has_lapsed(now())
+
+    async def run(self) -> None:
+        """Serve the link until it ends, and then tell its jobs.  Never raises."""
+        try:
+            why = f"{type(await self._link.receive(self._take)).__name__} came out of turn"
+        except LinkLost as error:
+            why = error.why
+        except Exception as error:  # BadMessage, or a bug that must not end the jobs on other hosts
+            _log.exception("placer.link_failed", extra={"node": self.node})
+            why = str(error)
+        self._links.end(self._why_closed or why)
+        self._close()
+
+    def poll(self) -> None:
+        """End the link if it is idle, or can serve no job any more."""
+        if self._links.by_job:
+            self._used_at = now()
+        if self._server.ended():
+            self._end("its file server has ended")
+        elif self.lease.certainly_gone(now()):
+            self._end("no sign of life")
+        elif not self._links.by_job and (now() > self._used_at + IDLE_S or not self.takes_jobs):
+            self._end("it is idle")
+
+    def new_session(self) -> tuple[int, HostSession]:
+        """The number and the session of a new job.  The caller closes its link."""
+        number, reservation, self._used_at = next(self._numbers), self._reservation, now()
+        session = HostSession(
+            node=self.node,
+            link=self._links.open(number),
+            is_local=False,
+            has_file_server=True,
+            destination=reservation.destination,
+            migration_id=self.migration_id,
+            token=reservation.hello.token,
+            invalidations=self._order,
+            control_port=reservation.ports.control,
+            pages_port=reservation.ports.pages,
+            files_port=reservation.ports.files,
+        )
+        session.file_server = _SharedServer(self._server.pid, self._server.name)
+        return number, session
+
+    def start(self, order: StartJob) -> None:
+        """Send `order` as soon as the host can see all that has happened to home's files.  Raises LinkLost."""
+        if self._link.is_closed:
+            raise LinkLost("it is closed")
+        self._order.check_everything()
+        self._link.post(order)
+
+    def _take(self, message: Message) -> bool:
+        if not isinstance(message, LeaseRequest):
+            return self._links.deliver(message)
+        self.lease.answered(now())
+        if message.number:
+            self._link.post(LeaseGranted(message.number, self._settings.changes()))
+        return True
+
+    def _end(self, why: str) -> None:
+        self._why_closed = self._why_closed or why
+        self._link.close()
+
+    def _close(self) -> None:
+        self._server.kill()
+        self._link.close()
+        self._order.close()
+        self.files.close()
+
+    def _serve_files(self) -> int:
+        spec, there, hello = self._spec, self._reservation.destination, self._reservation.hello
+        port = self._reservation.ports.files
+        connection = notice_outages(dial(there.address, port, spec.identity, there.node, hello))
+        serve(
+            ResumableStream(connection, partial(dial_again, there, port, spec.identity, hello), leads=True),
+            Export(credentials=Credentials(spec.owner.uid, spec.owner.gid, spec.owner.groups)),
+            ServerOptions(heartbeat_s=spec.lease_s / 2, watch=True, ahead=True, may_tag_devices=True, standing=True),
+            locks=Locks(),
+            news=self._order,
+            digests=DigestTable(Path(spec.run_dir)),
+            inherited=self.files,
+        )
+        return 0

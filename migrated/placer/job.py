@@ -1,0 +1,158 @@
+"""One caught process in the placer, from its start on a host to its end or return.
+
+Whatever fails before the commit, the process is released and runs its program at home.  Whatever fails afterwards
+kills it, unless the host says that the program never ran.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+
+from migrated.catch.held import HeldProcess
+from migrated.core.commit_states import State
+from migrated.core.compatibility import PROTOCOL
+from migrated.core.errors import ProcessGone
+from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.home.state import HostSession
+from migrated.placer.deputy_phase import DeputyPhase
+from migrated.placer.held_phase import HeldSupervisor, JobDispatcher, Outcome
+from migrated.placer.host import StandingHost
+from migrated.placer.job_state import JobState, PlacerSite
+from migrated.placer.start import take_resources, until_ready
+from migrated.probe.status import ProcessVanished
+from migrated.resources.interface.placer_side import Placement
+from migrated.wire.messages import Go
+from migrated.wire.placement_messages import StartJob
+from migrated.wire.requests import MoveReport, ReportProgress, ShimStatus
+from omprotocol.errors import MosixError
+
+_log = logging.getLogger(__name__)
+
+
+class JobAtHome:
+    """The job of the process `held`, which is to start on `host`."""
+
+    def __init__(self, site: PlacerSite, host: StandingHost, held: HeldProcess) -> None:
+        self._site, self._host, self._held = site, host, held
+        self._home: JobState | None = None
+        self._supervisor: HeldSupervisor | None = None
+        self._phase: DeputyPhase | None = None
+        self._is_committed = False
+        self._is_wanted_home = False
+        self._has_deputy_or_ended = asyncio.Event()
+
+    async def run(self) -> None:
+        """Serve the job to its end.  Whatever this raises, the process is not left waiting."""
+        number, session = self._host.new_session()
+        try:
+            with contextlib.ExitStack() as cleanup:
+                cleanup.callback(self._has_deputy_or_ended.set)
+                cleanup.callback(session.link.close)
+                self._home = home = self._new_state(number, session, cleanup)
+                await self._start_and_serve(home, session, cleanup)
+        except StaysHome as refusal:
+            await self._held.release(refusal.reason)
+        except Exception as error:
+            if self._is_committed:
+                await self._held.end(signal.SIGKILL, 0.0)
+            else:
+                await self._held.release(NotPlaced.START_UNREADABLE(error=str(error)))
+            raise
+        else:
+            if home.lingering:
+                await home.serve_lingering()
+
+    def _new_state(self, number: int, session: HostSession, cleanup: contextlib.ExitStack) -> JobState:
+        program, child_pids = self._held.describe(), self._site.child_pids
+        children = child_pids.take(program.pid)
+        cleanup.callback(lambda: child_pids.give_back(children, came_home=self._phase is not None))
+        cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
+        order = StartJob(number, program, (children.start, children.stop), b"")
+        home = JobState(self._site, Placement(order, self._host.files, self._need_deputy), pidfd)
+        home.session, home.lease = session, self._host.lease
+        home.record.node, home.record.address = session.node, session.destination.address
+        home.record.migration_id = session.migration_id
+        cleanup.callback(home.close_resources)
+        return home
+
+    async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:
+        await take_resources(home, session)
+        await until_ready(home, session, self._host)
+        await home.at("placer-ready")
+        self._site.records.add(home.pid, home.spec.start_ticks, session.node)
+        listed = cleanup.enter_context(contextlib.ExitStack())
+        listed.callback(self._site.records.remove, home.pid)
+        self._host.pids.add(home.pid)
+        listed.callback(self._host.pids.discard, home.pid)
+        self._supervisor = supervisor = HeldSupervisor(home, session, self._held)
+        with home.switching(session, None):
+            await self._held.commit(supervisor.on_signal, supervisor.on_killed)
+            self._is_committed = True
+            session.link.post(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
+        if self._is_wanted_home:
+            supervisor.need_deputy()
+        dispatcher = JobDispatcher(home, session)
+        async with asyncio.TaskGroup() as tasks:
+            dispatching = tasks.create_task(dispatcher.run(), name="dispatcher")
+            if await supervisor.run(dispatcher) is Outcome.NEEDS_DEPUTY:
+                await self._serve_with_deputy(home, DeputyPhase(home, tasks), dispatcher)
+            dispatching.cancel()
+
+    async def _serve_with_deputy(self, home: JobState, phase: DeputyPhase, dispatcher: JobDispatcher) -> None:
+        with contextlib.closing(phase):
+            try:
+                await phase.begin(self._held, dispatcher)
+            except (ProcessGone, ProcessVanished):
+                _log.debug("placer.killed_early", extra={"pid": home.pid})
+            else:
+                self._phase = phase
+                self._has_deputy_or_ended.set()
+                await phase.until_over()
+        if home.state is State.HOME:
+            self._held.came_home(phase.why_recalled)
+        else:
+            await self._held.end(signal.SIGKILL, home.placement.cpu_s)  # it has ended, so this only tells the catcher
+
+    def _need_deputy(self) -> None:
+        if self._supervisor is not None:
+            self._supervisor.need_deputy()
+
+    async def bring_home(self, progress: ReportProgress) -> MoveReport:
+        """Restore the job in place.  Raises MosixError, which is "at-home" if it is not on its host any more."""
+        self._is_wanted_home = True
+        self._need_deputy()
+        await self._has_deputy_or_ended.wait()
+        if self._phase is None:
+            raise self._at_home()
+        report = await self._phase.bring_home(progress)
+        self._site.records.remove(self._held.pid)
+        return report
+
+    def status(self) -> ShimStatus:
+        """Raises MosixError("at-home") if the job is not on its host."""
+        if (home := self._home) is None or home.survey is None or home.state is State.HOME:
+            raise self._at_home()
+        return ShimStatus(
+            pid=home.pid,
+            state=str(home.state),
+            node=home.record.node,
+            address=home.record.address,
+            moves=1,
+            members={},
+            uid=home.record.uid,
+            command=home.tree.facts.comm,
+            cpu_s=home.usage.cpu_s,
+            rss_bytes=home.usage.rss_bytes,
+            run_delay_s=home.usage.run_delay_s,
+            shim_pid=os.getpid(),
+            protocol=PROTOCOL,
+            waiting=home.is_waiting,
+            migrations=[home.record.migration_id],
+        )
+
+    def _at_home(self) -> MosixError:
+        return MosixError("at-home", f"Process {self._held.pid} is at home already.", 255)

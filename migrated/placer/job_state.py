@@ -1,0 +1,118 @@
+"""The state of one placed job at home.  It is that of a home shim, so that the same code can serve and recall it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import cast
+
+from migrated.catch.description import ProgramStart
+from migrated.core import precopy_policy
+from migrated.core.commit_states import State
+from migrated.deputy.process_lock import ProcessLock
+from migrated.home.journal import Journal, Record
+from migrated.home.state import HomeSpec, HomeState
+from migrated.placer.child_pids import ChildPids
+from migrated.probe.status import boot_id
+from migrated.ptrace.freezer import Freezer
+from migrated.registry.placer_table import PLACER_SIDES
+from migrated.resources.interface.home_side import HomeSide
+from migrated.resources.interface.placer_side import Placement, PlacerSide
+from migrated.wire.placed_records import PlacerRecords
+from migrated.wire.standing_requests import PlacerSpec
+from omprotocol.paths import Paths
+
+
+class _UnsyncedJournal(Journal):
+    """A sync would hold up all other jobs.  These records serve only to end the deputies of a placer that has died."""
+
+    def write(self, record: Record, *, sync: bool = True) -> None:
+        super().write(record, sync=False)
+
+    def _sync_directory(self) -> None:
+        """Does nothing."""
+
+
+class _NoLock(ProcessLock):
+    """A held process needs no lock: no other shim can take a traced process, and it never runs its program."""
+
+    def __init__(self) -> None:
+        self.fd = -1
+
+    def effect(self) -> None:
+        """Does nothing."""
+
+    def release(self) -> None:
+        """Does nothing."""
+
+
+class NoFreezer(Freezer):
+    """For a held process, which runs no code of its own anyway."""
+
+    def __init__(self, pid: int) -> None:
+        self.pids = [pid]
+
+    def path_exists(self) -> bool:
+        return False
+
+
+class PlacerSite:
+    """What all jobs of a placer share."""
+
+    def __init__(self, spec: PlacerSpec, records: PlacerRecords, child_pids: ChildPids) -> None:
+        self.spec, self.records, self.child_pids = spec, records, child_pids
+        self.run_dir = Path(spec.run_dir)
+        self.journal = _UnsyncedJournal(Paths(run_dir=self.run_dir, state_dir=Path(spec.state_dir)).journal_dir)
+        self.boot_id = boot_id()
+
+
+class JobState(HomeState):
+    """Begins in the state AWAY, which is journaled only when the job gets the usual deputy."""
+
+    def __init__(self, site: PlacerSite, placement: Placement, pidfd: int) -> None:
+        self.placement, self._run_dir = placement, site.run_dir
+        program = placement.order.program
+        self._work_dir = site.run_dir.joinpath("away", str(program.pid))
+        spec, record = _home_spec(site.spec, program), _first_record(site, program)
+        remote_pids = range(*placement.order.children)
+        super().__init__(spec, spec.identity, site.journal, record, _NoLock(), pidfd, remote_pids=remote_pids)
+
+    def _make_kinds(self) -> list[HomeSide]:
+        return [side(self, self.placement) for side in PLACER_SIDES]
+
+    @property
+    def sides(self) -> list[PlacerSide]:
+        """The same as `kinds`."""
+        return cast("list[PlacerSide]", self.kinds)
+
+    @property
+    def run_dir(self) -> Path:
+        return self._run_dir
+
+    @property
+    def work_dir(self) -> Path:
+        return self._work_dir
+
+    @property
+    def no_precopy(self) -> str:
+        return precopy_policy.RECALLED
+
+
+def _home_spec(spec: PlacerSpec, program: ProgramStart) -> HomeSpec:
+    where = spec.node, spec.run_dir, spec.state_dir, spec.identity
+    return HomeSpec(program.pid, program.start_ticks, *where, spec.lease_s, spec.grace_s, spec.carry_cpu_time)
+
+
+def _first_record(site: PlacerSite, program: ProgramStart) -> Record:
+    return Record(
+        pid=program.pid,
+        start_ticks=program.start_ticks,
+        boot_id=site.boot_id,
+        migration_id="",
+        epoch=1,
+        state=State.AWAY,
+        home=site.spec.node,
+        node=0,
+        address="",
+        uid=program.owner.uid,
+        command="",
+    )

@@ -1,0 +1,71 @@
+"""The start of a placed job, up to the commit: take its descriptors, and have the host fork a process for it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from migrated.core.compatibility import REVISION
+from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.home.state import HostSession
+from migrated.jail.parent_cmdline import read_names
+from migrated.placer.host import StandingHost
+from migrated.placer.job_state import JobState, NoFreezer
+from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.tree import Survey
+from migrated.resources.interface.home_side import Move
+from migrated.wire.link import LinkLost
+from migrated.wire.messages import AtBarrier, BadMessage, Failed, Prepare
+from migrated.wire.placement_messages import enclose
+from omprotocol.reason import Reason
+
+READY_TIMEOUT_S: Final = 0.5
+"""Not scaled: the catcher releases a process soon after this, whatever the placer does."""
+
+
+async def take_resources(home: JobState, session: HostSession) -> None:
+    """Let the kinds take what stays at home, and complete the order.  Raises StaysHome."""
+    order = home.placement.order
+    try:
+        descriptors = order.program.descriptors
+        for side in home.sides:
+            descriptors = side.classify(descriptors)
+        home.survey = Survey(read_facts(home.pid), descriptors, [])
+        if home.placement.needs_other_ends:
+            await home.relays.find_other_ends(home.survey)
+        home.relays.take(home.survey)
+        freezer = NoFreezer(home.pid)
+        home.holding.enter(kind.holding(freezer) for kind in home.kinds)
+        prepare, move = Prepare({}, home.relays.specs(), revision=REVISION), Move(None, session)
+        for kind in home.kinds:
+            kind.describe(prepare, move)
+    except (ProcessVanished, ProcessLookupError):
+        raise StaysHome(NotPlaced.START_ENDED()) from None
+    except OSError as error:
+        raise StaysHome(NotPlaced.START_UNREADABLE(error=error.strerror or str(error))) from None
+    for relay in home.relays.relays:
+        if not relay.is_terminal:
+            order.relayed |= {fd: relay.number for fd in relay.numbers[home.pid] if fd not in order.program.duplicates}
+    order.parents_names = read_names(order.program.ppid, order.program.owner.uid)
+    order.prepare = enclose(prepare)
+
+
+async def until_ready(home: JobState, session: HostSession, host: StandingHost) -> None:
+    """Send the order, and wait until the program needs only Go.  Raises StaysHome."""
+    try:
+        async with asyncio.timeout(READY_TIMEOUT_S):
+            host.start(home.placement.order)
+            answer = await session.link.receive()
+    except (LinkLost, BadMessage, TimeoutError) as error:
+        why = error.why if isinstance(error, LinkLost) else str(error) or "no answer in time"
+        raise StaysHome(NotPlaced.START_HOST_FAILED(node=host.node, error=why)) from None
+    if not isinstance(answer, AtBarrier):
+        failed = answer if isinstance(answer, Failed) else Failed(f"{type(answer).__name__} out of turn", [])
+        raise StaysHome(reason_of(failed, host.node))
+
+
+def reason_of(failed: Failed, node: int) -> Reason:
+    """Why `node` has not run a program."""
+    codes = {member.code for member in NotPlaced}
+    known = (reason for reason in failed.reasons if reason.code in codes)
+    return next(known, NotPlaced.START_HOST_FAILED(node=node, error=failed.why))

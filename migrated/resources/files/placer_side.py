@@ -1,0 +1,125 @@
+"""The regular files that a placed job inherits.  Each is taken to be shared with other processes at home.
+
+One that is read-only and has a name is opened by that name.  Any other is handed to the file server
+(`migrated.mfs.server.standing.inherited_files`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from migrated.linux.syscalls import copy_descriptor
+from migrated.mfs.protocol.inherited_paths import inherited_number
+from migrated.mfs.server.shared_descriptions import SharedDescription
+from migrated.probe.fds import Descriptor
+from migrated.probe.mounts import kinds_of_mounts
+from migrated.ptrace.freezer import Freezer
+from migrated.resources.files.home_side import HomeFiles
+from migrated.resources.files.memfd import PREFIX
+from migrated.resources.files.messages import FilePlan
+from migrated.resources.files.shared_files import is_like_a_log
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.home_side import Move
+from migrated.resources.interface.placer_side import Placement, PlacerSide, refusal_of
+from migrated.resources.interface.return_side import Return, ReturnSide
+from migrated.wire.messages import BodyEnded, Prepare
+
+
+class PlacerFiles(PlacerSide, HomeFiles):
+    def __init__(self, home: Home, placement: Placement) -> None:
+        super().__init__(home, placement)
+        self._handed: dict[int, Descriptor] = {}
+        """By number in the file server."""
+        self._logs: dict[int, SharedDescription] = {}
+
+    @classmethod
+    def describe_jail(cls, prepare: Prepare, run_dir: Path) -> None:
+        prepare.add(FilePlan(file_systems=kinds_of_mounts(os.getpid())))
+
+    def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
+        written: set[tuple[int, int, int]] = set()
+        for entry in self._descriptions(descriptors):
+            if entry.target.startswith(PREFIX):
+                raise refusal_of(entry, "a memfd")
+            if entry.access != os.O_RDONLY and not entry.flags & os.O_APPEND:
+                if (key := (entry.device, entry.inode, entry.access)) in written:  # a return would confuse them
+                    raise refusal_of(entry, "a file that it has opened twice for writing")
+                written.add(key)
+        return descriptors
+
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
+        try:
+            files = self._descriptions(self.home.tree.descriptors)
+            for entry in files:
+                if entry.access != os.O_RDONLY or entry.kind == "deleted":
+                    self._hand_over(entry)
+            logs = {self._handed[number].fd for number in self._logs}
+            moving = {entry.fd for entry in files if entry.fd not in logs and not entry.flags & os.O_APPEND}
+            duplicates = self.placement.order.program.duplicates
+            followed = [entry for entry in self.home.tree.files if duplicates.get(entry.fd, entry.fd) in moving]
+            self._files.offsets.take(self.home.pid, followed)
+            yield
+        finally:
+            self._withdraw()
+            self._files.close()
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        if followed := self._files.offsets.followed:
+            prepare.add(FilePlan(followed=followed))
+
+    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+        self._read_log_offsets()
+        for state in back.states:
+            for file in state.files:
+                if (entry := self._handed_as(file.link)) is not None:
+                    file.link, file.inode = entry.target, entry.inode
+            state.mappings = [
+                one if (entry := self._handed_as(one.name)) is None else replace(one, name=entry.target)
+                for one in state.mappings
+            ]
+        return super().returning(back)
+
+    @contextlib.contextmanager
+    def ending(self, ended: BodyEnded | None) -> Iterator[None]:
+        self._read_log_offsets()
+        self._withdraw()
+        with super().ending(ended):
+            yield
+
+    def _descriptions(self, descriptors: list[Descriptor]) -> list[Descriptor]:
+        """The lowest descriptor of each open regular file."""
+        duplicates = self.placement.order.program.duplicates
+        return [entry for entry in descriptors if entry.kind in ("file", "deleted") and entry.fd not in duplicates]
+
+    def _hand_over(self, entry: Descriptor) -> None:
+        order, server = self.placement.order, self.placement.files
+        file = self._files.add(copy_descriptor(self.home.pid, entry.fd))
+        is_log = is_like_a_log(entry) and file.is_at_end()
+        order.inherited[entry.fd] = number = server.add(file.fd, is_log=is_log)
+        self._handed[number] = entry
+        if (offset := server.next_offset(number)) is not None:
+            self._logs[number], file.next_offset = file, offset
+            moved = [replace(one, position=offset) if one.fd == entry.fd else one for one in order.program.descriptors]
+            order.program = replace(order.program, descriptors=moved)
+
+    def _handed_as(self, link: str) -> Descriptor | None:
+        """The file behind a link of the body, with the name that it has at home now."""
+        if (entry := self._handed.get(inherited_number(link) or 0)) is None:
+            return None
+        return replace(entry, target=os.readlink(f"/proc/{self.home.pid}/fd/{entry.fd}"))
+
+    def _read_log_offsets(self) -> None:
+        for number, file in self._logs.items():
+            file.next_offset = self.placement.files.next_offset(number)
+
+    def _withdraw(self) -> None:
+        self._logs.clear()
+        while self._handed:
+            self.placement.files.remove(self._handed.popitem()[0])

@@ -1,0 +1,55 @@
+"""A resource kind's part in the placer, for one placed job."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.probe.fds import Descriptor
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.home_side import HomeSide
+from migrated.wire.messages import Prepare
+from migrated.wire.placement_messages import StartJob
+
+
+@dataclass
+class Placement:
+    """What the kinds share about one job.  They complete `order` before it is sent.
+
+    `files` belongs to the host's file server.  `need_deputy` has the held process turned into the usual deputy soon.
+    A kind sets `needs_other_ends` in `classify` to have `HomeRelays.other_ends` filled, which takes milliseconds.
+    `cpu_s`: what the body and its children have used, once it has ended.
+    """
+
+    order: StartJob
+    files: InheritedFiles
+    need_deputy: Callable[[], None]
+    needs_other_ends: bool = False
+    cpu_s: float = 0.0
+
+
+class PlacerSide(HomeSide):
+    """The hooks are `classify`, then those of a move out without `before_freeze`, `serving` and `restoring`.
+
+    Until the start they may raise StaysHome.  They run for every job of a build, so they should cost microseconds.
+    """
+
+    def __init__(self, home: Home, placement: Placement) -> None:
+        super().__init__(home)
+        self.placement = placement
+
+    @classmethod
+    def describe_jail(cls, prepare: Prepare, run_dir: Path) -> None:
+        """Add the sections that are the same for all jobs of a standing jail."""
+
+    def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
+        """Like `Check.classify`, for the held process.  Refuse the descriptors of this kind that cannot be served."""
+        return descriptors
+
+
+def refusal_of(entry: Descriptor, what: str) -> StaysHome:
+    """The error for a descriptor that is `what`."""
+    return StaysHome(NotPlaced.START_DESCRIPTOR(fd=entry.fd, what=what))

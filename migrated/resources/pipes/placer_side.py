@@ -1,0 +1,66 @@
+"""The pipes and FIFOs that a placed job inherits.  All stay at home and are relayed.
+
+The search for other readers is slow, so it is skipped for the input pipes of a build: an empty one without a writer,
+which make gives to all jobs but one, and a jobserver, which always has other readers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+
+from migrated.linux.queues import unread_bytes
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fds import Descriptor
+from migrated.probe.tree import PIPES, internal_pipes
+from migrated.ptrace.freezer import Freezer
+from migrated.relay.ends import hung_up
+from migrated.resources.interface.home_side import Move
+from migrated.resources.interface.placer_side import PlacerSide, refusal_of
+from migrated.resources.pipes.home_side import HomePipes
+from migrated.resources.pipes.shared import with_split_pipes
+from migrated.wire.messages import Prepare
+
+
+class PlacerPipes(PlacerSide, HomePipes):
+    def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
+        pid, internal = self.home.pid, internal_pipes(descriptors)
+        if internal:
+            descriptors = with_split_pipes({pid: descriptors}, internal)[pid]
+        for entry in (one for one in descriptors if one.kind in PIPES):
+            if entry.flags & os.O_DIRECT:
+                raise refusal_of(entry, "a pipe in packet mode")
+            if entry.has_tokens and entry.kind == "pipe":
+                continue
+            if entry.is_parted or entry.key in internal:
+                raise refusal_of(entry, "a pipe of which it has both ends")
+            if entry.access == os.O_RDONLY and not _is_at_end(pid, entry):
+                self.placement.needs_other_ends = True
+        return descriptors
+
+    @contextlib.contextmanager
+    def holding(self, freezer: Freezer) -> Iterator[None]:
+        relays = self.home.relays
+        for relay in relays.of(*PIPES):
+            entry = relay.descriptor
+            others = relays.other_ends.get(entry.key, [])
+            relay.inspect_pipe([(self.home.tree.facts.ppid, os.O_RDONLY)] if entry.has_tokens else others)
+            has_readers = relay.is_fifo or any(flags & os.O_ACCMODE != os.O_WRONLY for _, flags in others)
+            if relay.inward and has_readers and not relay.is_shared:
+                raise refusal_of(entry, "a pipe that others may read too, and it does not block")
+        yield
+        self._release()
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        for spec in prepare.relays:
+            if spec.is_fifo:  # the jobs of a jail would share the host's pipe behind its name
+                spec.kind = "pipe"
+
+
+def _is_at_end(pid: int, entry: Descriptor) -> bool:
+    fd = copy_descriptor(pid, entry.fd)
+    try:
+        return entry.kind == "pipe" and hung_up(fd) and not unread_bytes(fd)
+    finally:
+        os.close(fd)

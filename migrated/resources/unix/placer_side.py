@@ -1,0 +1,48 @@
+"""The sockets that a placed job inherits.  Only one end of a unix socket pair is relayed; any other keeps it home."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Iterator
+
+from migrated.probe.fds import Descriptor
+from migrated.probe.socket_state import copy_socket
+from migrated.resources.interface.home import Session
+from migrated.resources.interface.home_side import Move
+from migrated.resources.interface.placer_side import PlacerSide, refusal_of
+from migrated.resources.unix.home_side import HomeUnix
+from migrated.resources.unix.kind import UnixCheck
+from migrated.wire.messages import Prepare
+
+
+class PlacerUnix(PlacerSide, HomeUnix):
+    def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
+        pid = self.home.pid
+        if not (sockets := [entry for entry in descriptors if entry.kind == "socket"]):
+            return descriptors
+        for entry in sockets:
+            if not _is_nameless_connection(pid, entry.fd):
+                raise refusal_of(entry, "a socket, but not one of a pair")
+        check = UnixCheck({pid})
+        descriptors = check.classify({pid: descriptors})[pid]
+        for entry in descriptors:
+            if entry.kind == "socket" or (entry.kind == "unix" and check.descriptor_reasons(pid, entry)):
+                raise refusal_of(entry, "a socket that cannot be relayed")
+        self.placement.needs_other_ends = True
+        return descriptors
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        """The relays say all that the host needs."""
+
+    @contextlib.contextmanager
+    def switching(self, session: Session, move: Move | None) -> Iterator[None]:
+        self._sockets.attach()
+        yield
+
+
+def _is_nameless_connection(pid: int, fd: int) -> bool:
+    with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:  # it is not connected
+        is_connection = sock.family == socket.AF_UNIX and sock.type != socket.SOCK_DGRAM
+        return is_connection and not sock.getsockname() and not sock.getpeername()
+    return False
