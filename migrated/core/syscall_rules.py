@@ -16,6 +16,8 @@ PASS_MARK: Final = 0x6F4D_6F73_7061_7373
 
 It marks the calls that openMosix injects.  Code that sets it must clear it again before the program continues.
 """
+SCRATCH_MARK: Final = 0xEF4D_6F73
+"""The descriptor argument of an injected mmap(2) of anonymous memory, whose sixth argument cannot be PASS_MARK."""
 
 
 class Works(enum.Enum):

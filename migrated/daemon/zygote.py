@@ -26,6 +26,7 @@ from migrated.clusterfs import client_main, server_main
 from migrated.daemon import suspend_main
 from migrated.daemon.preload import use_huge_pages, warm_up
 from migrated.guest import main as guest_main
+from migrated.guest.standing import main as standing_main
 from migrated.home import main as home_main
 from migrated.linux.cgroups import leave_service, remove_unmanaged
 from migrated.linux.process_title import set_title
@@ -38,6 +39,7 @@ PRIORITY = -19
 SHIMS: dict[str, Callable[[], int]] = {
     "home": home_main.main,
     "guest": guest_main.main,
+    "standing": standing_main.main,
     "hold": suspend_main.main,
     "mfs-client": client_main.main,
     "mfs-server": server_main.main,

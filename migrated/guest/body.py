@@ -86,7 +86,7 @@ def _start_jail(guest: GuestState, calls: GuestCalls, arrival: Arrival) -> None:
     spec = jail_spec(guest.spec, prepare.jail, needs, str(guest.directory / "jail"), str(guest.images))
     guest.started_jail = Jail.start(spec, root.device, needs.terminal_fd, init=root.init)
     root.close_device()
-    guest.started_events = JailEvents(guest.jail, root.mounted, calls.listen)
+    guest.started_events = JailEvents(guest.jail, lambda jail: root.mounted(jail.init_pid), calls.listen)
 
 
 async def _complete(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from migrated.core.errors import ProcessGone
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from migrated.probe.maps import read_status
 from migrated.probe.status import state_of
 from migrated.wire.messages import REMOTE_CHILDREN, ChildForked, DescendantGone, DescendantStopped, Message, Signal
@@ -28,13 +28,13 @@ class GuestDescendants:
     def __init__(self) -> None:
         self._pidfds: dict[int, int] = {}
         self._reported_stopped: dict[int, bool] = {}
-        self._jail: Jail | None = None
+        self._jail: TreeJail | None = None
         self._body = 0
         self._check_at_s: float | None = 0.0
         self.host_pids: dict[int, int] = {}
         """Their PIDs on this machine."""
 
-    def take(self, jail: Jail, members: Iterable[int], host_pids: Mapping[int, int]) -> None:
+    def take(self, jail: TreeJail, members: Iterable[int], host_pids: Mapping[int, int]) -> None:
         """Start tracking `members`, which wait at the post-restore barrier."""
         self._jail, self._body = jail, host_pids[jail.spec.pid]
         for pid in members:

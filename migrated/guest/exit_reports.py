@@ -16,8 +16,7 @@ _log = logging.getLogger(__name__)
 async def report(event: dict[str, Any], guest: GuestState) -> int | None:
     """Tell home of an event of the jail.  Returns how many descendants outlive the body; None while it lives.
 
-    On an exit, also waits until home has the body's writes, since the file system ends with the guest.  Raises
-    LinkLost.
+    Raises LinkLost.
     """
     link = guest.link
     match event["ev"]:
@@ -39,12 +38,10 @@ async def report(event: dict[str, Any], guest: GuestState) -> int | None:
                 await kind.exited(ended, (event["user_s"], event["system_s"]))
             await guest.root.all_closed()
             await link.send(ended)
-            await link.caught_up()
             return len(event["others"])
         case "gone":
             guest.relays.drain_all()
             await link.send(BodyEnded(how="signal", status=signal.SIGKILL, offsets={}))
-            await link.caught_up()
             return 0
         case "never-ran":
             await link.send(Failed(str(event["message"])))

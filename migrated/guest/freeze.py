@@ -9,7 +9,7 @@ from migrated.core.reasons.staying import Why
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.status import children_or_empty, descendants, read_comm
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
@@ -76,7 +76,7 @@ async def _until_settled(guest: GuestState, tree_pids: list[int]) -> None:
             return
 
 
-async def freeze_settled(jail: Jail, body: int, calls: GuestCalls) -> list[Wait]:
+async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls) -> list[Wait]:
     """Freeze the tree of `body` at a moment when it can move, and return the timed waits that this interrupted.
 
     It cannot move during a vfork, whose parent cannot be stopped, or while it has an orphan, which would be left
@@ -111,7 +111,7 @@ def _why_not_now(tree_pids: list[int], body: int) -> str:
     return Why.ORPHANS(names=", ".join(sorted(names))) if names else ""
 
 
-async def freeze_jail(jail: Jail, calls: GuestCalls) -> None:
+async def freeze_jail(jail: TreeJail, calls: GuestCalls) -> None:
     """Freeze the tree, whatever it is doing.  Raises TimeoutError, and it is then thawed."""
     jail.hold()
     try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import logging
 import os
 import stat
 from collections.abc import Callable
@@ -26,6 +27,7 @@ from migrated.mfs.protocol.mount import mount_fuse, open_device
 
 Enter = Callable[[int, Callable[[int], None]], None]
 """Called with a thread's ID on this machine, and a function that ends its system call with an errno."""
+_log = logging.getLogger(__name__)
 _CLONE_FS: Final = 0x200
 _CHOICE: Final = InitChoice(flags=InitFlag(0), max_write=4096)
 _REQUEST_BYTES: Final = 16384
@@ -40,8 +42,14 @@ class GuestHpc:
         self._device: FuseDevice | None = None
         self._serving: asyncio.Task[None] | None = None
 
-    async def mount(self, init_pid: int, path: Path) -> None:
-        """Mount at `path` in the jail of `init_pid`.  Raises OSError; FileNotFoundError if home lacks the directory."""
+    async def cover(self, init_pid: int, path: Path) -> None:
+        """Mount at `path` in the jail of `init_pid`.  On failure, as when home lacks the directory, it has no tree."""
+        try:
+            await self._mount(init_pid, path)
+        except OSError as error:
+            _log.info("guest.hpc_not_covered", extra={"why": str(error)})
+
+    async def _mount(self, init_pid: int, path: Path) -> None:
         self._device = device = FuseDevice(open_device(), _REQUEST_BYTES, self._take)
         # Use a separate thread, because it stays in the jail's mount namespace until it ends.
         thread = ThreadPoolExecutor(1)

@@ -10,6 +10,7 @@ from migrated.guest.state import GuestState
 from migrated.images.droppable import adapt_droppable
 from migrated.images.pagemap import remove_pages
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
+from migrated.jail.jail import Jail
 from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
 from migrated.ptrace.vdso import complete_proxy
@@ -40,6 +41,7 @@ class CriuBodyMaker(BodyMaker):
 
     async def make(self, arrival: Arrival) -> None:
         guest = self._guest
+        assert isinstance(guest.jail, Jail)
         guest.jail.restore(guest.relays.inherited, arrival.prepare.attributes, arrival.needs)
         await guest.expect("made")
         arrival.host_pids = guest.jail.host_pids_with_guest()

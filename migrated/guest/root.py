@@ -10,7 +10,6 @@ import time
 from dataclasses import dataclass
 
 from migrated.jail.init_process import InitProcess
-from migrated.jail.jail import Jail
 from migrated.linux.fork_child import Child
 from migrated.linux.procfs import status_fields
 from omprotocol.timeouts import scaled
@@ -35,12 +34,12 @@ class GuestRoot:
     root: str = ""
     init: InitProcess | None = None
 
-    def mounted(self, jail: Jail) -> None:
-        """Tell the FUSE proxy that the file system is mounted in `jail`, so that it starts serving.  Idempotent."""
+    def mounted(self, init_pid: int) -> None:
+        """Have the FUSE proxy start serving: the file system is mounted in the jail of `init_pid`.  Idempotent."""
         if self.tell_mounted >= 0 and not self.root:
             with contextlib.suppress(BrokenPipeError):
                 os.write(self.tell_mounted, b"m")
-        self.root = f"/proc/{jail.init_pid}/root"
+        self.root = f"/proc/{init_pid}/root"
 
     def close_device(self) -> None:
         """Close our copy of the device.
@@ -50,6 +49,11 @@ class GuestRoot:
         if self.device is not None:
             os.close(self.device)
             self.device = None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether there was a FUSE proxy, and it has ended."""
+        return self.proxy is not None and self.proxy.ended()
 
     def lost(self, body: int) -> bool:
         """Whether home's files are unavailable: the FUSE proxy has ended, or `body` was killed and is still blocked."""

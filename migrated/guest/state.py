@@ -14,7 +14,7 @@ from migrated.guest.recalls import GuestRecalls
 from migrated.guest.root import GuestRoot
 from migrated.jail.events import JailEvents
 from migrated.jail.guest_records import GuestSpec
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.status import state_of
@@ -44,7 +44,7 @@ class GuestState:
         self.images = directory / "images"
         self.root = root
         self.relays = GuestRelays()
-        self.started_jail: Jail | None = None
+        self.started_jail: TreeJail | None = None
         self.started_events: JailEvents | None = None
         self.body = 0
         self.descendants = GuestDescendants()
@@ -56,7 +56,7 @@ class GuestState:
         self.cleanup = contextlib.ExitStack()
 
     @property
-    def jail(self) -> Jail:
+    def jail(self) -> TreeJail:
         assert self.started_jail is not None
         return self.started_jail
 
@@ -102,7 +102,11 @@ class GuestState:
 
     def updates(self) -> Iterable[Message]:
         """The messages that must precede the next observable one."""
-        return *(one for kind in self.kinds for one in kind.updates()), *self.descendants.new_child_reports()
+        return *self.kinds_updates(), *self.descendants.new_child_reports()
+
+    def kinds_updates(self) -> Iterable[Message]:
+        """Those of `updates` that come from the resource kinds."""
+        return [one for kind in self.kinds for one in kind.updates()]
 
     async def obstacles(self, pids: list[int], *, for_dump: bool) -> dict[Severity, str]:
         """For each severity, the first reason that a resource kind gives against a move now."""

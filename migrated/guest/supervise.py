@@ -37,9 +37,12 @@ _log = logging.getLogger(__name__)
 
 
 class GuestSupervisor:
-    """Serves one guest.  Its owner keeps the lease: `on_lease` gets the number of each request that home grants."""
+    """Serves one guest.  Its shim keeps the lease: `on_lease` gets the number of each request that home grants.
 
-    def __init__(self, guest: GuestState, departures: GuestDepartures, on_lease: Callable[[int], None]) -> None:
+    `on_lease` is None for a placed job, whose link and lease outlast it.
+    """
+
+    def __init__(self, guest: GuestState, departures: GuestDepartures, on_lease: Callable[[int], None] | None) -> None:
         self._guest = guest
         self._spec = guest.spec
         self._link = guest.link
@@ -116,8 +119,8 @@ class GuestSupervisor:
         left = await report(event, self._guest)
         if left is not None:
             self._orphaned = left > 0
-        if left == 0:
-            await self._link.delivered()
+        if left is not None and self._on_lease is not None:  # the file system and the link end with this guest
+            await (self._link.caught_up() if left else self._link.delivered())
         return left == 0
 
     async def _from_home(self, message: Message) -> bool:
@@ -153,7 +156,8 @@ class GuestSupervisor:
         return True
 
     def _lease_granted(self, lease: LeaseGranted) -> None:
-        self._on_lease(lease.number)
+        if self._on_lease is not None:
+            self._on_lease(lease.number)
         apply_settings({self._spec.pid: self._guest.body, **self._guest.descendants.host_pids}, lease.changes)
         for settings in lease.changes.values():
             self._guest.affinities |= settings.processors

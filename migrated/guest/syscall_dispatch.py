@@ -8,7 +8,6 @@ restarted when the jail freezes.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import select
 from pathlib import Path
@@ -16,12 +15,11 @@ from pathlib import Path
 from migrated.core.errors import ProcessGone
 from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.state import GuestState
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
-_log = logging.getLogger(__name__)
 _SETTLE_S = scaled(5.0)
 _POLL_S = 0.001
 
@@ -35,7 +33,7 @@ class GuestCalls:
         self.recalls = guest.recalls
         self._hpc = GuestHpc(self.recalls.enter_hpc)
 
-    def listen(self, listener: int, _: Jail) -> None:
+    def listen(self, listener: int, _: TreeJail) -> None:
         """Take ownership of the seccomp listener, and start answering the intercepted calls."""
         self._listener = listener
         self.accept()
@@ -44,10 +42,7 @@ class GuestCalls:
         """Have the guest recalled when it enters the hpc tree, which home does not export."""
         jail, path = self._guest.jail, Paths(run_dir=Path(self._guest.spec.run_dir)).hpc_dir
         if jail.spec.root == "mfs":
-            try:
-                await self._hpc.mount(jail.init_pid, path)
-            except OSError as error:  # the guest then has no hpc tree
-                _log.info("guest.hpc_not_covered", extra={"pid": jail.spec.pid, "why": str(error)})
+            await self._hpc.cover(jail.init_pid, path)
 
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs, if its home shim supports them."""

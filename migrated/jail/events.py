@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 
@@ -32,7 +32,7 @@ class JailEvents:
     """
 
     def __init__(
-        self, jail: Jail, on_mounted: Callable[[Jail], None], on_listener: Callable[[int, Jail], None]
+        self, jail: TreeJail, on_mounted: Callable[[TreeJail], None], on_listener: Callable[[int, TreeJail], None]
     ) -> None:
         self._jail = jail
         self._on_mounted = on_mounted

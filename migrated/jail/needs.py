@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from migrated.jail.standing.terminal import JobTerminal
+
 
 @dataclass
 class JailNeeds:
@@ -21,3 +23,5 @@ class JailNeeds:
     """The slave of the terminal, unless the jail makes its own.  The caller keeps ownership."""
     terminal_keys: list[str] = field(default_factory=list)
     """CRIU's keys of the descriptors that get the terminal."""
+    job_terminal: JobTerminal | None = None
+    """The terminal of a job in a standing jail."""

@@ -12,7 +12,7 @@ import struct
 import termios
 
 from migrated.core.errors import ProcessGone
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from migrated.probe.maps import read_status
 from migrated.wire.messages import Signal
 
@@ -21,7 +21,7 @@ _SI_TKILL = -6
 _DELIVERY_TIMEOUT_S, _POLL_S = 10.0, 0.001
 
 
-def pass_signal(jail: Jail, message: Signal, body: int) -> None:
+def pass_signal(jail: TreeJail, message: Signal, body: int) -> None:
     """Have the jail deliver the signal: with its siginfo if a process sent it, without if the kernel did.
 
     A terminal signal goes to the foreground group, and a job's SIGCONT to its whole group, including children unknown
@@ -44,7 +44,7 @@ def pass_signal(jail: Jail, message: Signal, body: int) -> None:
         jail.send("queue", siginfo=base64.b64encode(info).decode(), pid=pid, turn=message.turn)
 
 
-async def until_signals_delivered(jail: Jail) -> None:
+async def until_signals_delivered(jail: TreeJail) -> None:
     """Wait until the jail has delivered all queued signals.  Raises MosixError, TimeoutError."""
     jail.send("mark")
     async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
@@ -52,7 +52,7 @@ async def until_signals_delivered(jail: Jail) -> None:
             await asyncio.sleep(_POLL_S)
 
 
-def _group_of_job(jail: Jail, body: int) -> int:
+def _group_of_job(jail: TreeJail, body: int) -> int:
     """The job's process group on this machine, or 0.  Taken from another member if the body has ended or left."""
     for pid in sorted(jail.pids(), key=lambda pid: pid != body):
         with contextlib.suppress(ProcessGone, ProcessLookupError):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from migrated.core.x86 import PAGE_BYTES, WORD, Call
+from migrated.core.syscall_rules import SCRATCH_MARK
+from migrated.core.x86 import PAGE_BYTES, Call
 from migrated.ptrace.tracee import Tracee
 
 _READ_WRITE = 3
@@ -16,7 +17,7 @@ _SHARED_ANONYMOUS = 0x21
 @contextlib.contextmanager
 def scratch_in(tracee: Tracee, size_bytes: int = PAGE_BYTES) -> Iterator[int]:
     """Map scratch memory in a prepared tracee, yield its address, and unmap it. Raises OSError, ProcessGone."""
-    address = tracee.call(Call.MMAP, 0, size_bytes, _READ_WRITE, _SHARED_ANONYMOUS, WORD, 0)
+    address = tracee.call(Call.MMAP, 0, size_bytes, _READ_WRITE, _SHARED_ANONYMOUS, SCRATCH_MARK, 0)
     try:
         yield address
     finally:

@@ -15,7 +15,7 @@ from typing import Final
 
 from migrated.core import syscall_filter
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import ByArgument, Recall, Rule
+from migrated.core.syscall_rules import SCRATCH_MARK, ByArgument, Recall, Rule
 from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, STATS_OPTION, TABLE, entry_for
 
 _RULES: Final = dict(TABLE.values())
@@ -37,12 +37,11 @@ def _except(name: str, cases: Mapping[tuple[int, ...], Rule]) -> Rule:
 _LOCK: Final = _recall("lock a file")
 """The file server knows a lock's holder by its PID in the standing jail, so it could not hand the lock over."""
 _SYSTEM_V: Final = _recall("create or look up a System V object")
+_SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _recall("create shared memory"))
 _SERVER: Final = _recall("give a socket a name")
 _SOCKET: Final = ByArgument(0, {(_AF_UNIX,): ANYWHERE}, _recall("use the network"))
 _CHANGED: Final[dict[str, Rule]] = {
-    "mmap": ByArgument(
-        3, {(_MAP_SHARED_ANONYMOUS,): _recall("create shared memory")}, _RULES["mmap"], mask=_MAP_SHARED_ANONYMOUS
-    ),
+    "mmap": ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, _RULES["mmap"], mask=_MAP_SHARED_ANONYMOUS),
     "memfd_create": _recall("create a memfd"),
     "shmget": _SYSTEM_V,
     "semget": _SYSTEM_V,

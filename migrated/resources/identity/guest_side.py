@@ -11,6 +11,7 @@ from pathlib import Path
 
 from migrated.core.devices import Identities, KnownDevices
 from migrated.core.errors import ProcessGone
+from migrated.jail.jail import Jail
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
 from migrated.probe.fds import has_directory_open
@@ -58,11 +59,13 @@ class GuestIdentity(GuestSide):
             arrival.in_background(partial(asyncio.to_thread, self._pair, arrival.prepare.section(HomeNumbers)))
 
     def _pair(self, home: HomeNumbers) -> None:
-        self._identities = pair_with_home(home, self.guest.jail, Path(self.guest.spec.run_dir))
+        jail = self.guest.jail
+        assert isinstance(jail, Jail)
+        self._identities = pair_with_home(home, jail, Path(self.guest.spec.run_dir))
         if self._identities.asks:
-            self._copies = self.guest.cleanup.enter_context(contextlib.closing(HomeCopies(self.guest.jail)))
+            self._copies = self.guest.cleanup.enter_context(contextlib.closing(HomeCopies(jail)))
         else:
-            self._prompt = copied_devices(self.guest.jail)
+            self._prompt = copied_devices(jail)
 
     async def before_body(self, arrival: Arrival) -> None:
         if self._translates and arrival.is_confined:

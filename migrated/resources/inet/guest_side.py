@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
+from typing import ClassVar
 
 from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
@@ -33,8 +34,8 @@ from omprotocol.reason import Reason
 
 
 class GuestInet(GuestSide):
-    handles = (Frame, PortReply, SocketInputReady)
-    syscalls = (BIND, LISTEN)
+    handles: ClassVar[tuple[type[Message], ...]] = (Frame, PortReply, SocketInputReady)
+    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)

@@ -11,7 +11,7 @@ from typing import ClassVar, NamedTuple, Protocol
 
 from migrated.core.recall import Cause
 from migrated.jail.guest_records import GuestSpec
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from migrated.jail.needs import JailNeeds
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.ptrace.process_state import BodyState, OpenFile
@@ -37,7 +37,7 @@ class Guest(Protocol):
         """The host's ends of the descriptors that stay at home."""
 
     @property
-    def jail(self) -> Jail:
+    def jail(self) -> TreeJail:
         """The guest's jail.  Available after the kinds' constructors."""
 
     @property

@@ -15,7 +15,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from migrated.jail.jail import Jail
+from migrated.jail.interface import TreeJail
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.thread_activity import Activity
@@ -103,7 +103,7 @@ class GuestFifos(PendingSyscalls):
         self._post: Post | None = None
         self._is_at_home = False
 
-    async def run(self, jail: Jail, post: Post, first_scan_s: float = 0.0) -> None:
+    async def run(self, jail: TreeJail, post: Post, first_scan_s: float = 0.0) -> None:
         """Poll for processes that wait at a FIFO and report them to home, until cancelled."""
         self._post, self._is_at_home = post, jail.spec.root == "local"
         activity, loop = Activity(), asyncio.get_running_loop()

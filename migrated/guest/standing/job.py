@@ -1,0 +1,192 @@
+"""One placed job in the standing shim.  Its body is forked instead of restored; then it is served as any guest.
+
+Whatever fails before the program runs is answered with Failed, and home runs the program itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from migrated.catch.description import ProgramStart
+from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.guest.departures import GuestDepartures
+from migrated.guest.root import GuestRoot
+from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
+from migrated.guest.supervise import GuestSupervisor
+from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.guest.usage import usage_of
+from migrated.jail.events import JailEvents
+from migrated.jail.guest_records import GuestSpec
+from migrated.jail.standing.placed_job import PlacedJob
+from migrated.jail.standing.standing_jail import StandingJail
+from migrated.jail.standing.syscalls import placed_entry_for
+from migrated.mfs.protocol.inherited_paths import inherited_path
+from migrated.registry.placed import PlacedKinds
+from migrated.resources.interface.guest_side import Arrival
+from migrated.wire.link import Link, LinkLost
+from migrated.wire.messages import AtBarrier, Failed, Go
+from migrated.wire.placed_records import StandingRecords
+from migrated.wire.placement_messages import StartJob, enclosed_prepare
+from omprotocol.errors import MosixError
+
+_log = logging.getLogger(__name__)
+
+
+class JobSite(NamedTuple):
+    """What the jobs of one standing shim share.  `spec` is that of a job, but for its PID."""
+
+    spec: GuestSpec
+    jail: StandingJail
+    kinds: PlacedKinds
+    records: StandingRecords
+    pages: socket.socket
+    is_leased: Callable[[], bool]
+
+
+class StandingJob:
+    """Starts, serves and finally removes the job that `order` describes."""
+
+    def __init__(self, site: JobSite, order: StartJob, link: Link) -> None:
+        self._site = site
+        self._order = order
+        spec = msgspec.structs.replace(site.spec, pid=order.program.pid)
+        self.guest = GuestState(spec, link, site.records.directory, GuestRoot(None, None), placed_entry_for)
+        self._calls = GuestCalls(self.guest)
+        self._departures = GuestDepartures(self.guest, self._calls, site.pages)
+        self._supervisor: GuestSupervisor | None = None
+        """None until the program is started."""
+        self._is_listed = False
+
+    async def run(self) -> None:
+        """Serve the job to its end, and clean up.  No error of one job ends another."""
+        try:
+            if await self._start():
+                self._supervisor = GuestSupervisor(self.guest, self._departures, None)
+                self.guest.relays.handed_over()
+                for kind in self.guest.kinds:
+                    kind.resume()
+                await self._supervisor.run()
+        except LinkLost:
+            _log.debug("standing.job_dropped", extra={"pid": self.guest.spec.pid})  # as home does with a killed one
+        except Exception:
+            _log.exception("standing.job_failed", extra={"pid": self.guest.spec.pid})
+        finally:
+            self._clean_up()
+
+    async def _start(self) -> bool:
+        """Fork the body, and let it execute the program if home commits.  Returns whether it may have."""
+        guest, node = self.guest, self.guest.spec.node
+        try:
+            async with asyncio.timeout(BARRIER_TIMEOUT_S):
+                await self._make_body()
+                await guest.at("placed-ready")
+                guest.link.post(AtBarrier())
+                if not isinstance(await guest.link.receive(), Go):
+                    return False
+            await guest.at("placed-go")
+            if not self._site.is_leased():
+                raise MosixError("no-lease", "its lease has lapsed")
+            self._calls.begin_recalls()
+            guest.jail.send("go")
+        except LinkLost:
+            raise
+        except Exception as error:
+            if not isinstance(error, MosixError | OSError | ValueError):
+                _log.exception("standing.start_failed", extra={"pid": guest.spec.pid})
+            why = NotPlaced.START_HOST_FAILED(node=node, error=str(error) or "it took too long")
+            why = error.reason if isinstance(error, StaysHome) else why
+            guest.link.post(Failed(str(why), [why.to_wire()]))
+            return False
+        return True
+
+    async def _make_body(self) -> None:
+        guest, site = self.guest, self._site
+        full = StaysHome(NotPlaced.START_HOST_FULL(node=guest.spec.node))
+        if not site.records.is_open():
+            raise full
+        arrival = Arrival(enclosed_prepare(self._order.prepare), [])
+        arrival.prepare.jail["tty_index"] = self._order.tty_index
+        guest.home_revision = arrival.prepare.revision
+        guest.kinds = site.kinds.for_job(guest, arrival)
+        guest.started_jail = job = self._fork(arrival)
+        guest.started_events = JailEvents(job, lambda _: None, self._calls.listen)
+        await guest.expect("ready")
+        guest.body, arrival.host_pids = job.body, {guest.spec.pid: job.body}
+        guest.descendants.take(job, (), arrival.host_pids)
+        for kind in guest.kinds:
+            kind.at_barrier(arrival)
+        for relay in guest.relays:
+            relay.begin()
+        guest.link.updates = guest.kinds_updates
+        self._is_listed = site.records.add(guest.spec.pid, job.body)
+        if not self._is_listed:
+            raise full
+
+    def _fork(self, arrival: Arrival) -> PlacedJob:
+        order, needs, relays = self._order, arrival.needs, self.guest.relays.by_number
+        try:
+            return self._site.jail.start(
+                _with_inherited_paths(order),
+                {fd: relays[number].body_fd for fd, number in order.relayed.items()},
+                range(*order.children),
+                needs.job_terminal,
+                order.parents_names,
+                stats=needs.intercepts_stats,
+            )
+        finally:
+            if needs.job_terminal is not None:
+                needs.job_terminal.close()
+
+    def has_process(self, pid: int) -> bool:
+        """Whether this process of this machine belongs to the running job."""
+        return self._supervisor is not None and pid in self.guest.jail.pids()
+
+    def tick(self) -> None:
+        """Between two lease renewals: report the job's usage, or end it if nothing is left of it."""
+        if self._supervisor is not None and not self._supervisor.tick():
+            self.guest.link.close()
+
+    def lease_changed(self, *, is_leased: bool) -> None:
+        """Freeze or thaw the job.  One that has not started does not start without a lease."""
+        if self._supervisor is not None:
+            (self._departures.lease_renewed if is_leased else self._departures.lease_lapsed)()
+
+    def _clean_up(self) -> None:
+        guest = self.guest
+        if self._is_listed:
+            self._site.records.remove(guest.spec.pid, self._used_cpu_s())
+        self._supervisor = None
+        guest.link.close()
+        self._departures.kill_captured()
+        if guest.started_events is not None:
+            guest.events.close()
+        if guest.started_jail is not None:
+            guest.jail.kill()
+        self._calls.close()
+        self._departures.rounds.end()
+        guest.cleanup.close()
+        guest.relays.close()
+
+    def _used_cpu_s(self) -> float | None:
+        if self._supervisor is None:
+            return None
+        return usage_of(self.guest.body, {}).cpu_s if self._supervisor.cpu_s is None else self._supervisor.cpu_s
+
+
+def _with_inherited_paths(order: StartJob) -> ProgramStart:
+    """The description, in which each file that home holds open for the job has its path in the jail."""
+    if not order.inherited:
+        return order.program
+    descriptors = [
+        msgspec.structs.replace(one, kind="file", target=inherited_path(order.inherited[one.fd]))
+        if one.fd in order.inherited
+        else one
+        for one in order.program.descriptors
+    ]
+    return msgspec.structs.replace(order.program, descriptors=descriptors)

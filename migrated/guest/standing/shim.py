@@ -1,0 +1,176 @@
+"""The standing shim: builds one standing jail, keeps its lease, and starts a job for each order of home.
+
+When the lease lapses, all jobs are frozen and none starts.  When the link ends, all are killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import socket
+from collections.abc import Callable
+from pathlib import Path
+
+from migrated.catch.description import JobOwner
+from migrated.core.errors import ProcessGone
+from migrated.core.lease import GuestLease, LeaseAction
+from migrated.guest.connections import CONNECT_TIMEOUT_S, until_given_up
+from migrated.guest.hpc_mount import GuestHpc
+from migrated.guest.lease import LeaseKeeper
+from migrated.guest.migrate_in import in_background, until_hung_up
+from migrated.guest.root import GuestRoot
+from migrated.guest.standing.job import JobSite, StandingJob
+from migrated.jail.guest_records import GuestSpec
+from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
+from migrated.linux.clock import now, uptimes_ns
+from migrated.linux.poll import readable
+from migrated.mfs.dfsa.mount_point import mounted_here
+from migrated.probe.maps import read_status
+from migrated.registry.placed import PlacedKinds
+from migrated.wire.job_link import JobLinks
+from migrated.wire.link import Link, LinkLost
+from migrated.wire.messages import BadMessage, Failed, LeaseGranted, Message
+from migrated.wire.placed_records import StandingRecords
+from migrated.wire.placement_messages import BuildJail, JailBuilt, StartJob, enclosed_prepare
+from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+_CLOSE_TIMEOUT_S = scaled(3.0)
+
+
+class StandingShim:
+    """Serves the placed jobs of `owner` from one home.  `pages`: the listener of its port for pages."""
+
+    def __init__(
+        self,
+        spec: GuestSpec,
+        owner: JobOwner,
+        link: Link,
+        root: GuestRoot,
+        records: StandingRecords,
+        pages: socket.socket,
+    ) -> None:
+        self._spec = spec
+        self._owner = owner
+        self._link = link
+        self._root = root
+        self._records = records
+        self._pages = pages
+        self._links = JobLinks(link)
+        self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
+        self._hpc = GuestHpc(self._enter_hpc)
+        self._kinds = PlacedKinds()
+        self._jail: StandingJail | None = None
+
+    async def run(self) -> None:
+        """Serve from home's first message until the link ends, and then clean up."""
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                order = await self._link.receive()
+            if not isinstance(order, BuildJail):
+                raise BadMessage(f"{type(order).__name__} out of turn")
+            if (jail := await self._build(order)) is not None:
+                await self._serve(jail, GuestLease(now(), order.lease_s, order.grace_s))
+        except (MosixError, OSError, TimeoutError) as error:
+            level = logging.DEBUG if isinstance(error, LinkLost) and not self._jobs else logging.WARNING
+            _log.log(level, "standing.home_lost", extra={"home": self._spec.home, "why": str(error)})
+        finally:
+            await self._clean_up()
+            await self._link.finish(_CLOSE_TIMEOUT_S)
+
+    async def _build(self, order: BuildJail) -> StandingJail | None:
+        """Build the jail.  If that fails, tell home and return None."""
+        run_dir, here_ns = Path(self._spec.run_dir), uptimes_ns()
+        spec = StandingJailSpec(
+            mid=self._spec.migration_id,
+            work_dir=str(self._records.directory / "jail"),
+            owner=self._owner,
+            hostname=order.hostname,
+            domainname=order.domainname,
+            clocks_ahead_ns=(order.clocks_ns[0] - here_ns[0], order.clocks_ns[1] - here_ns[1]),
+            mfs=mounted_here(run_dir),
+        )
+        try:
+            self._jail = jail = StandingJail(spec)
+
+            def mounted() -> None:
+                self._root.mounted(jail.init_pid)
+                self._root.close_device()
+
+            await jail.build(self._root.device, mounted)
+            await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
+            await self._kinds.set_up(jail, enclosed_prepare(order.prepare))
+        except (MosixError, OSError, ValueError) as error:
+            await self._link.send(Failed.by(error, f"Node {self._spec.node} could not build a standing jail: {error}"))
+            await until_hung_up(self._link, _CLOSE_TIMEOUT_S)
+            return None
+        return jail
+
+    async def _serve(self, jail: StandingJail, lease: GuestLease) -> None:
+        keeper = LeaseKeeper(0, lease, self._link, self._lease_lapsed, self._lease_renewed)
+
+        def is_leased() -> bool:
+            return not keeper.held and lease.standing(now()) is LeaseAction.RUN
+
+        site = JobSite(self._spec, jail, self._kinds, self._records, self._pages, is_leased)
+
+        def handle(message: Message) -> bool:
+            if isinstance(message, StartJob):
+                self._start(StandingJob(site, message, self._links.open(message.job)))
+            elif isinstance(message, LeaseGranted):
+                keeper.granted(message.number)
+            else:
+                return self._links.deliver(message)
+            return True
+
+        self._link.survive_outages(lambda: until_given_up(self._spec))
+        await self._link.send(JailBuilt())
+        async with in_background(keeper.run(lambda: self._tick(jail))):
+            raise BadMessage(f"{type(await self._link.receive(handle)).__name__} out of turn")
+
+    def _start(self, job: StandingJob) -> None:
+        self._jobs[job] = task = asyncio.create_task(job.run(), name="job")
+        task.add_done_callback(lambda _: self._jobs.pop(job))
+
+    def _tick(self, jail: StandingJail) -> bool:
+        """Between two lease renewals.  Returns False if the jail is unusable, and all that it can report is sent."""
+        for job in self._jobs:
+            job.tick()
+        if self._root.has_ended or (readable([jail.fileno()], 0) and not self._jobs):
+            _log.error("standing.jail_lost", extra={"home": self._spec.home, "uid": self._owner.uid})
+            return False
+        return True
+
+    def _lease_lapsed(self) -> None:
+        for job in self._jobs:
+            job.lease_changed(is_leased=False)
+
+    def _lease_renewed(self) -> None:
+        for job in self._jobs:
+            job.lease_changed(is_leased=True)
+
+    def _enter_hpc(self, tid: int, end: Callable[[int], None]) -> None:
+        with contextlib.suppress(ProcessGone):
+            pid = int(read_status(tid)["Tgid"]) if tid > 0 else 0
+            for job in self._jobs:
+                if job.has_process(pid):
+                    job.guest.recalls.enter_hpc(tid, end)
+                    return
+        end(errno.ENOENT)
+
+    async def _clean_up(self) -> None:
+        if self._jobs and self._jail is not None:
+            self._jail.hold()  # or they would see their files fail before they are killed
+        self._root.end()  # before the kill: a dying process closes its files, and the FUSE proxy would wait for home
+        self._links.end("the standing link has ended")
+        for task in (tasks := list(self._jobs.values())):
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._hpc.close()
+        if self._jail is not None:
+            self._jail.kill()
+        self._kinds.close()

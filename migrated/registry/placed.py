@@ -1,0 +1,59 @@
+"""The resource kinds that serve a placed process.
+
+The others have no part there, because the filter of a standing jail recalls a process before it has such a resource.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from migrated.jail.standing.standing_jail import StandingJail
+from migrated.resources.cputime.placed_side import PlacedCpuTime
+from migrated.resources.files.guest_side import GuestFiles
+from migrated.resources.files.messages import FilePlan
+from migrated.resources.identity.messages import HomeNumbers
+from migrated.resources.identity.placed import PlacedIdentity
+from migrated.resources.inet.placed_side import PlacedInet
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.pipes.placed_side import PlacedPipes
+from migrated.resources.signals.guest_side import GuestSignals
+from migrated.resources.tty.placed_side import PlacedTerminal
+from migrated.resources.unix.placed_side import PlacedUnix
+from migrated.wire.messages import Prepare
+
+_SIDES: Final = (GuestSignals, PlacedTerminal, PlacedPipes, PlacedUnix, GuestFiles, PlacedInet, PlacedCpuTime)
+_RELAYED: Final = frozenset({"tty", "pipe", "unix"})
+
+
+class PlacedKinds:
+    """Makes the kinds of each job in one standing jail, and holds what they share."""
+
+    def __init__(self) -> None:
+        self._file_systems: dict[str, str] = {}
+        self._identity: PlacedIdentity | None = None
+        """None if home's file server does not tag devices."""
+
+    async def set_up(self, jail: StandingJail, shared: Prepare) -> None:
+        """The jail is built.  `shared`: the sections that are the same for all jobs.  Raises OSError, ValueError."""
+        self._file_systems = shared.section(FilePlan).file_systems
+        if (numbers := shared.section(HomeNumbers)).places:
+            self._identity = await asyncio.to_thread(PlacedIdentity, numbers, jail)
+
+    def for_job(self, guest: Guest, arrival: Arrival) -> list[GuestSide]:
+        """The kinds of a job that is not forked yet.  They have made its relays, and `before_body` is not called.
+
+        Raises OSError, ValueError.
+        """
+        if unknown := {spec.kind for spec in arrival.prepare.relays} - _RELAYED:
+            raise ValueError(f"no relay for a {min(unknown)}")
+        plan = arrival.prepare.section(FilePlan)
+        plan.file_systems = self._file_systems
+        arrival.prepare.add(plan)
+        kinds: list[GuestSide] = [side(guest, arrival) for side in _SIDES]
+        return kinds if self._identity is None else [*kinds, self._identity.for_job(guest, arrival)]
+
+    def close(self) -> None:
+        """The jail is gone: release everything."""
+        if self._identity is not None:
+            self._identity.close()

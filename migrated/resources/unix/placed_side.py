@@ -1,0 +1,133 @@
+"""Unix sockets of a placed process.  Inherited connections are relayed, and pairs within the tree just work.
+
+Reaching any other socket of home, or passing a descriptor, causes a recall.  An address that does not exist at home
+does not: the C library tries the socket of nscd in most programs that look up a user.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+from collections.abc import AsyncIterator
+from functools import partial
+from typing import Final
+
+from migrated.core.errors import ProcessGone
+from migrated.core.recall import Cause
+from migrated.linux.credentials import Credentials
+from migrated.linux.seccomp_notify import SENDMMSG, SENDMSG, InterceptedCall, answer
+from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
+from migrated.relay.guest_end import GuestRelay
+from migrated.relay.pending_syscalls import PendingSyscalls
+from migrated.relay.socket_pairs import JailSockets
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.unix.guest_side import report_closed_connections
+from migrated.resources.unix.internal import read_sockets
+from migrated.resources.unix.messages import InternalSockets
+from migrated.resources.unix.peer_emulation import GETSOCKOPT
+from migrated.resources.unix.sent_descriptors import names_destination, read_memory, sent_descriptors
+from migrated.wire.messages import Captured
+from migrated.wire.relay_spec import RelaySpec
+from omprotocol.rhythm import BEAT_S, next_beat
+
+CONNECT, SENDTO = 42, 44
+_ADDRESS_ARGUMENT: Final = {CONNECT: 1, SENDTO: 4}
+"""The length follows it."""
+_ADDRESS_BYTES: Final = 110
+_FAMILY: Final = int(socket.AF_UNIX).to_bytes(2, "little")
+_JAILS_OWN: Final = ("/dev/", "/proc/", "/sys/")
+
+
+class PlacedUnix(GuestSide, PendingSyscalls):
+    relayed = ("unix",)
+    syscalls = (CONNECT, SENDTO, SENDMSG, SENDMMSG, GETSOCKOPT)
+
+    def __init__(self, guest: Guest, arrival: Arrival) -> None:
+        GuestSide.__init__(self, guest, arrival)
+        PendingSyscalls.__init__(self)
+        self.emulators.append(self)
+        self._links: set[str] = set()
+        """What /proc shows for the relayed sockets."""
+        if specs := [spec for spec in arrival.prepare.relays if spec.kind == "unix"]:
+            sockets = guest.cleanup.enter_context(contextlib.closing(JailSockets(os.getpid())))
+            for spec in specs:
+                self._add_relay(spec, sockets)
+
+    def _add_relay(self, spec: RelaySpec, sockets: JailSockets) -> None:
+        if spec.listens or spec.socket_type == socket.SOCK_DGRAM or any((*spec.paths, *spec.abstract)):
+            raise ValueError("only a connection without names can be relayed to a placed process")
+        body, ours = sockets.pair(spec.socket_type, Credentials(*spec.peer))
+        self._links.add(link := f"socket:[{os.fstat(body.fileno()).st_ino}]")
+        self.guest.relays.by_number[spec.relay] = relay = GuestRelay(spec, body.detach(), link)
+        relay.connect(ours, sockets, self.guest.post_output)
+
+    async def run(self) -> None:
+        while self._links:
+            await next_beat(BEAT_S)
+            report_closed_connections(self.guest.relays)
+
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if call.number in _ADDRESS_ARGUMENT:
+            self._begin(listener, partial(self._reach, call), "address")
+        elif call.number == GETSOCKOPT and self._is_relayed(call):
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "ask for the peer of a socket")
+        elif call.number == GETSOCKOPT:
+            answer(listener, call, None)
+        else:
+            self._send(listener, call)
+        return True
+
+    def _is_relayed(self, call: InterceptedCall) -> bool:
+        try:
+            return os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}") in self._links
+        except OSError:
+            return False  # the kernel reports the error
+
+    def _send(self, listener: int, call: InterceptedCall) -> None:
+        messages = call.words[2] & 0xFFFF_FFFF if call.number == SENDMMSG else None
+        if sent_descriptors(call.tid, call.words[1], messages).fds:
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "pass a descriptor")
+        elif names_destination(call.tid, call.words[1], messages):
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "send to a named socket")
+        else:
+            answer(listener, call, None)
+
+    async def _reach(self, call: InterceptedCall, listener: int) -> None:
+        name = await asyncio.to_thread(_socket_at_home, call)
+        if name is None:
+            answer(listener, call, None)
+        else:
+            with contextlib.suppress(ProcessGone):
+                self.guest.recall(listener, call, Cause.SYSTEM_CALL, f"reach the socket {name}")
+
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        assert isinstance(departure.answer, Captured)
+        with contextlib.closing(JailSockets(departure.pids[0])) as sockets:
+            inner = read_sockets(departure.files, departure.answer.links.values(), sockets.known())
+        if departure.reserve(part for one in inner for part in one.parts):
+            departure.answer.add(InternalSockets(inner))
+        yield
+
+
+def _socket_at_home(call: InterceptedCall) -> str | None:
+    """The call's unix address, unless the kernel here will give the same error as at home.  Blocks."""
+    at = _ADDRESS_ARGUMENT[call.number]
+    address = read_memory(call.tid, call.words[at], max(0, min(call.integer(at + 1), _ADDRESS_BYTES)))
+    family, name = address[:2], address[2:]
+    if family != _FAMILY or not name:
+        return None
+    if name.startswith(b"\0"):
+        return "@" + os.fsdecode(name[1:].rstrip(b"\0"))
+    path = os.fsdecode(name.partition(b"\0")[0])
+    if path.startswith(_JAILS_OWN):
+        return path
+    try:
+        os.close(open_as_seen_by(call.tid, AT_FDCWD, path))
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError:
+        return path  # unknown, so let home decide
+    return path
