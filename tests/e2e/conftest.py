@@ -52,7 +52,7 @@ def _end_guests(cluster: Cluster) -> None:
         if guests and time.monotonic() > kill_at_s:
             shims = [str(json.loads(guest.read_text())["shim_pid"]) for guest in guests]
             node.run(["kill", "-KILL", *shims], check=False)
-        return not guests and not list(run_dir.glob("away/*"))
+        return not guests and not list(run_dir.glob("away/*/control"))
 
     cluster.wait_for(
         lambda: not [node for node in cluster.nodes.values() if not is_empty(node)], "the end of all shims"

@@ -77,7 +77,7 @@ def test_a_tree_is_restored_in_place(tree: Tree, home: Node) -> None:
         done = home.run(["migrate", str(tree.pids[1]), "home", "--json"], user="om")
         assert json.loads(done.stdout)["data"]["in_place"], done.stdout
         assert tree.ask() == tree.ids
-    home.wait_for(lambda: not list(home.path_of("/run/openmosix/away").iterdir()), "the end of the shim")
+    home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{tree.process.pid}").exists(), "the end of the shim")
     assert tree.process.stdin is not None
     tree.process.stdin.close()
     assert tree.process.wait() == 5
