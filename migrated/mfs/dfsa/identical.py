@@ -4,7 +4,9 @@ A helper process of the daemon maintains the fingerprints. Each covers the names
 modification times and link targets in a tree, except __pycache__. A fingerprint is withdrawn as soon as its tree
 changes, and all are ignored once the helper has exited.
 
-A second fingerprint covers the inode numbers too. It matches on nodes whose disks were cloned block by block.
+A second fingerprint covers the inode numbers too. It matches on nodes whose disks were cloned block by block. For /usr,
+the first covers them as well: with other inode numbers, every stat(2) there would have to be emulated, which costs more
+than taking the names from home and the contents from the host's equal files (mfs/client/host_copies.py).
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ import msgspec
 
 from migrated.linux.syslog import log_to_syslog
 from migrated.mfs.dfsa.tree_changes import TreeChanges
+from migrated.mfs.protocol.content_digests import SYSTEM_TREE
 
 QUIET_S: Final = 5.0
 """A changed tree is scanned again after this long without further changes."""
@@ -144,7 +147,7 @@ class Fingerprints:
             if top in self._wait_for_changes(_PAUSE_FACTOR * (time.monotonic() - began_s)):
                 return ""
         self._inodes[top] = digest.hexdigest() + inodes.hexdigest() if len(devices) == 1 else ""
-        return digest.hexdigest()
+        return digest.hexdigest() + (inodes.hexdigest() if top == SYSTEM_TREE else "")
 
     def _wait_for_changes(self, for_s: float) -> set[str]:
         """Wait up to `for_s` for changes, withdraw the fingerprints of the changed trees, and return those trees."""

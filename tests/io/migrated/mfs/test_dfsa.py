@@ -1,11 +1,12 @@
 """A directory has a fingerprint only while it is unchanged and the helper process is running."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgspec
@@ -15,7 +16,7 @@ from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
 from migrated.mfs.dfsa.tree_changes import TreeChanges
 from tests.support.mfs_lab import eventually
 
-CODE = "from migrated.mfs.dfsa.identical import main; main()"
+CODE = "from migrated.mfs.dfsa import identical; {}; identical.main()"
 
 
 @pytest.fixture
@@ -28,16 +29,25 @@ def tree(tmp_path: Path) -> Path:
     return top
 
 
+@contextmanager
+def kept(run_dir: Path, top: str, setup: str = "pass") -> Iterator[subprocess.Popen[bytes]]:
+    command = [sys.executable, "-c", CODE.format(setup)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdin is not None
+            process.stdin.write(msgspec.json.encode(IdenticalSpec((top,), str(run_dir))))
+            process.stdin.close()
+            eventually(lambda: top in fingerprints(run_dir), "the fingerprint")
+            yield process
+        finally:
+            process.kill()
+
+
 @pytest.fixture
 def keeper(tmp_path: Path, tree: Path) -> Iterator[subprocess.Popen[bytes]]:
     (tmp_path / "mfs").mkdir()
-    with subprocess.Popen([sys.executable, "-c", CODE], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdin is not None
-        process.stdin.write(msgspec.json.encode(IdenticalSpec((str(tree),), str(tmp_path))))
-        process.stdin.close()
-        eventually(lambda: str(tree) in fingerprints(tmp_path), "the fingerprint")
+    with kept(tmp_path, str(tree)) as process:
         yield process
-        process.kill()
 
 
 CHANGES: dict[str, Callable[[Path], object]] = {
@@ -63,6 +73,18 @@ def test_a_changed_tree_gets_a_new_fingerprint(tmp_path: Path, tree: Path, keepe
     eventually(lambda: not fingerprints(tmp_path), "the end of the fingerprint")
     eventually(lambda: str(tree) in fingerprints(tmp_path), "another fingerprint")
     assert fingerprints(tmp_path) != before
+
+
+@pytest.mark.parametrize("is_system_tree", [False, True])
+def test_a_copy_of_usr_matches_only_with_the_same_inode_numbers(
+    tmp_path: Path, tree: Path, is_system_tree: bool
+) -> None:
+    (tmp_path / "mfs").mkdir()
+    digests = set()
+    for top in map(str, (tree, shutil.copytree(tree, tmp_path / "copy"))):
+        with kept(tmp_path, top, f"identical.SYSTEM_TREE = {top!r}" if is_system_tree else "pass"):
+            digests.add(fingerprints(tmp_path)[top])
+    assert len(digests) == (2 if is_system_tree else 1)
 
 
 def test_pycache_is_ignored(tree: Path) -> None:
