@@ -18,6 +18,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from migrated.core.compatibility import FIRST_PROTOCOL
@@ -29,7 +30,9 @@ from migrated.linux.resumable_stream import ResumableStream, Stream, StreamLost
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.mfs.client.connection import ProxyEndReason
+from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.proxy import ProxyResult, run_proxy
+from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, serve
@@ -186,7 +189,8 @@ def _run_fuse_proxy(
     if not os.read(mounted, 1):
         return 0
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
-    end = serve_files(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order)
+    copies = HostCopies(DigestTable(Path(spec.run_dir)))
+    end = serve_files(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies)
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,

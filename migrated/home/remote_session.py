@@ -19,7 +19,7 @@ from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
-from migrated.mfs.dfsa.identical import fingerprints
+from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.lookup_prefetch import JAIL_PATHS
@@ -120,9 +120,7 @@ def _serve_files(home: HomeState, session: HostSession, hello: Hello, parts: lis
     stream.wait_for_bytes()
     in_use = [use for pid in (facts.pid, *descendants(facts.pid), *home.local_pids()) for use in uses_of(pid)]
     grants = Grants.collect(in_use, credentials.uid, credentials.gid, credentials.groups, file_server_of(home))
-    # The host probably has them too.
-    local = tuple(f"{directory}/" for directory in fingerprints(Path(home.spec.run_dir)))
-    paths = [use.path for use in in_use if not (use.path.startswith(local) or use.path.endswith(DELETED))]
+    paths = [use.path for use in in_use if not use.path.endswith(DELETED)]
     foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
     options = ServerOptions(
         heartbeat_s=home.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True, may_tag_devices=True
@@ -138,6 +136,7 @@ def _serve_files(home: HomeState, session: HostSession, hello: Hello, parts: lis
         home.lock.effect,
         grants,
         news=session.invalidations,
+        digests=DigestTable(Path(home.spec.run_dir)),
         **arguments,
     )
     return 0
