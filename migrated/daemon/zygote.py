@@ -32,6 +32,7 @@ from migrated.linux.cgroups import leave_service, remove_unmanaged
 from migrated.linux.process_title import set_title
 from migrated.linux.spawn import IDENTITY, REFUSED
 from migrated.mfs.dfsa import identical
+from migrated.placer import main as placer_main
 from omprotocol.certificates import Identity, client_context, server_context
 from omprotocol.errors import MosixError
 
@@ -40,6 +41,7 @@ SHIMS: dict[str, Callable[[], int]] = {
     "home": home_main.main,
     "guest": guest_main.main,
     "standing": standing_main.main,
+    "placer": placer_main.main,
     "hold": suspend_main.main,
     "mfs-client": client_main.main,
     "mfs-server": server_main.main,
