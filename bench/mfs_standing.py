@@ -57,6 +57,8 @@ def compile_all(title: str, labs: Sequence[Lab], sources: Sequence[Path], option
         if job.wait():
             raise subprocess.CalledProcessError(job.returncode, job.args)
         lab.after_job()
+        if lab.news is not None and all(other is not lab for other, _ in running):
+            lab.news.rest()
 
     for lab, source in zip(itertools.cycle(labs), sources):
         if len(running) == JOBS_AT_ONCE:

@@ -26,7 +26,7 @@ from migrated.mfs.protocol.sequence import Counts, Order
 ECHO: Final = NO_XATTRS << 4
 """Code of the message that the proxy echoes once its kernel has received all earlier messages."""
 _NUMBER: Final = struct.Struct("=Q")
-_WATCH_FD, _IS_UNSETTLED = 0, 1
+_WATCH_FD, _IS_UNSETTLED, _IS_RESTING = 0, 1, 2
 
 
 def echo_of(message: bytes) -> bytes:
@@ -71,9 +71,18 @@ class InvalidationOrder(Order):
 
         The server must be a standing one. It compares everything that the host may have cached with the file system.
         """
+        self._shared[_IS_RESTING] = False
         self._checks.begins(1)
         self.begins(1)
         os.eventfd_write(self.asked, 1)
+
+    def rest(self) -> None:
+        """In the shim: no job is left on the host, so a standing server may save its work until `check_everything`."""
+        self._shared[_IS_RESTING] = True
+
+    def is_resting(self) -> bool:
+        """Whether `rest` has been called since the last `check_everything`."""
+        return bool(self._shared[_IS_RESTING])
 
     def close(self) -> None:
         """In the shim: close the descriptors. Idempotent."""

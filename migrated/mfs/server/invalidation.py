@@ -66,6 +66,8 @@ class Invalidator:
         """From now on, keep the home shim's messages from overtaking invalidations."""
         self.order = order
         order.watches(self.fd)
+        if isinstance(self._attr_leases, StandingLeases):
+            self._attr_leases.is_resting = order.is_resting
 
     def answer(self, order: InvalidationOrder) -> None:
         """Handle the home shim's request to flush invalidations."""

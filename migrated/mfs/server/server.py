@@ -38,6 +38,7 @@ from migrated.mfs.server.session import ServerOptions, ServerSession
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
+from migrated.mfs.server.standing.leases import RESTING_S
 
 _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
@@ -187,18 +188,20 @@ class _Poller:
     def __init__(self, stream: Stream, session: ServerSession) -> None:
         self._poller = _poller(stream, session)
         self._pausing_fd = session.watch.fd if session.watch is not None and session.options.standing else -1
-        self._paused_until_s = 0.0
+        self._leases = session.standing_leases
+        self._paused_s = 0.0
 
     def poll(self, timeout_s: float | None) -> list[tuple[int, int]]:
-        if self._paused_until_s:
-            if (left_s := self._paused_until_s - time.monotonic()) > 0:
+        if self._paused_s and self._leases is not None:
+            pause_s = RESTING_S if self._leases.is_resting() else _EVENTS_PAUSE_S
+            if (left_s := self._paused_s + pause_s - time.monotonic()) > 0:
                 timeout_s = left_s if timeout_s is None else min(timeout_s, left_s)
             else:
-                self._paused_until_s = 0.0
+                self._paused_s = 0.0
                 self._poller.register(self._pausing_fd, select.POLLIN)
         events = self._poller.poll(timeout_s and timeout_s * 1e3 + 1)
         if (self._pausing_fd, select.POLLIN) in events:
-            self._paused_until_s = time.monotonic() + _EVENTS_PAUSE_S
+            self._paused_s = time.monotonic()
             self._poller.unregister(self._pausing_fd)
         return events
 

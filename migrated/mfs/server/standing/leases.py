@@ -2,13 +2,14 @@
 
 Unlike `AttrLeases`, this table has every name and every attribute that the host's kernel may have cached, however
 briefly. `check` compares them all with the file system, at one stat(2) for each name. It runs before a job starts, and
-otherwise once in each period. `now` is in monotonic seconds.
+once in each period while jobs run. `now` is in monotonic seconds.
 """
 
 from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Callable
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
@@ -21,6 +22,8 @@ MAX_NAMES: Final = 4096
 """Limits the cost of a check to about 10 ms. Further names get no lease, and leave the table after two periods."""
 MAX_SEARCHED_DIRECTORIES, MAX_MISSING_NAMES = 512, 1024
 """Limits on the directories that have cached missing names, and on those names in each."""
+RESTING_S: Final = 15.0
+"""Interval of the checks while the host has no job. They only end leases, and so let go of deleted files."""
 _UNSETTLED: Final = (-1,)
 """Stands for attributes that may change without a new ctime. They are equal to none."""
 
@@ -53,6 +56,7 @@ class StandingLeases:
 
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
         self.expiry = NameExpiry(nodes)
+        self.is_resting: Callable[[], bool] = lambda: False
         self._nodes = nodes
         self._period_s = period_s
         self._names: dict[Slot, _Name] = {}
@@ -135,11 +139,11 @@ class StandingLeases:
     def wait_s(self, now: float) -> float | None:
         """Seconds until `poll` has a check to run; None if nothing is cached."""
         is_any_cached = self._names or self._missing or now < self._root_until_s
-        return max(0.0, self._checked_s + self._period_s - now) if is_any_cached else None
+        return max(0.0, self._due_s() - now) if is_any_cached else None
 
     def poll(self, now: float) -> bytes:
         """Run a check if one is due, and return the invalidations to send."""
-        if now >= self._checked_s + self._period_s:
+        if now >= self._due_s():
             self.check(now)
         if not self._invalidations:
             return b""
@@ -160,6 +164,9 @@ class StandingLeases:
         for directory, missing in list(self._missing.items()):
             if missing.until_s <= expired_s or not self._are_missing(directory, missing):
                 del self._missing[directory]
+
+    def _due_s(self) -> float:
+        return self._checked_s + (RESTING_S if self.is_resting() else self._period_s)
 
     def _stays(self, slot: Slot, name: _Name, expired_s: float) -> bool:
         """Queue the invalidations for one name. Returns whether the kernel may still have it cached afterwards."""

@@ -127,6 +127,8 @@ def test_a_job_sees_every_earlier_change_at_home(tmp_path: Path, files: str) -> 
                 for _ in range(4):
                     lab.before_job()
                     before = view(AWAY / name)
+                assert lab.news is not None
+                lab.news.rest()
                 change(HOME / name / "file")
                 lab.before_job()
                 assert view(AWAY / name) == view(HOME / name) != before, name
@@ -143,6 +145,23 @@ def test_a_name_that_comes_and_goes_is_seen_as_it_is(tmp_path: Path) -> None:
                     (root / "name").touch() if exists else (root / "name").unlink()
                     lab.before_job()
                     assert [(AWAY / name).exists() for name in ("name", "name", "NAME")] == [exists, exists, True]
+
+    in_lab(tmp_path, work)
+
+
+def test_a_running_job_sees_a_change_that_inotify_does_not_report(tmp_path: Path) -> None:
+    def work() -> None:
+        for name in ("links", "tree"):
+            (HOME / name).mkdir()
+        (HOME / "tree/file").write_bytes(b"old")
+        time.sleep(SETTLED_S)
+        with standing() as lab:
+            assert lab.news is not None
+            lab.news.rest()
+            lab.before_job()
+            assert (AWAY / "tree/file").stat().st_size == 3
+            overwrite(elsewhere(HOME / "tree/file"), b"longer")
+            eventually(lambda: (AWAY / "tree/file").stat().st_size == 6, "no check has run", leases.RESTING_S - 2)
 
     in_lab(tmp_path, work)
 
