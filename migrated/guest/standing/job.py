@@ -152,10 +152,15 @@ class StandingJob:
         if self._supervisor is not None and not self._supervisor.tick():
             self.guest.link.close()
 
-    def lease_changed(self, *, is_leased: bool) -> None:
-        """Freeze or thaw the job.  One that has not started does not start without a lease."""
+    def hold(self) -> None:
+        """The lease has lapsed: freeze the job.  One that has not started does not start without a lease."""
         if self._supervisor is not None:
-            (self._departures.lease_renewed if is_leased else self._departures.lease_lapsed)()
+            self._departures.lease_lapsed()
+
+    def thaw(self) -> None:
+        """The lease is renewed."""
+        if self._supervisor is not None:
+            self._departures.lease_renewed()
 
     def _clean_up(self) -> None:
         guest = self.guest

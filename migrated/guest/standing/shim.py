@@ -11,6 +11,7 @@ import errno
 import logging
 import socket
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from migrated.catch.description import JobOwner
@@ -111,7 +112,8 @@ class StandingShim:
         return jail
 
     async def _serve(self, jail: StandingJail, lease: GuestLease) -> None:
-        keeper = LeaseKeeper(0, lease, self._link, self._lease_lapsed, self._lease_renewed)
+        hold, thaw = (partial(self._for_each_job, act) for act in (StandingJob.hold, StandingJob.thaw))
+        keeper = LeaseKeeper(0, lease, self._link, hold, thaw)
 
         def is_leased() -> bool:
             return not keeper.held and lease.standing(now()) is LeaseAction.RUN
@@ -138,20 +140,20 @@ class StandingShim:
 
     def _tick(self, jail: StandingJail) -> bool:
         """Between two lease renewals.  Returns False if the jail is unusable, and all that it can report is sent."""
-        for job in self._jobs:
-            job.tick()
+        self._for_each_job(StandingJob.tick)
         if self._root.has_ended or (readable([jail.fileno()], 0) and not self._jobs):
             _log.error("standing.jail_lost", extra={"home": self._spec.home, "uid": self._owner.uid})
             return False
         return True
 
-    def _lease_lapsed(self) -> None:
-        for job in self._jobs:
-            job.lease_changed(is_leased=False)
-
-    def _lease_renewed(self) -> None:
-        for job in self._jobs:
-            job.lease_changed(is_leased=True)
+    def _for_each_job(self, act: Callable[[StandingJob], None]) -> None:
+        """A job for which `act` fails is killed, since it might run without a lease.  The others are not affected."""
+        for job, task in self._jobs.items():
+            try:
+                act(job)
+            except (MosixError, OSError) as error:
+                _log.error("standing.job_failed", extra={"pid": job.guest.spec.pid, "why": str(error)})
+                task.cancel()
 
     def _enter_hpc(self, tid: int, end: Callable[[int], None]) -> None:
         with contextlib.suppress(ProcessGone):
