@@ -1,0 +1,190 @@
+"""The real catcher, with the test as its daemon and a stand-in placer.  Only a private copy of a shell is marked."""
+
+import os
+import select
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from balancer.lifetimes import Executable
+from balancer.slots import NodeSize
+from migrated.catch.description import JobOwner
+from migrated.catch.exec_events import markable
+from omdiscd.io.program_keys import script_checksum
+from omdiscd.placement import catcher_process
+from omdiscd.placement.messages import (
+    CatchLoads,
+    CatchOrder,
+    CatchPrograms,
+    CatchRules,
+    FromCatcher,
+    LinkOutcome,
+    LinkWanted,
+    OrderTaken,
+)
+
+pytestmark = pytest.mark.root
+OWNER = JobOwner(1000, 1000)
+JOB = "echo ran"
+AT_HOME, PLACED = "ran\n0\n", "42\n"
+PROMISED_S = 1.0
+BUSY_MACHINE_S = 1.0
+
+
+class Rig:
+    def __init__(self, directory: Path, ends: ExitStack) -> None:
+        self.directory, self.ends = directory, ends
+        self.shell = str(shutil.copy("/bin/dash", directory / "dash"))
+        self.file = markable(self.shell)
+        self.idlers = [self.keep(subprocess.Popen(["sleep", "600"])).pid for _ in range(2)]
+        self.start_catcher()
+
+    def keep(self, process: subprocess.Popen) -> subprocess.Popen:
+        self.ends.enter_context(process)
+        self.ends.callback(process.kill)
+        return process
+
+    def start_catcher(self) -> None:
+        self.daemon, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self.ends.enter_context(self.daemon).settimeout(30)
+        with theirs:
+            self.catcher = self.keep(catcher_process._start(self.directory, theirs))
+        self.send(
+            CatchPrograms([self.file], frozenset({Executable(self.shell, script_checksum("dash", [JOB.encode()]))}))
+        )
+
+    def start_placer(self, *arguments: str) -> None:
+        command = [sys.executable, Path(__file__).with_name("stand_in_placer.py"), self.directory, *arguments]
+        self.placer = self.keep(subprocess.Popen(command, stdout=subprocess.PIPE))
+        assert self.placer.stdout.readline() == b"ready\n"
+
+    def send(self, message: object) -> None:
+        self.daemon.send(msgspec.msgpack.encode(message))
+
+    def expect(self, kind: type):
+        while not isinstance(message := msgspec.msgpack.decode(self.daemon.recv(1 << 17), type=FromCatcher), kind):
+            pass
+        return message
+
+    def load(self, busy: int, cpus: float = 1.0) -> None:
+        """Tell the catcher of that many busy processes, and wait until it has acted on that."""
+        other = markable(str(shutil.copy("/bin/true", self.directory / "true")))
+        self.send(CatchOrder(1 << 30, 2, other))
+        self.expect(OrderTaken)  # it has started, so the loads will be fresh
+        hosts = [NodeSize(2, 1.0, 1.0), NodeSize(3, 1.0, 0.9)]
+        self.send(CatchLoads(time.monotonic(), NodeSize(1, cpus, 1.0), hosts, dict.fromkeys(self.idlers[:busy], 1.0)))
+        self.send(CatchOrder(1 << 30, 2, other))
+        self.expect(OrderTaken)
+
+    def link(self, *arguments: str) -> None:
+        """Crowd home, and connect the catcher with a placer."""
+        self.start_placer(*arguments)
+        self.send(LinkOutcome(OWNER, 2, True))
+        self.load(2)
+
+    def job(self, code: str = JOB) -> subprocess.Popen:
+        command = ["bash", "-c", f'{self.shell} -c "{code}"; echo $?']
+        options = {"user": 1000, "group": 1000, "extra_groups": [], "start_new_session": True, "cwd": "/"}
+        return self.keep(
+            subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=-1, stderr=-1, text=True, **options)
+        )
+
+    def run(self, code: str = JOB) -> str:
+        began = time.monotonic()
+        output = self.job(code).communicate(timeout=20)[0]
+        assert time.monotonic() - began < PROMISED_S + BUSY_MACHINE_S
+        return output
+
+    def placed(self) -> str:
+        """The output of the first job that is placed.  The catcher may lose the race with a few."""
+        for _ in range(10):
+            self.load(2)
+            if (output := self.run()) != AT_HOME:
+                break
+        return output
+
+
+@pytest.fixture
+def rig(run_label: str) -> Iterator[Rig]:
+    directory = Path(f"/tmp/catcher-{run_label}")
+    directory.mkdir(mode=0o755)
+    with ExitStack() as ends:
+        ends.callback(shutil.rmtree, directory)
+        yield Rig(directory, ends)
+
+
+def test_only_a_known_script_is_placed_and_only_while_home_is_full(rig: Rig) -> None:
+    rig.link()
+    assert rig.placed() == PLACED
+    assert rig.run("echo other") == "other\n0\n"
+    rig.load(0)
+    assert rig.run() == AT_HOME
+
+
+def test_the_rules_of_an_ancestor_apply(rig: Rig) -> None:
+    rig.link()
+    rig.send(CatchRules({os.getpid(): frozenset({3})}))
+    assert rig.placed() == "43\n"
+    rig.send(CatchRules({os.getpid(): frozenset()}))
+    assert rig.placed() == AT_HOME
+
+
+def test_a_process_of_another_pid_namespace_passes(rig: Rig) -> None:
+    rig.link()
+    user = ["setpriv", "--reuid=1000", "--regid=1000", "--clear-groups"]
+    assert subprocess.check_output(["unshare", "-pf", *user, rig.shell, "-c", JOB], timeout=20) == b"ran\n"
+
+
+def test_an_exec_waits_briefly_for_a_link_that_is_being_opened(rig: Rig) -> None:
+    rig.load(2)
+    assert rig.run() == AT_HOME
+    assert [rig.expect(LinkWanted), rig.expect(LinkWanted)] == [LinkWanted(OWNER, 2), LinkWanted(OWNER, 3)]
+    rig.link()
+    assert rig.placed() == PLACED
+
+
+@pytest.mark.parametrize("signo", [signal.SIGSTOP, signal.SIGKILL])
+@pytest.mark.parametrize("victim", ["catcher", "placer"])
+def test_an_exec_goes_on_at_home_if_a_helper_has_failed(rig: Rig, victim: str, signo: int) -> None:
+    rig.link()
+    assert rig.placed() == PLACED
+    getattr(rig, victim).send_signal(signo)
+    assert [rig.run(), rig.run()] == [AT_HOME, AT_HOME]
+
+
+@pytest.mark.parametrize("signo", [signal.SIGSTOP, signal.SIGKILL])
+@pytest.mark.parametrize("victims", [["catcher"], ["placer"], ["catcher", "placer"]], ids="+".join)
+def test_a_waiting_process_runs_once_at_home_if_helpers_fail(rig: Rig, victims: list[str], signo: int) -> None:
+    rig.link("slow")
+    while not select.select([rig.placer.stdout, (job := rig.job()).stdout], [], [], 20)[0].count(rig.placer.stdout):
+        rig.load(2)  # the catcher has lost the race
+    began = time.monotonic()
+    for victim in victims:
+        getattr(rig, victim).send_signal(signo)
+    if len(victims) == 2:
+        rig.catcher.wait(20)
+        rig.start_catcher()  # as the daemon does
+    assert job.communicate(timeout=20)[0] == AT_HOME
+    assert len(victims) == 2 or time.monotonic() - began < PROMISED_S + BUSY_MACHINE_S
+
+
+def test_without_its_daemon_the_catcher_ends(rig: Rig) -> None:
+    rig.link()
+    rig.daemon.close()
+    assert rig.catcher.wait(20) == 0
+    assert rig.run() == AT_HOME
+
+
+def test_with_a_silent_daemon_nothing_is_placed(rig: Rig) -> None:
+    rig.link()
+    rig.send(CatchLoads(time.monotonic() - 3, NodeSize(1, 1, 1), [NodeSize(2, 1, 1)], dict.fromkeys(rig.idlers, 1.0)))
+    assert rig.run() == AT_HOME

@@ -1,0 +1,68 @@
+"""The choice of a node for a starting program."""
+
+from collections import Counter
+
+from balancer.slots import JOBS_PER_CPU_MAX, NodeSize, Slots
+
+
+def cluster(hosts: int, cpus: float = 1.0, **sizes: NodeSize) -> Slots:
+    slots = Slots()
+    equal = [NodeSize(node, cpus, 1.0) for node in range(2, 2 + hosts)]
+    slots.offer(NodeSize(1, cpus, 1.0), [*equal, *sizes.values()], 0.0)
+    return slots
+
+
+def start(slots: Slots, jobs: int) -> Counter[int]:
+    found: Counter[int] = Counter()
+    for _ in range(jobs):
+        node = next(iter(slots.better_hosts(0.0)), 1)
+        if node == 1:
+            slots.home_load += 1
+        else:
+            slots.count(node, 1, 0.0)
+        found[node] += 1
+    return found
+
+
+def test_home_is_filled_first() -> None:
+    assert start(cluster(3, cpus=4), 4) == {1: 4}
+    assert start(cluster(3, cpus=0.2), 4) == {1: 1, 2: 1, 3: 1, 4: 1}
+
+
+def test_more_jobs_than_processors_are_spread_evenly() -> None:
+    assert start(cluster(1), 4) == {1: 2, 2: 2}
+    jobs = start(cluster(7, cpus=0.2), 24)
+    assert (jobs[1], {jobs[node] for node in range(2, 9)}) == (2, {3, 4})
+    assert start(cluster(1), 100)[2] == JOBS_PER_CPU_MAX
+
+
+def test_a_large_cluster_leaves_home_to_serve_files() -> None:
+    slots = cluster(31)
+    start(slots, 32)
+    slots.home_load = 0
+    assert start(slots, 31)[1] == 0
+
+
+def test_speed_and_the_load_of_others_count() -> None:
+    slots = cluster(0, fast=NodeSize(2, 1, 3.0), busy=NodeSize(3, 1, 1.0, load=5), slow=NodeSize(4, 1, 0.1))
+    assert start(slots, 4) == {1: 1, 2: 3}
+
+
+def test_gossip_about_our_own_jobs_is_not_counted_twice() -> None:
+    slots = cluster(1)
+    start(slots, 4)
+    for _ in range(2):
+        slots.count(2, -1, 1.0)
+    slots.offer(slots.home, [NodeSize(2, 1, 1.0, load=2)], 2.0)
+    assert slots.has_room_on(2)
+    slots.offer(slots.home, [NodeSize(2, 1, 1.0, load=2)], 9.0)
+    assert not slots.has_room_on(2)
+
+
+def test_a_host_that_fails_rests_longer_each_time() -> None:
+    slots = cluster(1)
+    slots.home_load = 5
+    for now in (0.0, 0.1, 1.0):
+        slots.failed(2, now)
+    assert (slots.better_hosts(1.9), slots.better_hosts(2.0)) == ([], [2])
+    assert slots.better_hosts(2.0, allowed={3}) == []
