@@ -8,7 +8,6 @@ that stops answering.  Nothing here waits for the daemon or a placer.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import socket
 import time
@@ -27,7 +26,6 @@ from migrated.catch.packets import PacketChannel
 from migrated.catch.stop_at_exec import StoppingExec
 from migrated.catch.tracing import Traced
 from migrated.core.reasons.placing import NotPlaced, StaysHome
-from migrated.probe.status import ProcessVanished, parent_of
 from omdiscd.placement.candidates import (
     ExecCaller,
     NotWanted,
@@ -79,11 +77,10 @@ class Catcher:
     def __init__(self, run_dir: Path, connection: socket.socket, tasks: asyncio.TaskGroup) -> None:
         self._tasks = tasks
         self._events, self._kill_timer = ExecEvents(), KillTimer()
-        self._namespace = os.readlink("/proc/self/ns/pid")
         self._is_closed = False
         self._daemon: PacketChannel[ToCatcher] = PacketChannel(connection, _DECODER, self._told, self._close)
         self._slots = Slots()
-        self._home = HomeLoad(self._home_changed)
+        self._home = HomeLoad(self._slots)
         self._starts = Starts(self._slots, self._home, tasks.create_task, self._daemon.send)
         self._placers = Placers(run_dir, self._placer_said, self._daemon.send)
         self._wanted, self._rules = CatchPrograms(), CatchRules()
@@ -106,6 +103,7 @@ class Catcher:
             while self._marks[1] or self._queue or self._starts.is_any_waiting:
                 self._kill_timer.set(KILLED_AFTER_S)
                 await asyncio.sleep(BEAT_S)
+                self._retry_soon()  # a job at home may have ended
                 self._mark()
             self._delays.clear()
             self._read_events()  # those from before the marks were changed
@@ -145,20 +143,12 @@ class Catcher:
         self._starts.heard(placer, message)
         self._retry_soon()
 
-    def _home_changed(self, load: float) -> None:
-        self._slots.home_load = load
-        self._retry_soon()
-        if self._slots.is_crowded:
-            now, before = time.monotonic(), self._crowded_until
-            self._crowded_until = now + CROWDED_S
-            if before <= now:
-                self._mark()
-
     def _may_place(self, now: float) -> bool:
         return self._loads is not None and bool(self._loads.hosts) and now < self._loads.at + LOADS_VALID_S
 
     def _mark(self) -> None:
         now = time.monotonic()
+        self._home.update()
         if self._slots.is_crowded:
             self._crowded_until = now + CROWDED_S
         self._orders = {pid: entry for pid, entry in self._orders.items() if now < entry[1]}
@@ -173,24 +163,23 @@ class Catcher:
             self._events.mark(*marks)
 
     def _read_events(self) -> None:
+        slots = self._slots
         for event in self._events.read():
             if not event.tid:
                 self._events.allow(event)
-            elif event.is_delayed and (event.tid in self._orders or not self._slots.has_room_at_home):
+                continue
+            if not slots.has_room_at_home:
+                self._home.update()
+            if event.is_delayed and (event.tid in self._orders or not slots.has_room_at_home):
                 self._consider(event)
-            else:
-                self._start_here(event)
+                continue
+            self._start_here(event)
+            if slots.is_crowded and not event.is_delayed:
+                self._mark()
 
     def _start_here(self, event: ExecEvent) -> None:
         self._events.allow(event)
-        with contextlib.suppress(OSError, ProcessVanished):  # it has ended
-            if self._is_ours(event.tid):
-                self._home.remove(parent_of(event.tid))  # which usually waits for it
-                self._home.add(event.tid, time.monotonic())
-
-    def _is_ours(self, pid: int) -> bool:
-        """False for a guest, or a process in a container.  Raises OSError."""
-        return os.readlink(f"/proc/{pid}/ns/pid") == self._namespace
+        self._home.add(event.tid, time.monotonic())
 
     def _consider(self, event: ExecEvent) -> None:
         """Answer the event, or queue it."""
@@ -199,7 +188,7 @@ class Catcher:
         path = self._paths.get((status.st_dev, status.st_ino), "")
         order = self._orders.pop(pid)[0] if pid in self._orders else None
         try:
-            if not path or not (order or self._may_place(now)) or not self._is_ours(pid):
+            if not path or not (order or self._may_place(now)) or not self._home.is_ours(pid):
                 raise NotWanted
             allowed = None if order else allowed_nodes(pid, self._rules)
             if not order and not self._slots.better_hosts(now, allowed):
@@ -213,8 +202,7 @@ class Catcher:
                 attempt = ProgramAttempt(pid, order.node if order else 0, -1, Executable(path), None, bool(order))
                 self._starts.stays(attempt, error.reason)
             return
-        self._home.remove(caller.parent)
-        self._home.remove(pid)
+        self._home.remove(caller.parent, pid)
         delayed = _Delayed(event, caller, path, allowed, order, now + LINK_WAIT_S * (len(self._queue) < QUEUED_MAX))
         if not self._decide(delayed, now):
             self._queue.append(delayed)
@@ -226,6 +214,7 @@ class Catcher:
 
     def _retry(self) -> None:
         queue, self._queue = self._queue, []
+        self._home.update()
         self._queue += [delayed for delayed in queue if not self._decide(delayed, time.monotonic())]
 
     def _decide(self, delayed: _Delayed, now: float) -> bool:

@@ -1,14 +1,19 @@
 """The catcher's count of the processes that run at home.
 
-The balancer's sample is up to a second old.  So the execs since then are added, and each exit is taken off at once.
+The balancer's sample is up to a second old, so the execs since then are added and the exits taken off.  Both are looked
+into only when a decision depends on them: until then an exec costs one entry in a table, and an exit nothing.
 """
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import os
-from collections.abc import Callable, Mapping
+import select
+from collections.abc import Mapping
 from typing import Final, NamedTuple
+
+from balancer.slots import Slots
+from migrated.probe.status import ProcessVanished, parent_of
 
 COUNTED_MAX: Final = 512
 
@@ -20,29 +25,56 @@ class _Counted(NamedTuple):
 
 
 class HomeLoad:
-    """Calls `changed` with the new total."""
+    """Keeps `slots.home_load` at an upper bound of the load, which `update` makes exact."""
 
-    def __init__(self, changed: Callable[[float], None]) -> None:
-        self._changed = changed
+    def __init__(self, slots: Slots) -> None:
+        self._slots = slots
+        self._namespace = os.readlink("/proc/self/ns/pid")
+        self._started: dict[int, float] = {}
         self._counted: dict[int, _Counted] = {}
+        self._by_pidfd: dict[int, int] = {}
+        self._exits = select.epoll()
+
+    def is_ours(self, pid: int) -> bool:
+        """False for a guest, a process in a container, or one that has ended."""
+        try:
+            return os.readlink(f"/proc/{pid}/ns/pid") == self._namespace
+        except OSError:
+            return False
 
     def add(self, pid: int, now: float) -> None:
         """Count a process that has just started its program."""
-        self._put(pid, 1.0, now)
-        self._tell()
+        if len(self._started) >= COUNTED_MAX:
+            self.update()
+        self._started[pid] = now
+        self._slots.home_load += 1
 
-    def remove(self, pid: int) -> None:
-        """Stop counting a process, if it is counted."""
-        if self._drop(pid):
-            self._tell()
+    def remove(self, *pids: int) -> None:
+        """Stop counting these processes."""
+        for pid in pids:
+            self._drop(pid)
+        self._sum()
+
+    def update(self) -> None:
+        """Take off the processes that have ended or are not ours, and the parents of new ones, which usually wait."""
+        for pidfd, _ in self._exits.poll(0, COUNTED_MAX) if self._counted else ():
+            self._drop(self._by_pidfd[pidfd])
+        started, self._started = self._started, {}
+        for pid, since in started.items():
+            if self.is_ours(pid):
+                with contextlib.suppress(ProcessVanished):
+                    self._drop(parent_of(pid))
+                    self._put(pid, 1.0, since)
+        self._sum()
 
     def replace(self, busy: Mapping[int, float], sampled_at: float) -> None:
         """Take a sample in place of all that was counted before it."""
+        self._started = {pid: since for pid, since in self._started.items() if since >= sampled_at}
         for pid in [pid for pid, one in self._counted.items() if one.since < sampled_at and pid not in busy]:
             self._drop(pid)
         for pid, load in busy.items():
             self._put(pid, load, sampled_at)
-        self._tell()
+        self.update()
 
     def _put(self, pid: int, load: float, since: float) -> None:
         if (known := self._counted.get(pid)) is not None:
@@ -52,14 +84,14 @@ class HomeLoad:
                 pidfd = os.pidfd_open(pid)
             except OSError:  # it has ended, or is not the main thread
                 return
-            self._counted[pid] = _Counted(pidfd, load, since)
-            asyncio.get_running_loop().add_reader(pidfd, self.remove, pid)
+            self._counted[pid], self._by_pidfd[pidfd] = _Counted(pidfd, load, since), pid
+            self._exits.register(pidfd, select.EPOLLIN)
 
-    def _drop(self, pid: int) -> bool:
+    def _drop(self, pid: int) -> None:
+        self._started.pop(pid, None)
         if (known := self._counted.pop(pid, None)) is not None:
-            asyncio.get_running_loop().remove_reader(known.pidfd)
+            del self._by_pidfd[known.pidfd]
             os.close(known.pidfd)
-        return known is not None
 
-    def _tell(self) -> None:
-        self._changed(sum(one.load for one in self._counted.values()))
+    def _sum(self) -> None:
+        self._slots.home_load = len(self._started) + sum(one.load for one in self._counted.values())
