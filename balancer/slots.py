@@ -11,6 +11,8 @@ from typing import Final
 
 import msgspec
 
+from balancer.draw import Draw
+
 JOBS_PER_CPU_MAX: Final = 8
 """On a host.  Up to this, the jobs of a `make -j` that exceeds the cluster are spread evenly; the rest stay at home."""
 SERVING_SHARE: Final = 0.05
@@ -59,7 +61,8 @@ def _has_free_cpu(cpus: float, load: float) -> bool:
 class Slots:
     """The jobs of one home node.  The caller keeps `home_load`, the runnable processes at home, up to date."""
 
-    def __init__(self) -> None:
+    def __init__(self, seed: int = 0) -> None:
+        self._draw = Draw(seed)
         self.home = NodeSize(0, 1.0, 1.0)
         self.home_load = 0.0
         self.jobs_away = 0
@@ -122,11 +125,11 @@ class Slots:
         if self.has_room_at_home:
             return []
         at_home = _rate(max(0.0, self.home.cpus - self._serving), self.home.speed, self.home_load)
-        found = []
+        found, lot = [], self._draw.random()  # in a fixed order, all homes would pick the same idle host
         for node, host in self._hosts.items():
             size, load = host.size, host.load
             if not host.is_offered or now < host.rests_until or (allowed is not None and node not in allowed):
                 continue
             if load < JOBS_PER_CPU_MAX * max(1.0, size.cpus) and (rate := _rate(size.cpus, size.speed, load)) > at_home:
-                found.append((-rate, load, node))
+                found.append((-rate, load, hash((node, lot)), node))
         return [node for *_, node in sorted(found)]

@@ -44,7 +44,7 @@ from omdiscd.placement.messages import (
     OrderTaken,
     ToCatcher,
 )
-from omdiscd.placement.placers import PlacerEnd, Placers
+from omdiscd.placement.placers import PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
 
 # These four are not scaled: together they keep the promise that an exec goes on within a second.
@@ -79,10 +79,10 @@ class Catcher:
         self._events, self._kill_timer = ExecEvents(), KillTimer()
         self._is_closed = False
         self._daemon: PacketChannel[ToCatcher] = PacketChannel(connection, _DECODER, self._told, self._close)
-        self._slots = Slots()
+        self._slots = Slots(int.from_bytes(os.urandom(7)))
         self._home = HomeLoad(self._slots)
         self._starts = Starts(self._slots, self._home, tasks.create_task, self._daemon.send)
-        self._placers = Placers(run_dir, self._placer_said, self._daemon.send)
+        self._placers = PlacerEnds(run_dir, self._placer_said, self._daemon.send)
         self._wanted, self._rules = CatchPrograms(), CatchRules()
         self._loads: CatchLoads | None = None
         self._orders: dict[int, tuple[CatchOrder, float]] = {}

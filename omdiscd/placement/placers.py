@@ -24,7 +24,7 @@ _DECODER: Final = msgspec.msgpack.Decoder(FromPlacer)
 class PlacerEnd:
     """One placer.  `is_late`: it has missed a deadline and said nothing since, so it gets no processes."""
 
-    def __init__(self, path: Path, connection: socket.socket, placers: Placers) -> None:
+    def __init__(self, path: Path, connection: socket.socket, placers: PlacerEnds) -> None:
         self.path = path
         self.owner: JobOwner | None = None
         self.nodes: frozenset[int] = frozenset()
@@ -34,7 +34,7 @@ class PlacerEnd:
         )
 
 
-class Placers:
+class PlacerEnds:
     """`on_message` gets each message of a placer, and None when it is gone.  `ask` sends a request to the daemon."""
 
     def __init__(

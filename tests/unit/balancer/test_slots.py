@@ -43,6 +43,13 @@ def test_a_large_cluster_leaves_home_to_serve_files() -> None:
     assert start(slots, 31)[1] == 0
 
 
+def test_equal_hosts_are_chosen_at_random() -> None:
+    slots = cluster(4)
+    slots.home_load = 1
+    firsts = Counter(slots.better_hosts(0.0)[0] for _ in range(400))
+    assert min(firsts[node] for node in range(2, 6)) > 60
+
+
 def test_speed_and_the_load_of_others_count() -> None:
     slots = cluster(0, fast=NodeSize(2, 1, 3.0), busy=NodeSize(3, 1, 1.0, load=5), slow=NodeSize(4, 1, 0.1))
     assert start(slots, 4) == {1: 1, 2: 3}
