@@ -25,8 +25,8 @@ from migrated.linux.procfs import cgroup_paths, read_proc, status_fields
 from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.job_limits import limit_reasons, limits_of
-from migrated.probe.sched_attributes import Attributes, read_attributes
-from migrated.probe.status import ProcessVanished, children_or_empty, read_rlimits, stat_fields
+from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
+from migrated.probe.status import ProcessVanished, children_of_thread, read_rlimits, stat_fields
 
 DESCRIPTORS_MAX: Final = 64
 _KINDS: Final = frozenset({"file", "deleted", "pipe", "fifo", "tty", "null", "socket"})
@@ -75,7 +75,7 @@ def _describe(pid: int) -> ProgramStart:
     _check_confinement(pid, status)
     if int(status["SigPnd"], 16) or int(status["ShdPnd"], 16) or stat[0] == "T":
         raise StaysHome(NotPlaced.START_SIGNAL_PENDING())
-    if children_or_empty(pid):
+    if children_of_thread(pid):
         raise StaysHome(NotPlaced.START_HAS_CHILDREN())
     if libc.syscall(_SYS_KCMP, pid, ppid, _KCMP_FS, 0, 0) == 0:
         raise StaysHome(NotPlaced.START_INHERITED_STATE(what="a working directory that it shares with its parent"))
@@ -124,12 +124,20 @@ def _check_confinement(pid: int, status: dict[str, str]) -> None:
         what = "no_new_privs"  # the only visible sign of Landlock
     elif os.readlink(f"/proc/{pid}/root") != "/":
         what = "a changed root directory"
-    elif any(os.readlink(f"/proc/{pid}/ns/{name}") != own for name, own in _own_namespaces().items()):
+    elif _is_in_other_namespaces(pid):
         what = "namespaces"
     elif b"unconfined" not in (label := _security_label(pid)) and label != _security_label("self"):
         what = "a security module"
     if what:
         raise StaysHome(NotPlaced.START_CONFINED(what=what))
+
+
+def _is_in_other_namespaces(pid: int) -> bool:
+    directory = os.open(f"/proc/{pid}/ns", os.O_PATH | os.O_CLOEXEC)
+    try:
+        return any(os.readlink(name, dir_fd=directory) != own for name, own in _own_namespaces().items())
+    finally:
+        os.close(directory)
 
 
 @functools.cache
@@ -177,10 +185,9 @@ def _duplicates(pid: int, descriptors: list[Descriptor]) -> dict[int, int]:
 
 
 def _attributes(pid: int) -> Attributes:
-    attributes = read_attributes([pid]).get(pid)
-    if attributes is None:
-        raise ProcessVanished(pid)
-    if attributes.processors or attributes.policy not in _POLICIES:
+    attributes = attributes_of_thread(pid)
+    add_process_attributes(pid, attributes)
+    if not os.sched_getaffinity(pid) >= os.sched_getaffinity(0) or attributes.policy not in _POLICIES:
         raise StaysHome(NotPlaced.START_SCHEDULING())
     if attributes.personality & ~_PERSONALITY:
         raise StaysHome(NotPlaced.START_INHERITED_STATE(what=f"the personality {attributes.personality:#x}"))

@@ -54,6 +54,7 @@ _CALL_OFFSET: Final = len(_CODE) - 4
 _SCRATCH_BYTES: Final = 32 + len(_CODE)
 _MARK: Final = int.from_bytes(b"om-waits", "little")
 _PAUSE, _EXECVE, _EXECVEAT = 34, 59, 322
+_CALLS: Final = (_PAUSE, Call.GETITIMER, Call.PRCTL)
 _AT_BASE, _AT_ENTRY, _AT_VDSO = 7, 9, 33
 _ELF_ENTRY_OFFSET: Final = 24
 _USER_CS: Final = 0x33
@@ -133,6 +134,16 @@ def wait_state(pid: int) -> WaitState | None:
     return WaitState(arguments[4], bool(arguments[0]), bool(arguments[1]))
 
 
+def is_before_start(pid: int) -> bool:
+    """Whether a process that is not running waits, or is a placer's deputy.  A copy of it would pause for ever."""
+    with contextlib.suppress(OSError, OverflowError):  # it has ended, or its code is not mapped
+        call = read_syscall(pid)
+        if not call.is_running and call.number in (-1, *_CALLS):
+            with _memory_of(pid) as memory:
+                return os.pread(memory, len(_CODE), call.instruction_pointer & -PAGE_BYTES) == _CODE
+    return False
+
+
 async def release_waiting(pid: int, deadline_ns: int) -> bool:
     """Let the process run its program if it still waits with this deadline.  False if somebody traces it.
 
@@ -140,7 +151,7 @@ async def release_waiting(pid: int, deadline_ns: int) -> bool:
     """
     try:
         call = read_syscall(pid)
-        if call.is_in_call and call.number not in (_PAUSE, Call.GETITIMER, Call.PRCTL):
+        if call.is_in_call and call.number not in _CALLS:
             return True  # it runs its program, whose call a stop could interrupt
         traced = Traced(pid)
         stop = await traced.stop()

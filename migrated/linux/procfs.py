@@ -16,6 +16,7 @@ TaskPath = int | str
 """A directory below /proc: a process or thread id, "self", or "PID/task/TID"."""
 
 _STAT_BYTES = 4096
+_CHUNK_BYTES = 1 << 15
 _POSITION_BYTES = 64
 _OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")
 
@@ -32,8 +33,16 @@ class Mount(NamedTuple):
 
 def read_proc(task: TaskPath, name: str, limit: int = -1) -> bytes:
     """The content of /proc/`task`/`name`.  With a `limit` in bytes it takes a single read(2)."""
-    with open(f"/proc/{task}/{name}", "rb", buffering=0) as file:
-        return file.read(limit)
+    fd = os.open(f"/proc/{task}/{name}", os.O_RDONLY | os.O_CLOEXEC)  # open() would double the system calls
+    try:
+        if limit >= 0:
+            return os.read(fd, limit)
+        parts = []
+        while part := os.read(fd, _CHUNK_BYTES):
+            parts.append(part)
+        return b"".join(parts)
+    finally:
+        os.close(fd)
 
 
 def read_stat_line(task: TaskPath) -> tuple[bytes, list[str]]:

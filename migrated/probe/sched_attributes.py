@@ -15,9 +15,10 @@ import msgspec
 
 from migrated.core.affinity import asked_for, granted
 from migrated.linux import syscalls
-from migrated.linux.procfs import innermost_id
+from migrated.linux.procfs import innermost_id, read_proc
 from migrated.probe.status import ProcessVanished, is_stop_told, personality_of, stat_fields
 
+_NUMBER_BYTES = 32
 _DEFAULT_SLACK_NS = 50_000
 _DEFAULT_CORE_FILTER = 0x33
 READ_IMPLIES_EXEC = 0x0400000
@@ -62,21 +63,30 @@ def read_attributes(pids: Iterable[int], affinities: Mapping[int, list[int]] | N
             for tid in map(int, os.listdir(f"/proc/{pid}/task")):
                 allowed = os.sched_getaffinity(tid)
                 before = _arrived_with(tid, pid, affinities) if affinities else []
-                slack_ns = int(Path(f"/proc/{tid}/timerslack_ns").read_text())
-                one = Attributes(
-                    processors=asked_for(allowed, allowed if allowed >= everywhere else available, before),
-                    policy=os.sched_getscheduler(tid),
-                    io_priority=syscalls.io_priority(tid),
-                    timer_slack_ns=0 if slack_ns == _DEFAULT_SLACK_NS else slack_ns,
-                    personality=personality_of(tid),
-                    is_stopped=tid == pid and stat[0] == "T",
-                    is_stop_told=tid == pid and is_stop_told(stat),
-                )
+                one = attributes_of_thread(tid)
+                one.processors = asked_for(allowed, allowed if allowed >= everywhere else available, before)
                 if tid == pid:
-                    one.oom_score_adj = int(Path(f"/proc/{pid}/oom_score_adj").read_text())
-                    one.coredump_filter = int(Path(f"/proc/{pid}/coredump_filter").read_text(), 16)
+                    one.is_stopped, one.is_stop_told = stat[0] == "T", is_stop_told(stat)
+                    add_process_attributes(pid, one)
                 found[innermost_id(tid)] = one
     return found
+
+
+def attributes_of_thread(tid: int) -> Attributes:
+    """The attributes of one thread as they are here, without its affinity.  Raises OSError, ProcessVanished."""
+    slack_ns = int(read_proc(tid, "timerslack_ns", _NUMBER_BYTES))
+    return Attributes(
+        policy=os.sched_getscheduler(tid),
+        io_priority=syscalls.io_priority(tid),
+        timer_slack_ns=0 if slack_ns == _DEFAULT_SLACK_NS else slack_ns,
+        personality=personality_of(tid),
+    )
+
+
+def add_process_attributes(pid: int, attributes: Attributes) -> None:
+    """Add to the attributes of a main thread those that belong to its process.  Raises OSError."""
+    attributes.oom_score_adj = int(read_proc(pid, "oom_score_adj", _NUMBER_BYTES))
+    attributes.coredump_filter = int(read_proc(pid, "coredump_filter", _NUMBER_BYTES), 16)
 
 
 def _arrived_with(tid: int, pid: int, affinities: Mapping[int, list[int]]) -> list[int]:

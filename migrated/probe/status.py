@@ -209,6 +209,11 @@ def children_or_empty(pid: int) -> list[int]:
     return [int(word) for listed in read_of_threads(pid, "children") for word in listed.split()]
 
 
+def children_of_thread(tid: int) -> list[int]:
+    """The children of one thread, zombies included.  Raises OSError."""
+    return [int(word) for word in read_proc(f"{tid}/task/{tid}", "children").split()]
+
+
 def children(pid: int) -> list[int]:
     """PIDs whose parent is `pid` (zombies included), in ascending order.  Raises ProcessVanished."""
     found: set[int] = set()
@@ -240,7 +245,7 @@ def layout_of(pid: int) -> tuple[str, ...]:
 def personality_of(pid: int) -> int:
     """The execution domain and its flags.  Raises ProcessVanished, PermissionError."""
     try:
-        return int(Path(f"/proc/{pid}/personality").read_text(), 16)
+        return int(read_proc(pid, "personality", _LINE_BYTES), 16)
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
 

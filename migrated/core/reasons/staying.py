@@ -56,6 +56,7 @@ class Why(Catalog):
     # Its relatives and its limits.
     IN_VFORK = "it is in a vfork, with a child that still runs in its parent's memory", _MOMENT, "clone_vm"
     CHILD_IN_VFORK = "a child of it has not yet begun its own program", _MOMENT
+    BEING_PLACED = "one of its processes is about to start its program on another node", _MOMENT
     ENDING = "one of its processes is about to end", _MOMENT
     CHILD_OF_OTHER_USER = "its child process {member} belongs to another user", _CHILD_ENDED
     CHILD_IN_OTHER_GROUP = "its child process {member} is in a group that stays", _PARENT

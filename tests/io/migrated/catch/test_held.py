@@ -19,7 +19,7 @@ from migrated.catch.exec_events import ExecEvents, markable
 from migrated.catch.held import HeldProcess
 from migrated.catch.messages import Caught, FromPlacer, RanAway, RunsAtHome, WasPlaced
 from migrated.catch.stop_at_exec import StoppingExec
-from migrated.catch.waiting import find_waiting, release_waiting
+from migrated.catch.waiting import find_waiting, is_before_start, release_waiting
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.deputy.create import make_deputy
 from migrated.linux.poll import until_readable
@@ -174,7 +174,7 @@ def test_a_script_is_described_by_its_original_call(shell: Path) -> None:
         ("libc.prctl(1, 15, 0, 0, 0)", "prctl"),
         ("libc.prctl(36, 1, 0, 0, 0)", "prctl"),
         ("libc.personality(0x8)", "personality 0x8"),
-        ("os.fork() or os._exit(0)", "had children"),
+        ("os.waitid(os.P_PID, os.fork() or os._exit(0), os.WEXITED | os.WNOWAIT)", "had children"),
         ("signal.pthread_sigmask(0, [10]); os.kill(os.getpid(), 10)", "pending"),
         ("os.dup2(os.open('/', os.O_RDONLY), 9)", "descriptor 9 is /"),
         ("os.dup2(os.open('sh', os.O_RDONLY), 9); fcntl.flock(9, fcntl.LOCK_SH)", "descriptor 9 is locked"),
@@ -206,6 +206,7 @@ def test_after_its_deadline_anybody_releases_it_and_nobody_commits(shell: Path) 
     async def check() -> None:
         async with caught(shell, wait_s=0) as catch:
             await until(lambda: (catch.held.pid, catch.deadline_ns) in find_waiting())
+            assert (is_before_start(catch.held.pid), is_before_start(catch.parent.pid)) == (True, False)
             with pytest.raises(StaysHome, match="in time"):
                 await catch.commit()
             assert await release_waiting(catch.held.pid, catch.deadline_ns)
