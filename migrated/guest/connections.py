@@ -31,7 +31,7 @@ from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.host_copies import HostCopies
-from migrated.mfs.client.proxy import ProxyResult, run_proxy
+from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
@@ -73,18 +73,13 @@ def hello_of(spec: GuestSpec) -> Hello:
     return Hello(migration_id=spec.migration_id, token=spec.token, protocol=spec.protocol)
 
 
-def fork_fuse_proxy(
-    spec: GuestSpec, listener: ScreenedListener, serve_files: Callable[..., ProxyResult] = run_proxy
-) -> tuple[GuestRoot, Order]:
-    """Fork the process that accepts home's file server and serves the root.  Returns that, and its progress.
-
-    `serve_files`: `run_proxy`, possibly with further options.
-    """
+def fork_fuse_proxy(spec: GuestSpec, listener: ScreenedListener) -> tuple[GuestRoot, Order]:
+    """Fork the process that accepts home's file server and serves the root.  Returns that, and its progress."""
     device = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     mounted, tell_mounted = os.pipe()
     order = RequestOrder()
     keep = {listener.fileno(), device, mounted, *order.for_proxy}
-    proxy = fork_child("files", keep, partial(_run_fuse_proxy, spec, listener, device, mounted, order, serve_files))
+    proxy = fork_child("files", keep, partial(_run_fuse_proxy, spec, listener, device, mounted, order))
     os.close(mounted)
     os.close(order.tell)
     return GuestRoot(device, proxy, tell_mounted), order
@@ -171,14 +166,7 @@ async def _is_given_up(spec: GuestSpec) -> bool:
     return said.get("wanted") is False
 
 
-def _run_fuse_proxy(
-    spec: GuestSpec,
-    listener: socket.socket,
-    fuse_fd: int,
-    mounted: int,
-    order: Order,
-    serve_files: Callable[..., ProxyResult],
-) -> int:
+def _run_fuse_proxy(spec: GuestSpec, listener: socket.socket, fuse_fd: int, mounted: int, order: Order) -> int:
     hello = hello_of(spec)
     connection = answer(listener, spec.identity, spec.home, hello, CONNECT_TIMEOUT_S)
     stream: Stream = connection
@@ -190,7 +178,7 @@ def _run_fuse_proxy(
         return 0
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
     copies = HostCopies(DigestTable(Path(spec.run_dir)))
-    end = serve_files(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies)
+    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies)
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,

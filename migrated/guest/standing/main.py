@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -20,9 +18,6 @@ from migrated.guest.root import GuestRoot
 from migrated.guest.standing.shim import StandingShim
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.process_title import set_title
-from migrated.mfs.client.host_copies import HostCopies
-from migrated.mfs.client.proxy import ProxyResult, run_proxy
-from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.standing_offer import StandingSpec
@@ -38,7 +33,7 @@ def main() -> int:
     records = StandingRecords(run_dir, standing.migration_id, standing.owner, standing.home)
     listeners = open_ports(spec)
     server_context(spec.identity)  # cached before the fork, so that the child inherits it
-    root, order = fork_fuse_proxy(spec, listeners.files, partial(_serve_files, run_dir))
+    root, order = fork_fuse_proxy(spec, listeners.files)
     listeners.files.close()
     asyncio.run(_serve(standing, spec, records, listeners, root, order))
     return 0
@@ -59,7 +54,3 @@ def _guest_spec(standing: StandingSpec) -> GuestSpec:
     shared = msgspec.structs.asdict(standing)
     del shared["owner"]
     return GuestSpec(**shared, root="mfs", pages_from=standing.home, uid=standing.owner.uid, pid=0, command="")
-
-
-def _serve_files(run_dir: Path, *arguments: Any, **options: Any) -> ProxyResult:
-    return run_proxy(*arguments, **options, copies=HostCopies(DigestTable(run_dir)))
