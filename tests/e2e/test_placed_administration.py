@@ -1,0 +1,91 @@
+"""Placed processes are listed, moved, expelled and counted like other guests, also by daemons that have restarted."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.process import NodeProcess
+from omprotocol.control import request
+from omprotocol.paths import Paths
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.clusters import configure, start_daemons, wait_for_map
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
+COUNTER = "import sys\nprint('ready', flush=True)\nfor count, _ in enumerate(sys.stdin, 1): print(count, flush=True)"
+
+
+@pytest.fixture(scope="module")
+def two_nodes(run_label: str) -> Iterator[Cluster]:
+    with Cluster(2, name=f"{run_label}-placed-admin", start_daemon=False) as made:
+        for node in made.nodes.values():
+            configure(node, "[balancing]\nplace_at_exec = true\n")
+        start_daemons(*made.nodes.values())
+        wait_for_map(made)
+        for node in made.nodes.values():
+            node.run(["mosctl", "stay"])
+        yield made
+        print(made.logs())
+
+
+def verb(node: Node, name: str, **args: Any) -> dict[str, Any]:
+    return request(name, args, timeout_s=30, paths=Paths(run_dir=node.path_of("/run/openmosix")))
+
+
+def placed(home: Node) -> NodeProcess:
+    job = start(home, "mosrun", "-2", PYTHON, "-c", COUNTER, user="om")
+    assert list(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{job.pid}.*.2"))
+    return job
+
+
+def where(home: Node, job: NodeProcess) -> tuple[int, int]:
+    answer = verb(home, "where", pid=job.pid)
+    return answer["node"], answer["nmigs"]
+
+
+def guests(host: Node) -> list[int]:
+    return [guest["pid"] for guest in verb(host, "guests")["guests"]]
+
+
+def test_new_daemons_list_a_placed_process_and_move_it(two_nodes: Cluster) -> None:
+    home, host = pair = tuple(two_nodes.nodes.values())
+    with placed(home) as job:
+        for node in pair:
+            node.kill_daemon()
+        assert ask(job, "") == "1"
+        start_daemons(*pair)
+        wait_for_map(two_nodes)
+        assert (where(home, job), guests(host)) == ((2, 1), [job.pid])
+        (row,) = json.loads(home.run(["mps", "--json", "-p", str(job.pid)]).stdout)["data"]
+        assert row["node"] == 2
+
+        migrate(home, job, "home", "om")
+        assert (where(home, job), ask(job, "")) == ((0, 2), "2")
+        migrate(home, job, 2, "om")
+        assert (where(home, job), ask(job, "")) == ((2, 3), "3")
+        migrate(home, job, "home", "om")
+    host.wait_for(lambda: not guests(host), "the end of the guest")
+
+
+@pytest.mark.parametrize(
+    ("node", "command"), [(0, ["mosctl", "bring"]), (1, ["mosctl", "expel"]), (1, ["omdiscd", "--evacuate"])]
+)
+def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, command: list[str]) -> None:
+    home, _ = pair = tuple(two_nodes.nodes.values())
+
+    def counted() -> int:
+        return int(json.loads(home.run(["mosctl", "report", "--json"]).stdout)["data"]["total"]["placed"])
+
+    before = counted()
+    with placed(home) as first, placed(home) as second:
+        pair[node].run(command)
+        assert [(where(home, job)[0], ask(job, "")) for job in (first, second)] == [(0, "1"), (0, "1")]
+    home.wait_for(lambda: counted() >= before + 2, "both in the report")
+    for one in pair:
+        one.run(["mosctl", "noblock"])
+        one.run(["mosctl", "nolstay"])
