@@ -9,19 +9,12 @@ from pathlib import Path
 import msgspec
 
 from balancer.simulate.plot import bar_chart
+from bench.own_work import Timed
 
-ALONE, BALANCER, LIMIT = "one node", "balancer", "limit"
+ALONE, OURS, LIMIT = "one node", "openMosix", "limit"
 LEAST_SPEEDUP = 0.97
-"""No workload may run slower than this with the balancer, relative to its speed without."""
-_LEGEND = {BALANCER: "two nodes, openMosix", LIMIT: "one node, two cores"}
-
-
-class Run(msgspec.Struct, frozen=True):
-    """One run of one workload."""
-
-    seconds: float
-    output: str
-    moves: int
+"""No workload may run slower than this with openMosix, relative to its speed without."""
+_LEGEND = {OURS: "two nodes, openMosix", LIMIT: "one node, two cores"}
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -29,12 +22,12 @@ class Result(msgspec.Struct, frozen=True):
 
     name: str
     target: float | None
-    runs: dict[str, list[Run]]
+    runs: dict[str, list[Timed]]
 
     def __post_init__(self) -> None:
-        is_complete = self.runs.keys() >= {ALONE, BALANCER, LIMIT} and all(self.runs.values())
+        is_complete = self.runs.keys() >= {ALONE, OURS, LIMIT} and all(self.runs.values())
         if not is_complete or any(run.seconds <= 0 for runs in self.runs.values() for run in runs):
-            raise ValueError(f"{self.name} needs timed runs of {ALONE!r}, {BALANCER!r} and {LIMIT!r}")
+            raise ValueError(f"{self.name} needs timed runs of {ALONE!r}, {OURS!r} and {LIMIT!r}")
 
     def seconds(self, method: str) -> float:
         """The median time of a method."""
@@ -68,13 +61,14 @@ def load(paths: Iterable[Path]) -> list[Result]:
 
 def table(results: list[Result]) -> str:
     """The medians, in Markdown."""
-    head = "| workload | one node | with the balancer | limit | share of the limit | target | moves | other tools |"
-    return "\n".join([head, "|---" * 8 + "|", *map(_row, results)])
+    heads = ["workload", "one node", "speed-up", "limit", "share of the limit", "target"]
+    heads += ["working cores", "at the limit", "done on the host", "other tools"]
+    return "\n".join([f"| {' | '.join(heads)} |", "|---" * len(heads) + "|", *map(_row, results)])
 
 
 def _row(result: Result) -> str:
     others = result.speedups()
-    ours, limit = others.pop(BALANCER), others.pop(LIMIT)
+    ours, limit = others.pop(OURS), others.pop(LIMIT)
     cells = [
         result.name,
         f"{result.seconds(ALONE):.1f} s",
@@ -82,10 +76,17 @@ def _row(result: Result) -> str:
         f"{limit:.2f}",
         f"{ours / limit:.2f}",
         f"{result.target:.2f}" if result.target else "",
-        f"{statistics.median(run.moves for run in result.runs[BALANCER]):g}",
+        *_work_cells(result),
         ", ".join(f"{tool}: {speedup:.2f}" for tool, speedup in others.items()),
     ]
     return f"| {' | '.join(cells)} |"
+
+
+def _work_cells(result: Result) -> list[str]:
+    """Empty for a workload whose processes are too short to be counted."""
+    ours, limit = (statistics.median(run.working_cores for run in result.runs[method]) for method in (OURS, LIMIT))
+    share_away = statistics.median(run.share_away for run in result.runs[OURS])
+    return [f"{ours:.2f}", f"{limit:.2f}", f"{100 * share_away:.0f} %"] if limit else [""] * 3
 
 
 def plot(results: list[Result]) -> str:

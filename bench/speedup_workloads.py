@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import tempfile
 import time
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
+from functools import partial
 
-SSH_PORT = 2222
-DISTCC, PARALLEL = "distcc", "parallel over ssh"
-SOURCE_PACKAGE = "lua5.4"
+from bench import projects
+from bench.peers import DISTCC, OVER_SSH, PARALLEL, with_distcc
+from bench.projects import C_COMPILER
+from omlab.node import Node
+
 POOL_S, TASKS = 10.0, 32
 """The CPU seconds of a pool's work, and the number of tasks in POOL and MCLAPPLY."""
 _PYTHON_LOOP = "def work(x):\n    for _ in range({}): x = (x * 48271 + 1) % 2147483647\nwork(1)"
@@ -49,66 +51,75 @@ FILES = {"spin.awk": SPIN, "pool.py": POOL, "mclapply.R": MCLAPPLY}
 
 @dataclass(frozen=True)
 class Workload:
-    """`target`: the share of the limit's speed that is wanted.  `peers`: the same work by other tools, by name."""
+    """A command and what it takes to run and judge it.
+
+    `programs` names the processes that do its work.  `target` is the share of the limit's speed that is wanted.
+    `needs` are Debian's packages, `install` puts its files into a node, and `peers` has the same work by other tools.
+    """
 
     name: str
     command: str
+    programs: tuple[str, ...]
     target: float | None = None
     needs: tuple[str, ...] = ()
+    install: Callable[[Node], None] | None = None
     peers: dict[str, str] = field(default_factory=dict)
 
 
-def workloads(scale: float, all_tools: bool = False) -> list[Workload]:
-    """All workloads.  `scale` multiplies the amount of work, but not the length of a short job.
+def workloads(scale: float) -> list[Workload]:
+    """All workloads.  `scale` multiplies the amount of work, but not the length of a short job or a source file."""
+    return [_make(), *_short_jobs(scale), *_pools(scale), *_other_builds(scale), *_unsuitable(scale)]
 
-    GNU parallel runs only the jobs of 0.5 s, unless `all_tools` is set.
-    """
+
+def _make() -> Workload:
+    build = "rm -f lua/*/*.o; {} >&2; sha256sum lua/*/*.o"
+    make = "make -s -C lua -j4"
+    others = {DISTCC: build.format(with_distcc(make, 2))}
+    return Workload("make", build.format(make), C_COMPILER, 0.95, ("make", "gcc"), projects.install_lua, others)
+
+
+def _short_jobs(scale: float) -> Iterator[Workload]:
     awk_per_s = _per_second(["awk", SPIN, "{}", "1"])
+
+    def jobs(length_s: float, count: float, target: float, *, has_peer: bool) -> Workload:
+        numbers, job = f"seq {round(count)}", f"awk -f $PWD/spin.awk {round(awk_per_s * length_s)}"
+        command = f"{numbers} | xargs -n1 -P4 {job} | sort -n"
+        others = {PARALLEL: f"{numbers} | {OVER_SSH} {job} | sort -n"} if has_peer else {}
+        return Workload(f"xargs-{length_s:g}s", command, ("awk",), target, peers=others)
+
+    yield jobs(0.5, 24 * scale, 0.95, has_peer=True)
+    yield jobs(0.05, 200 * scale, 0.85, has_peer=True)
+    yield jobs(10 * scale, 4, 0.95, has_peer=False)
+
+
+def _pools(scale: float) -> Iterator[Workload]:
     task_s = POOL_S * scale / TASKS
     task = round(_per_second(["/usr/bin/python3", "-c", _PYTHON_LOOP]) * task_s)
+    for name, needs in (("pool", ()), ("executor", ()), ("joblib", ("python3-joblib",))):
+        yield Workload(name, f"/usr/bin/python3 pool.py {name} {task}", ("python3",), 0.95, needs)
     r_task = round(_per_second(["Rscript", "-e", _R_LOOP], 20_000_000) * task_s) if shutil.which("Rscript") else 0
-    build = "rm -rf lua && mkdir lua && tar -xf source.tar.gz -C lua --strip-components=1 && cd lua/src && {}"
-    build += " && sha256sum *.o"
-    distcc = "DISTCC_HOSTS='localhost/2 node2/2' DISTCC_FALLBACK=0 make -s -j4 o CC='distcc gcc' >&2"
-
-    def jobs(length_s: float, count: int, target: float | None) -> Workload:
-        job = f"awk -f $PWD/spin.awk {round(awk_per_s * length_s)}"
-        over_ssh = f"parallel --will-cite -M -S 2/:,'2/ssh -F {{work}}/ssh_config node2' {job}"
-        command = f"seq {count} | xargs -n1 -P4 {job} | sort -n"
-        peers = {PARALLEL: f"seq {count} | {over_ssh} | sort -n"} if all_tools or length_s == 0.5 else {}
-        return Workload(f"xargs-{length_s:g}s", command, target, peers=peers)
-
-    return [
-        Workload(
-            "make", build.format("make -s -j4 o CC=gcc >&2"), 0.85, ("make", "gcc"), {DISTCC: build.format(distcc)}
-        ),
-        Workload("pool", f"/usr/bin/python3 pool.py pool {task}", 0.90),
-        Workload("executor", f"/usr/bin/python3 pool.py executor {task}", 0.90),
-        Workload("joblib", f"/usr/bin/python3 pool.py joblib {task}", 0.90, ("python3-joblib",)),
-        jobs(10 * scale, 4, 0.95),
-        jobs(0.5, round(24 * scale), 0.75),
-        jobs(0.05, round(100 * scale), None),
-        Workload("mclapply", f"Rscript mclapply.R {r_task}", 0.90, ("r-base-core",)),
-        Workload("pipeline", f"seq {round(1e8 * scale)} | tr 0-9 a-j | cat | cksum"),
-    ]
+    yield Workload("mclapply", f"Rscript mclapply.R {r_task}", ("R",), 0.95, ("r-base-core",))
 
 
-def download_source(into: Path) -> Path:
-    """The upstream tarball of SOURCE_PACKAGE, from the machine's Debian mirror.  Leaves apt's own state alone."""
-    if not (found := list(into.glob(f"{SOURCE_PACKAGE}_*.orig.tar.gz"))):
-        query = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE)", "Label: Debian", "Component: main"]
-        mirror = min(subprocess.run(query, check=True, capture_output=True, text=True).stdout.splitlines(), key=len)
-        into.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory() as state:
-            Path(state, "lists/partial").mkdir(parents=True)
-            Path(state, "mirror.list").write_text(f"deb-src {mirror} main\n")
-            places = {"Etc::SourceList": "/dev/null", "Etc::SourceParts": state, "State::Lists": f"{state}/lists"}
-            apt = ["apt-get", "-qq", "-oAPT::Sandbox::User=root", f"-oDir::Cache={state}"]
-            apt += [f"-oDir::{name}={path}" for name, path in places.items()]
-            subprocess.run([*apt, "update"], check=True)
-            subprocess.run([*apt, "source", "--download-only", SOURCE_PACKAGE], check=True, cwd=into)
-        found = list(into.glob(f"{SOURCE_PACKAGE}_*.orig.tar.gz"))
-    return found[0]
+def _other_builds(scale: float) -> Iterator[Workload]:
+    samples = " ".join(f"sample{number}_unittest" for number in range(1, min(10, round(10 * scale)) + 1))
+    ninja = f"cd gtest; ninja -t clean >&2; ninja -j4 {samples} >&2; sha256sum googletest/sample*_unittest"
+    cxx, needs = ("c++", "cc1plus", "as", "ld"), ("g++", "cmake", "ninja-build", "googletest")
+    yield Workload("ninja", ninja, cxx, None, needs, projects.install_googletest)
+    cargo = "cd crates; rm -rf target; /usr/bin/cargo build -q -j4 --release --offline; sha256sum target/release/*.rlib"
+    crates = partial(projects.install_crates, count=round(24 * scale))
+    yield Workload("cargo", cargo, ("rustc",), None, ("cargo",), crates)
+
+
+def _unsuitable(scale: float) -> Iterator[Workload]:
+    """Work that a second node can hardly speed up, and must not slow down."""
+    pipeline = f"seq {round(1e8 * scale)} | tr 0-9 a-j | cat | cksum"
+    yield Workload("pipeline", pipeline, ("seq", "tr", "cat", "cksum"))
+    configure = "cd hello; ./configure -q >&2; sha256sum config.h"
+    yield Workload("configure", configure, (), None, ("make", "gcc"), projects.install_hello)
+    tree = """find tree -type f | sort | xargs -n2000 -P4 sh -c 'sha256sum "$@" | cksum' sh | sort"""
+    files = partial(projects.install_tree, files=round(100_000 * scale))
+    yield Workload("tree", tree, ("find", "sort", "sha256sum"), install=files)
 
 
 def _per_second(argv: list[str], count: int = 3_000_000) -> float:

@@ -2,10 +2,9 @@
 
     python -m bench.tax [--rounds N] [--scale FACTOR] [--rate MBIT]
 
-The same process (`bench/tax_job.py`) runs at home, away, and away under the first release, which is taken from the git
-history.  Each node has one core.  The rounds are interleaved, every result is checked, and the table shows medians.
-The CPU time is that of all processes on both nodes, and other load on the machine changes it less than the elapsed
-time.  Needs root and two idle cores.
+The same process (`bench/tax_job.py`) runs at home and away.  Each node has one core.  The rounds are interleaved, every
+result is checked, and the table shows medians.  The CPU time is that of all processes on both nodes, and other load on
+the machine changes it less than the elapsed time.  Needs root and two idle cores.
 """
 
 from __future__ import annotations
@@ -26,10 +25,8 @@ from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 from omlab.process import PIPE, NodeProcess
-from tests.support.capabilities import FIRST_RELEASE
-from tests.support.first_release import start_first_release
 
-HOME, AWAY, BEFORE = "at home", "away", f"away on {FIRST_RELEASE}"
+HOME, AWAY = "at home", "away"
 _PROGRAM, _ERRORS = "/tmp/tax_job.py", "/tmp/tax_job.errors"
 
 
@@ -106,13 +103,10 @@ def started(cluster: Cluster, *, is_away: bool) -> Iterator[Job]:
 
 
 @contextlib.contextmanager
-def two_nodes(*, is_first_release: bool, rate_mbit: float | None = None) -> Iterator[Cluster]:
+def two_nodes(rate_mbit: float | None) -> Iterator[Cluster]:
     """Two nodes with one core each, which move nothing by themselves."""
-    with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(Cluster(2, cores=one_core_each(2), start_daemon=not is_first_release))
+    with Cluster(2, cores=one_core_each(2)) as cluster:
         for node in cluster.nodes.values():
-            if is_first_release:
-                stack.enter_context(start_first_release(node))
             node.run(["mosctl", "stay"])
         Bench(cluster, [1, 1], 100)  # waits until the nodes know each other, and have compared their /usr
         if rate_mbit is not None:
@@ -136,35 +130,27 @@ def _cpu_s(cluster: Cluster) -> float:
 def measure_tax(rounds: int = 5, scale: float = 1.0, rate_mbit: float | None = None) -> str:
     """Run the benchmark and return its table.  Raises RuntimeError or ValueError for a wrong result."""
     costs: dict[Measure, dict[str, list[Cost]]] = {one: defaultdict(list) for one in MEASURES}
-    with (
-        two_nodes(is_first_release=False, rate_mbit=rate_mbit) as present,
-        two_nodes(is_first_release=True, rate_mbit=rate_mbit) as first,
-    ):
+    with two_nodes(rate_mbit) as cluster:
         for number in range(rounds):
             print(f"round {number + 1} of {rounds}", file=sys.stderr)
-            with (
-                started(present, is_away=False) as at_home,
-                started(present, is_away=True) as away,
-                started(first, is_away=True) as before,
-            ):
-                jobs = {HOME: at_home, AWAY: away, BEFORE: before}
+            with started(cluster, is_away=False) as at_home, started(cluster, is_away=True) as away:
+                jobs = {HOME: at_home, AWAY: away}
                 for one in MEASURES:
                     for place in reversed(jobs) if number % 2 else jobs:
                         costs[one][place].append(jobs[place].run(one, max(1, round(one.count * scale))))
-    heads = ["operation", HOME, AWAY, BEFORE, "times as fast", *(f"CPU {place}" for place in (HOME, AWAY, BEFORE))]
+    heads = ["operation", HOME, AWAY, f"CPU {HOME}", f"CPU {AWAY}"]
     rows = [heads, ["---"] * len(heads), *(_cells(one, found) for one, found in costs.items())]
     return "\n".join(f"| {' | '.join(cells)} |" for cells in rows)
 
 
 def _cells(measure: Measure, costs: dict[str, list[Cost]]) -> list[str]:
-    elapsed_s = [statistics.median(one.elapsed_s for one in costs[place]) for place in (HOME, AWAY, BEFORE)]
-    cpu_s = [statistics.median(one.cpu_s for one in costs[place]) for place in (HOME, AWAY, BEFORE)]
-    gain = statistics.median(old.elapsed_s / new.elapsed_s for old, new in zip(costs[BEFORE], costs[AWAY], strict=True))
+    elapsed_s = [statistics.median(one.elapsed_s for one in costs[place]) for place in (HOME, AWAY)]
+    cpu_s = [statistics.median(one.cpu_s for one in costs[place]) for place in (HOME, AWAY)]
     if size_mb := measure.size_bytes / 1e6:
         speeds, used = [f"{size_mb / s:.0f} MB/s" for s in elapsed_s], [f"{s * 1e3 / size_mb:.2f} ms/MB" for s in cpu_s]
     else:
         speeds, used = ([f"{s * 1e3:.3f} ms" for s in found] for found in (elapsed_s, cpu_s))
-    return [measure.name, *speeds, f"{gain:.2f}", *used]
+    return [measure.name, *speeds, *used]
 
 
 def main() -> None:

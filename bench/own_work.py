@@ -1,0 +1,83 @@
+"""Times a command, and finds how much CPU time its jobs have used on each node.
+
+The kernel's process accounting, acct(2), records every process that ends in a node, whoever has started it.  So the
+figure is taken in the same way for openMosix and for other tools, and leaves out the processes of both.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+import time
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+from bench.rig import shell
+from omlab.node import Node
+
+_FILE = "/var/log/pacct"
+_START = f"""\
+import ctypes, os
+open("{_FILE}", "w").close()
+if ctypes.CDLL(None, use_errno=True).acct(b"{_FILE}"):
+    raise SystemExit("no process accounting: " + os.strerror(ctypes.get_errno()))
+"""
+_RECORD = struct.Struct("=xB30xHH12x16s")
+"""Of `struct acct_v3`: the version, the user and system time, and the command."""
+_VERSION = 3
+_TICK_S = 0.01
+_ROUNDED_OFF_TICKS = 0.4
+
+
+class Timed(msgspec.Struct, frozen=True):
+    """One run of a command.  `work_s` is the CPU time of its jobs, and `away_s` the part that other nodes gave."""
+
+    seconds: float
+    output: str
+    work_s: float = 0.0
+    away_s: float = 0.0
+
+    @property
+    def working_cores(self) -> float:
+        """How many cores did the jobs' own work, on average."""
+        return self.work_s / self.seconds
+
+    @property
+    def share_away(self) -> float:
+        """The share of the jobs' work that was done on other nodes."""
+        return self.away_s / self.work_s if self.work_s else 0.0
+
+
+def start_accounting(node: Node) -> None:
+    """Record the processes that end in the node from now on.  Raises CalledProcessError if the kernel cannot."""
+    node.run([sys.executable, "-ISc", _START])
+
+
+def timed(nodes: Sequence[Node], command: str, programs: Collection[str]) -> Timed:
+    """Run a shell command on the first of the nodes.  `programs` names the processes that do its work."""
+    offsets = [node.path_of(_FILE).stat().st_size for node in nodes]
+    began = time.monotonic()
+    output = shell(nodes[0], command)
+    seconds = time.monotonic() - began
+    used_s = [
+        cpu_s_of(node.path_of(_FILE).read_bytes()[offset:], programs)
+        for node, offset in zip(nodes, offsets, strict=True)
+    ]
+    return Timed(seconds, output, sum(used_s), sum(used_s[1:]))
+
+
+def cpu_s_of(records: bytes, programs: Collection[str]) -> float:
+    """The CPU time of these programs in an accounting file.  Raises ValueError if it has another format."""
+    ticks = 0.0
+    for version, user, system, command in _RECORD.iter_unpack(records):
+        if version != _VERSION:
+            raise ValueError(f"the kernel writes accounting records of version {version}, not {_VERSION}")
+        if command.partition(b"\0")[0].decode(errors="replace") in programs:
+            ticks += sum(_expanded(packed) + _ROUNDED_OFF_TICKS for packed in (user, system) if packed)
+    return ticks * _TICK_S
+
+
+def _expanded(packed: int) -> int:
+    """The value of a `comp_t`: 13 bits of mantissa, and above them an exponent of 8."""
+    return (packed & 0x1FFF) << 3 * (packed >> 13)

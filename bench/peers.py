@@ -1,0 +1,101 @@
+"""The tools with which openMosix is compared: distcc, icecream, and GNU parallel over ssh.
+
+Their servers run in a virtual cluster, with node 1 as the client, and end with the cluster at the latest.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+from bench.projects import CACHE
+from bench.rig import shell
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.node_root import ORDINARY_HOME
+
+DISTCC, ICECREAM, PARALLEL = "distcc", "icecream", "parallel over ssh"
+PACKAGES = {DISTCC: ("distcc",), ICECREAM: ("icecc",), PARALLEL: ("parallel", "openssh-server", "openssh-client")}
+_DISTCC_SLOTS = 4
+_DISTCC_HOME_COMPILES_BELOW = 8
+"""From so many nodes on, preprocessing for the others takes all of node 1."""
+_ICECREAM_SLOTS = 2
+_TOOLCHAIN = f"{ORDINARY_HOME}/toolchain.tar"
+_SSH_PORT = 2222
+_SSH_CONFIG = f"""\
+Port {_SSH_PORT}
+IdentityFile {ORDINARY_HOME}/key
+UserKnownHostsFile /dev/null
+StrictHostKeyChecking no
+LogLevel ERROR
+"""
+OVER_SSH = f"parallel --will-cite -M -S 2/:,'2/ssh -F {ORDINARY_HOME}/ssh_config node2'"
+"""Runs two jobs at a time on each of the nodes 1 and 2."""
+
+
+def with_distcc(make: str, nodes: int) -> str:
+    """A make command, changed to compile with distcc on the first `nodes` nodes."""
+    hosts = [f"node{number}/{2 if nodes == 2 else _DISTCC_SLOTS}" for number in range(2, nodes + 1)]
+    if nodes < _DISTCC_HOME_COMPILES_BELOW:
+        hosts.insert(0, "localhost/2")
+    return f"DISTCC_HOSTS='{' '.join(hosts)}' DISTCC_FALLBACK=0 {make} CC='distcc gcc'"
+
+
+def with_icecream(make: str) -> str:
+    """A make command, changed to compile with icecream."""
+    return f"ICECC_VERSION={_TOOLCHAIN} {make} CC='icecc gcc'"
+
+
+def start_distcc(home: Node, hosts: list[Node]) -> None:
+    """Start distccd on the hosts."""
+    for host in hosts:
+        options = f"--listen {host.address} --allow {home.address} --jobs {_DISTCC_SLOTS}"
+        shell(host, f"distccd --daemon {options} --log-file distccd.log")
+
+
+@contextlib.contextmanager
+def icecream(cluster: Cluster) -> Iterator[None]:
+    """Run the scheduler on node 1 and iceccd on all nodes.  Blocks until every host has node 1's compiler."""
+    home, *hosts = cluster.nodes.values()
+    home.path_of(_TOOLCHAIN).write_bytes(_toolchain().read_bytes())
+    with contextlib.ExitStack() as servers:
+
+        def serve(node: Node, program: str, *options: str) -> Path:
+            log = f"/tmp/{program}.log"
+            argv = [program, "--interface", "eth1", "--user-uid", "icecc", *options]
+            server = servers.enter_context(node.popen(argv, stdout=log, stderr=log))
+            servers.callback(server.send_signal, signal.SIGKILL)
+            return node.path_of(log)
+
+        log = serve(home, "icecc-scheduler", "-vvv")
+        home.wait_for(lambda: "scheduler ready" in log.read_text(), "icecream's scheduler")
+        for node in cluster.nodes.values():
+            serve(node, "iceccd", "--scheduler-host", home.address, "-m", str(_ICECREAM_SLOTS))
+        home.wait_for(lambda: log.read_text().count("login node") >= len(cluster.nodes), "icecream's nodes")
+        compile_on = f"ICECC_VERSION={_TOOLCHAIN} ICECC_PREFERRED_HOST={{}} icecc gcc -c first.c -o first-{{}}.o"
+        names = " ".join(f"node{host.number}" for host in hosts)
+        shell(home, f"echo 'int first;' >first.c; printf '%s\\n' {names} | xargs -P2 -I{{}} env {compile_on}")
+        yield
+
+
+def start_sshd(home: Node, host: Node) -> None:
+    """Let the ordinary user of `home` log in at `host`."""
+    keys = "cat >ssh_config; ssh-keygen -q -t ed25519 -N '' -f key; cat key.pub"
+    public_key = shell(home, keys, _SSH_CONFIG.encode())
+    options = f"-h $PWD/host_key -p {_SSH_PORT} -oAuthorizedKeysFile=$PWD/keys -oStrictModes=no -oPidFile=none"
+    server = f"cat >keys; ssh-keygen -q -t ed25519 -N '' -f host_key; /usr/sbin/sshd -f /dev/null {options}"
+    shell(host, server, public_key.encode())
+
+
+def _toolchain() -> Path:
+    """This machine's gcc, packed for icecream once for each version."""
+    version = subprocess.run(["gcc", "-dumpfullversion"], capture_output=True, text=True, check=True).stdout.strip()
+    directory = CACHE / f"icecream-gcc-{version}"
+    if not any(directory.glob("*.tar")):
+        directory.mkdir(parents=True, exist_ok=True)
+        pack = ["icecc-create-env", "/usr/bin/gcc", "--compression", "none"]
+        subprocess.run(pack, cwd=directory, stdout=subprocess.DEVNULL, check=True)
+    return next(directory.glob("*.tar"))

@@ -1,0 +1,88 @@
+"""The source trees that the benchmarks build or read.  Each `install_` function puts one into a node."""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from pathlib import Path
+
+from bench.rig import shell
+from omlab.node import Node
+from omlab.node_root import CHECKOUT
+
+CACHE = CHECKOUT / "build/bench"
+C_COMPILER = ("gcc", "cc1", "as")
+"""The processes of a gcc run."""
+LUA_FILES = 34
+_LUA_MAKEFILE = """\
+CC = gcc
+CFLAGS = -std=gnu99 -O2 -Wall -Wextra -DLUA_COMPAT_5_3 -DLUA_USE_LINUX
+all: $(patsubst %.c,%.o,$(sort $(wildcard */*.c)))
+"""
+_CRATE_FUNCTION = """\
+pub fn f{0}(words: &[u64]) -> u64 {{
+    let mut pairs: Vec<(u64, u64)> = words.iter().map(|w| (w.wrapping_mul({0}) % 1009, *w)).collect();
+    pairs.sort_by_key(|pair| pair.0 ^ {0});
+    pairs.iter().fold(0, |sum, pair| sum.rotate_left(5) ^ pair.1)
+}}
+"""
+_CRATE_FUNCTIONS = 8
+_MAKE_TREE = """\
+import os, sys
+for number in range(int(sys.argv[1])):
+    directory = f"tree/{number // 10_000}/{number // 100}"
+    if number % 100 == 0:
+        os.makedirs(directory)
+    with open(f"{directory}/{number}", "w") as file:
+        file.write(f"{number}\\n" * 200)
+"""
+
+
+def install_lua(node: Node, copies: int = 1) -> None:
+    """`lua`: so many copies of Lua's sources, and a Makefile that compiles them one after another with Lua's flags."""
+    unpack = "mkdir -p lua/1; tar -xzf - -C lua/1 --strip-components=2 --wildcards '*/src/*.[ch]'"
+    shell(node, unpack, source_of("lua5.4").read_bytes())
+    shell(node, f"cd lua; cat >Makefile; for n in $(seq 2 {copies}); do cp -r 1 $n; done", _LUA_MAKEFILE.encode())
+
+
+def install_hello(node: Node) -> None:
+    """`hello`: GNU Hello, whose configure script runs several hundred checks."""
+    shell(node, "mkdir hello; tar -xzf - -C hello --strip-components=1", source_of("hello").read_bytes())
+
+
+def install_googletest(node: Node) -> None:
+    """`gtest`: a build directory for ninja, of GoogleTest and its samples."""
+    options = "-G Ninja -DBUILD_GMOCK=OFF -Dgtest_build_samples=ON"
+    shell(node, f"cp -r /usr/src/googletest .; cmake -S googletest -B gtest {options}")
+
+
+def install_crates(node: Node, count: int) -> None:
+    """`crates`: a Cargo workspace of generated libraries."""
+    code = "".join(map(_CRATE_FUNCTION.format, range(1, _CRATE_FUNCTIONS + 1)))
+    manifest = r"[package]\nname = \"c$n\"\nversion = \"1.0.0\"\nedition = \"2021\"\n"
+    each = f'mkdir -p c$n/src; cp lib.rs c$n/src; printf "{manifest}" >c$n/Cargo.toml'
+    shell(node, f"mkdir crates; cd crates; cat >lib.rs; for n in $(seq {count}); do {each}; done", code.encode())
+    shell(node, "cat >crates/Cargo.toml", b'[workspace]\nmembers = ["c*"]\n')
+
+
+def install_tree(node: Node, files: int) -> None:
+    """`tree`: so many small files, 100 in a directory."""
+    shell(node, f"/usr/bin/python3 - {files}", _MAKE_TREE.encode())
+
+
+def source_of(package: str) -> Path:
+    """The upstream tarball of a package, from the machine's Debian mirror.  Leaves apt's own state alone."""
+    pattern = f"{package}_*.orig.tar.gz"
+    if not any(CACHE.glob(pattern)):
+        query = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE)", "Label: Debian", "Component: main"]
+        mirror = min(subprocess.run(query, check=True, capture_output=True, text=True).stdout.splitlines(), key=len)
+        CACHE.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory() as state:
+            Path(state, "lists/partial").mkdir(parents=True)
+            Path(state, "mirror.list").write_text(f"deb-src {mirror} main\n")
+            places = {"Etc::SourceList": "/dev/null", "Etc::SourceParts": state, "State::Lists": f"{state}/lists"}
+            apt = ["apt-get", "-qq", "-oAPT::Sandbox::User=root", f"-oDir::Cache={state}"]
+            apt += [f"-oDir::{name}={path}" for name, path in places.items()]
+            subprocess.run([*apt, "update"], check=True)
+            subprocess.run([*apt, "source", "--download-only", package], check=True, cwd=CACHE)
+    return next(CACHE.glob(pattern))

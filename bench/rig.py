@@ -1,0 +1,94 @@
+"""What the benchmarks of whole commands share: running them in a virtual cluster, with and without the daemons."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import subprocess
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from bench.daemon_overhead import wait_for_fingerprints, wait_for_map
+from bench.spread_jobs import SPEED
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
+
+GIGABIT_MBIT, GIGABIT_DELAY_MS = 1000, 0.3
+TIMEOUT_S = 1800.0
+_CONFIG = "/etc/openmosix/openmosix.toml"
+
+
+def shell(node: Node, command: str, data: bytes = b"") -> str:
+    """Run a command as the ordinary user in its home directory, and return its output.  Raises if it fails."""
+    argv = ["bash", "-eo", "pipefail", "-c", command]
+    return node.run(argv, user=ORDINARY_USER, directory=ORDINARY_HOME, data=data, timeout_s=TIMEOUT_S).stdout
+
+
+@contextlib.contextmanager
+def daemons(cluster: Cluster, config: Path | None) -> Iterator[None]:
+    """Run a daemon on each node, with `config` as its openmosix.toml.  Blocks until all have finished starting."""
+    nodes = cluster.nodes.values()
+    for node in nodes:
+        if config is not None:
+            node.path_of(_CONFIG).write_bytes(config.read_bytes())
+        node.start_daemon(wait=False)
+    for node in nodes:
+        node.wait_for_daemon(TIMEOUT_S)
+    for node in nodes:
+        wait_for_fingerprints(node)
+        node.run(["mosctl", "setspeed", SPEED])  # the nodes share the processors, whatever speed each has measured
+    wait_for_map(cluster.nodes[1], len(nodes))
+    yield
+    for node in nodes:
+        node.kill_daemon()
+
+
+def use_gigabit_links(cluster: Cluster) -> None:
+    """Limit each node's link to 1 Gbit/s, and add 0.3 ms to each round trip between node 1 and another."""
+    for node in cluster.nodes.values():
+        node.limit_rate(GIGABIT_MBIT)
+        if node.number != 1:
+            node.delay(GIGABIT_DELAY_MS)
+
+
+def add_cluster_options(parser: argparse.ArgumentParser) -> None:
+    """Add --gigabit, --same-usr and --config."""
+    parser.add_argument("--gigabit", action="store_true", help="links of 1 Gbit/s with 0.3 ms of delay")
+    parser.add_argument("--same-usr", action="store_true", help="give all nodes the same /usr, unlike real machines")
+    add_config_option(parser)
+
+
+def add_config_option(parser: argparse.ArgumentParser) -> None:
+    """Add --config."""
+    parser.add_argument("--config", type=_readable, metavar="FILE", help="every node's openmosix.toml (default: none)")
+
+
+def writable(text: str) -> Path:
+    """The type of an argument that names an output file."""
+    path = Path(text)
+    if path.is_dir() or not os.access(path.parent, os.W_OK):
+        raise argparse.ArgumentTypeError(f"cannot write {path}")
+    return path
+
+
+def require(parser: argparse.ArgumentParser, packages: Iterable[str]) -> None:
+    """Exit with a usage error unless this is root on Debian, with two cores and these packages."""
+    if os.geteuid() != 0 or len(os.sched_getaffinity(0)) < 2 or not shutil.which("dpkg-query"):
+        parser.error("this needs root and two cores, on Debian")
+    if missing := sorted(name for name in set(packages) if not _is_installed(name)):
+        parser.error(f"first run: apt-get install {' '.join(missing)}")
+
+
+def _is_installed(package: str) -> bool:
+    query = ["dpkg-query", "--show", "--showformat=${db:Status-Status}", package]
+    return subprocess.run(query, capture_output=True, text=True, check=False).stdout == "installed"
+
+
+def _readable(text: str) -> Path:
+    path = Path(text)
+    if not path.is_file():
+        raise argparse.ArgumentTypeError(f"cannot read {path}")
+    return path
