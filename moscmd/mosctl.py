@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from moscmd.command import CommandParser, run
 from moscmd.mosctl_extras import config_show, decisions, explain
+from moscmd.mosctl_nproc import nproc
 from moscmd.mosctl_queries import getdecay, gettune, getyard, query, whois
 from moscmd.mosctl_report import report
 from moscmd.mosctl_request import node_number
@@ -100,6 +101,7 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         "[NODE|ADDRESS|HOST]", 0, 1, "the number of this node or of a host, or the address of a node",
         lambda i: whois(i.words[0] if i.words else None, i.as_json),
     ),
+    "nproc": Subcommand("", 0, 0, "the number of jobs that keeps the cluster busy, for make -j", lambda i: _nproc(i)),
     "setspeed": Subcommand(
         "SPEED|auto", 1, 1, "override the measured speed of the node (1-65535); auto undoes it",
         lambda i: setspeed(i.words[0], i.node, i.as_json),
@@ -171,6 +173,7 @@ def parser() -> CommandParser:
            mosctl doctor            what is wrong, and what to do about it
            mosctl invite            the command that joins a new machine
            mosctl getload 2         the load of node 2
+           make -j$(mosctl nproc)   build on the whole cluster
            mosctl block             accept no guests here
            mosctl explain 4711      why that process is where it is
            mosctl whois             the number of this node""",
@@ -203,6 +206,11 @@ def _mosctl(arguments: Sequence[str]) -> int:
 def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
     # In openMosix, "-stay" and the like are subcommands. Replace them before argparse takes them for options.
     return [ALIASES.get(word.lower(), word) if word.startswith("-") else word for word in arguments]
+
+
+def _nproc(given: Invocation) -> int:
+    _require_this_node(given)
+    return nproc(given.as_json)
 
 
 def _doctor(given: Invocation) -> int:

@@ -33,6 +33,7 @@ complete -c mosctl -n __fish_use_subcommand -a 'getyard' -d 'the yardstick: the 
 complete -c mosctl -n __fish_use_subcommand -a 'getdecay' -d 'how fast the balancer forgets a process'\''s past CPU and I/O use'
 complete -c mosctl -n __fish_use_subcommand -a 'gettune' -d 'openMosix'\''s cost parameters, which have no effect here'
 complete -c mosctl -n __fish_use_subcommand -a 'whois' -d 'the number of this node or of a host, or the address of a node'
+complete -c mosctl -n __fish_use_subcommand -a 'nproc' -d 'the number of jobs that keeps the cluster busy, for make -j'
 complete -c mosctl -n __fish_use_subcommand -a 'setspeed' -d 'override the measured speed of the node (1-65535); auto undoes it'
 complete -c mosctl -n __fish_use_subcommand -a 'setyard' -d 'set the unit in which loads are shown'
 complete -c mosctl -n __fish_use_subcommand -a 'setdecay' -d 'every INTERVAL s, keep SLOW or FAST thousandths of a process'\''s statistics'

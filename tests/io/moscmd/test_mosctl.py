@@ -5,14 +5,15 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from moscmd import mosctl
 from omdiscd.admin.interfaces import GuestHere, ProcessAway
-from tests.support.command_bench import CommandBench, command_bench
+from tests.support.command_bench import CommandBench, answer_facts, command_bench
 
 
 @pytest.fixture
@@ -228,3 +229,16 @@ def test_imports_stay_light() -> None:
     code = "import sys, moscmd.mosctl; print(sorted({'asyncio', 'msgspec', 'ssl'} & set(sys.modules)))"
     printed = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
     assert printed.stdout == "[]\n"
+
+
+async def test_nproc_counts_the_nodes_that_would_take_jobs(bench: CommandBench) -> None:
+    async def blocked(verb: str, args: Mapping[str, Any]) -> dict[str, Any]:
+        return await answer_facts(verb, args) | {"status": 3 | 16}
+
+    bench.cluster.others[4] = blocked
+    own = bench.service.nodes.own().cpus
+    assert (await bench.say(mosctl.main, "nproc")).out == f"{2 * (own + 2)}\n"
+    told = json.loads((await bench.say(mosctl.main, "--json", "nproc")).out)
+    assert told["data"] == {"jobs": 2 * (own + 2), "cpus": own + 2, "hosts": [2]}
+    await bench.say(mosctl.main, "stay")
+    assert (await bench.say(mosctl.main, "nproc")).out == f"{own}\n"
