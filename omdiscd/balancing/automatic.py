@@ -10,12 +10,12 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
-from migrated.linux.spawn import SHIM_NAMES
+from migrated.linux import process_title
 from omdiscd.balancing.sampler import Seen
 from omprotocol.process_rows import FIRST_ORDINARY_UID
 
 SHELLS = frozenset({"bash", "sh", "dash", "zsh", "fish", "ksh", "csh", "tcsh", "login", "su", "sudo", "tmux", "screen"})
-OWN = frozenset({"omdiscd", "criu", *SHIM_NAMES.values()})
+OWN = frozenset({"omdiscd", "criu", *process_title.NAMES})
 """The processes that carry out moves."""
 COMMANDS = frozenset({
     "showmap", "migrate", "mosctl", "mosrun", "mps", "mtop", "mosmon", "setpe", "omlab", "omsim", "openmosixview",
@@ -23,6 +23,9 @@ COMMANDS = frozenset({
     "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay", "omsetup",
 })  # fmt: skip
 PART_OF_OPENMOSIX = "it is part of openMosix"
+_SYSTEM_SERVICE = "it is a system service"
+_SERVICE_OF_USER = "it is a service of systemd --user"
+_SYSTEM_ACCOUNT = "it belongs to the system (a system account, outside any login session)"
 _OWN_MODULE = re.compile(r"(moscmd|migrated|omdiscd|omlab|openmosixview)\.[a-z_.]+")
 _USER_SERVICE = re.compile(r"/user@\d+\.service/(init\.scope|([^/]+\.slice/)*[^/]+\.service)(/|$)")
 
@@ -75,15 +78,25 @@ def exempt_reason(
     return "" if seen.uid in lists.include_users else _service_reason(seen, control_group)
 
 
+def remedy_for(exempt: str, uid: int) -> str:
+    """What lifts this result of `exempt_reason`, if a list of the administrator's does; otherwise empty."""
+    if exempt not in (_SYSTEM_SERVICE, _SERVICE_OF_USER, _SYSTEM_ACCOUNT):
+        return ""
+    return (
+        f"To have such processes moved, add {uid} to [balancing] include_users in openmosix.toml, and restart omdiscd."
+        " `migrate` moves them regardless."
+    )
+
+
 def _service_reason(seen: Seen, control_group: str) -> str:
     if "/system.slice/" in control_group or control_group.startswith("/init.scope"):
-        return "it is a system service"
+        return _SYSTEM_SERVICE
     # Some terminal emulators run as user services, and the jobs started in them with them.
     if _USER_SERVICE.search(control_group) and not seen.terminal:
-        return "it is a service of systemd --user"
+        return _SERVICE_OF_USER
     if seen.uid >= FIRST_ORDINARY_UID or "/user.slice/" in control_group or seen.terminal:
         return ""
-    return "it belongs to the system (a system account, outside any login session)"
+    return _SYSTEM_ACCOUNT
 
 
 def _matches(patterns: Collection[str], seen: Seen, names: Collection[str]) -> bool:

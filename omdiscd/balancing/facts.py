@@ -17,7 +17,15 @@ from migrated.core.refusals import listed, plain
 from migrated.probe.status import ProcessVanished, children, layout_of, read_facts
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
-from omdiscd.balancing.automatic import NO_LISTS, OWN, PART_OF_OPENMOSIX, Selection, exempt_reason, is_part_of_openmosix
+from omdiscd.balancing.automatic import (
+    NO_LISTS,
+    OWN,
+    PART_OF_OPENMOSIX,
+    Selection,
+    exempt_reason,
+    is_part_of_openmosix,
+    remedy_for,
+)
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.local_calls import LocalCalls
@@ -162,6 +170,7 @@ class ProcessFactsOfHere:
         names = program_names(pid, entry.command) if entry is not None else set()
         if entry is not None and (exempt := self._exempt(entry, names, DesktopClients().server_of(pid))):
             found.append(f"the balancer leaves it alone because {exempt}")
+            cure = cure or remedy_for(exempt, entry.uid)
         if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))):
             found.append(rest)
         return found, cure
