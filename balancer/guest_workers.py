@@ -1,0 +1,34 @@
+"""Finds a guest whose workers need more processors than its host has.
+
+Children that a guest forks have no PID at home, so they move only together with it.  Once the tree has been restored
+in place, they are ordinary processes, and the balancer at home spreads them one by one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from balancer.candidates import peer_reason
+from balancer.facts import ProcessFacts, View
+from balancer.memory import fits
+
+LEAST_AGE_S: Final = 3.0
+"""A worker that has run this long is expected to outlast the way home and out again."""
+_BUSY: Final = 0.5
+
+
+def reason_to_return(view: View, home: int, descendants: Iterable[ProcessFacts]) -> str:
+    """Why a guest with these descendants should go home for them to spread; empty if it should not."""
+    own, tree = view.own, list(descendants)
+    workers = [one for one in tree if one.demand >= _BUSY and one.here_s >= LEAST_AGE_S]
+    if own.stay or len(workers) < 2 or sum(one.demand for one in workers) < own.cpus + _BUSY:
+        return ""
+    at_home = next((peer for peer in view.peers if peer.node == home), None)
+    if at_home is None or not fits(sum(one.rss_bytes for one in tree), at_home.mem_free, at_home.mem_total):
+        return ""
+    usable = (peer for peer in view.peers if not peer_reason(peer, view.limits))
+    free = next((peer for peer in usable if peer.load + min(1.0, peer.cpus) / 2 <= peer.cpus), None)
+    if free is None:
+        return ""
+    return f"its {len(workers)} workers wait for processors on node {own.node}, and node {free.node} has a free one"
