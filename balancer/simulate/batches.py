@@ -17,7 +17,7 @@ from balancer.events import Command, GuestArrived, MoveEnded, ProcessesEnded, St
 from balancer.simulate.cluster import Simulation
 from balancer.simulate.machine import Job
 from balancer.simulate.streams import MB, StreamJob, lognormal
-from balancer.simulate.world import World
+from balancer.simulate.world import StartCost, World
 
 START_S = 3.0  # by then the nodes know each other
 LOOK_S = 0.25  # as in the daemon
@@ -32,6 +32,7 @@ class Batch(NamedTuple):
     rss_bytes: float = 2 * MB
     slots: int = 4
     io_bytes_per_s: float = 0.0
+    is_placeable: bool = True  # not if its jobs are forked without an exec, or are known to be slow away
 
 
 def _jittered(size_s: float, count: int, seed: int, sigma: float = 0.05) -> tuple[float, ...]:
@@ -45,8 +46,8 @@ BATCHES: dict[str, Callable[[int], Batch]] = {
     "xargs-0.15s": lambda seed: Batch(_jittered(0.15, 128, seed)),
     "xargs-0.05s": lambda seed: Batch(_jittered(0.05, 256, seed)),
     "make": lambda seed: Batch(_jittered(0.4, 64, seed, 1.0), 40 * MB),
-    "pool": lambda seed: Batch(_jittered(4.0, 4, seed, 0.01), 12 * MB),
-    "pipeline": lambda seed: Batch(_jittered(2.0, 4, seed), io_bytes_per_s=1e9),
+    "pool": lambda seed: Batch(_jittered(4.0, 4, seed, 0.01), 12 * MB, is_placeable=False),
+    "pipeline": lambda seed: Batch(_jittered(2.0, 4, seed), io_bytes_per_s=1e9, is_placeable=False),
 }
 
 
@@ -117,6 +118,7 @@ class BatchSimulation(Simulation):
             self.feed(source, MoveEnded(command.pid, command.node, False, reason="it has ended"))
             return
         machine.advance(self.now)
+        self._exec_starts.left(job, self.now)
         job.base_cpu_s += (machine.share_sum - job.share_0) * machine.speed
         left_s, began, target = machine.remove(job), self.now, command.node
         job.node = 0
@@ -159,15 +161,21 @@ class Speedup(NamedTuple):
     moves: int
 
 
-def speedup(batch: Batch, seed: int, move_cost_s: float, nodes: int = 2) -> Speedup:
-    """Run a batch on `nodes` nodes of one CPU each. `move_cost_s`: the CPU time of a move on either node."""
+def speedup(
+    batch: Batch, seed: int, move_cost_s: float, nodes: int = 2, start_cost: StartCost | None = None
+) -> Speedup:
+    """Run a batch on `nodes` nodes of one CPU each. `move_cost_s`: the CPU time of a move on either node.
+
+    With a `start_cost`, the jobs are placed at exec if they are programs of their own.
+    """
 
     def run(world: World, policy: str) -> BatchSimulation:
         simulation = BatchSimulation(world, batch, policy, seed)
         simulation.run()
         return simulation
 
-    balanced = run(World((1.0,) * nodes, fixed_cost_s=move_cost_s, bytes_per_s=750e6), "ours")
+    start_cost = start_cost if batch.is_placeable else None
+    balanced = run(World((1.0,) * nodes, fixed_cost_s=move_cost_s, bytes_per_s=750e6, start_cost=start_cost), "ours")
     limit = run(World((1.0,), cpus=(float(nodes),)), "none")
     alone_s = sum(batch.sizes_s)
     return Speedup(alone_s / balanced.makespan_s, alone_s / limit.makespan_s, balanced.moves)

@@ -39,11 +39,12 @@ from balancer.events import (
 from balancer.gossip import GossipPlan
 from balancer.node import BalancerCore
 from balancer.settings import Settings
+from balancer.simulate.exec_starts import ExecStarts
 from balancer.simulate.machine import Job, Machine
 from balancer.simulate.network import Network
 from balancer.simulate.outages import Outages
 from balancer.simulate.streams import StreamJob
-from balancer.simulate.world import Outage, World, clock_error_s, spoken
+from balancer.simulate.world import Outage, StartCost, World, clock_error_s, spoken
 from balancer.speed import STANDARD_SPEED
 
 QUIET_S = 40.0  # after this long without a change, skip ahead to the next event
@@ -100,6 +101,8 @@ class Simulation:
         self._next = 0
         self._changed = 0.0
         self._away: dict[int, dict[int, Job]] | None = {node: {} for node in self.machines} if world.liars else None
+        self._start_cost = world.start_cost if policy == "ours" else None
+        self._exec_starts = ExecStarts()
         Outages(self, outages).tell()
 
     # The clock ---------------------------------------------------------------------------------------------------
@@ -174,6 +177,7 @@ class Simulation:
         self._retime(machine)
 
     def _end_job(self, job: Job) -> None:
+        self._exec_starts.left(job, self.now)
         job.done_s = self.now
         self.unfinished -= 1
         if self._away is not None:
@@ -201,6 +205,8 @@ class Simulation:
         held_bytes = sum(job.rss_bytes for job, _ in machine.held.values()) if machine.held else 0.0
         samples = machine.samples(self.now) if machine.jobs or machine.held else ()
         self.feed(node, Tick(samples, machine.mem_total, machine.mem_used + held_bytes, away))
+        if self._start_cost is not None:
+            self._exec_starts.hear(self.cores[node], machine, self.now)
 
     def _away_sample(self, job: Job) -> AwaySample:
         machine = self.machines[job.node]
@@ -214,6 +220,9 @@ class Simulation:
             self.unfinished -= 1
             self.lost += 1
             return
+        if self._start_cost is not None:
+            self._place_at_exec(job, self._start_cost)
+            return
         if not self.world.places:
             self._start(job, job.home, job.size_s)
             return
@@ -221,6 +230,24 @@ class Simulation:
         self.feed(job.home, PlaceWanted(job.number, job.rss_bytes))
 
     # Moves -------------------------------------------------------------------------------------------------------
+
+    def _place_at_exec(self, job: Job, cost: StartCost) -> None:
+        home = self.machines[job.home]
+        host = self.machines[self._exec_starts.choose(job, home, self.now)]
+        if host is not home and not (host.alive and self.network.carries(home.node, host.node)):
+            self._exec_starts.failed(job, host.node, self.now)
+            host = home
+        if host is home:
+            self._start(job, home.node, job.size_s)
+            return
+        self._exec_starts.started(job, host.node, self.now)
+        home.advance(self.now)
+        home.charge(cost.home_s)
+        self._retime(home)
+        job.placed = True
+        job.frozen_s += cost.home_s
+        what = (job, home.node, host.node, 0, job.size_s + cost.host_s * host.speed, None)
+        self._push(self.now + cost.home_s, _ARRIVED, what)
 
     def _place(self, home: int, command: Place) -> None:
         job = self.jobs[command.token - 1]
@@ -243,6 +270,7 @@ class Simulation:
             return
         machine.advance(self.now)
         local_s = machine.share_sum - job.share_0 if job.number in machine.jobs else job.sample.cpu_s
+        self._exec_starts.left(job, self.now)
         job.base_cpu_s += local_s * machine.speed
         left_s = machine.remove(job)
         self._retime(machine)

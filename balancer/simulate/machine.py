@@ -131,6 +131,12 @@ class Machine:
         self.jobs[job.number] = job
         self.mem_used += job.rss_bytes
 
+    def charge(self, cpu_s: float) -> None:
+        """Take CPU time from the running jobs, unless a CPU is free. The caller must call `retime`."""
+        if len(self.jobs) >= self.cpus:
+            for job in self.jobs.values():
+                job.target += cpu_s * self.speed / len(self.jobs)
+
     def remove(self, job: Job) -> float:
         """Remove a job and return the CPU seconds it still needs. The caller must call `retime`."""
         if job.number in self.held:

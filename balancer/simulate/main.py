@@ -25,6 +25,7 @@ from balancer.simulate.outcome import Outcome, outcome
 from balancer.simulate.plot import line_chart
 from balancer.simulate.scenarios import SCENARIOS, ScenarioOptions, prepare, simulate
 from balancer.simulate.targets import TARGETS, Effort, Target, TargetCheck
+from balancer.simulate.world import StartCost
 
 _COLUMNS = (
     ("slowdown", "slowdown", 3),
@@ -68,8 +69,10 @@ def _parser(targets: Mapping[str, Target]) -> argparse.ArgumentParser:
         sub.add_argument("--window", type=int, default=0, help="entries in a message; 0 = as the policy has it")
         sub.add_argument("--loss", type=float, default=0.0, help="share of messages lost, 0..1")
         sub.add_argument("--fixed-cost", type=float, default=0.1, help="seconds every move takes")
-        sub.add_argument("--by-hand", action="store_true", help="programs start at home: nobody uses mosrun")
-        sub.add_argument("--place-cost", type=float, default=0.0, help="seconds a start elsewhere takes")
+        sub.add_argument("--by-hand", action="store_true", help="programs start at home: none is placed")
+        sub.add_argument("--mosrun", action="store_true", help="the policy ours places by mosrun -l, not at exec")
+        _add_start_cost(sub)
+        sub.add_argument("--place-cost", type=float, default=0.0, help="seconds a start by mosrun -l takes")
         sub.add_argument("--json", action="store_true")
         if name == "run":
             sub.add_argument("--policy", choices=POLICIES, default="ours")
@@ -89,6 +92,7 @@ def _parser(targets: Mapping[str, Target]) -> argparse.ArgumentParser:
     sub = commands.add_parser("batches", help="speed-up of make -j, xargs -P and the like, started on one node")
     sub.add_argument("--nodes", type=_at_least_one, default=2)
     sub.add_argument("--move-cost", type=_seconds, default=0.1, help="CPU seconds a move takes on either node")
+    _add_start_cost(sub)
     sub.add_argument("--seeds", type=_at_least_one, default=5)
     sub.add_argument("--json", action="store_true")
     sub = commands.add_parser("replay", help="make the decisions of a daemon again: mosctl --json decisions > FILE")
@@ -103,6 +107,19 @@ def _parser(targets: Mapping[str, Target]) -> argparse.ArgumentParser:
     sub.add_argument("--jobs", type=int, help="processes to use; as many as there are processors")
     sub.add_argument("--json", action="store_true")
     return parser
+
+
+def _add_start_cost(parser: argparse.ArgumentParser) -> None:
+    usual = StartCost()
+    text = f"CPU seconds that a start at exec takes on each node (default: {usual.home_s:g},{usual.host_s:g})"
+    parser.add_argument("--start-cost", type=_start_cost, default=usual, metavar="HOME,HOST", help=text)
+
+
+def _start_cost(text: str) -> StartCost:
+    home, comma, host = text.partition(",")
+    if not comma:
+        raise argparse.ArgumentTypeError("two numbers of seconds are expected, such as 0.012,0.014")
+    return StartCost(_seconds(home), _seconds(host))
 
 
 def main(arguments: Sequence[str] | None = None, more_targets: Mapping[str, Target] | None = None) -> int:
@@ -147,6 +164,7 @@ def _scenario(options: argparse.Namespace) -> int:
             options.fixed_cost,
             place_cost_s=options.place_cost,
             places=not options.by_hand,
+            start_cost=None if options.mosrun or options.place_cost else options.start_cost,
         )
         found: dict[str, list[Outcome]] = {policy: [] for policy in policies}
         for seed in range(options.seed, options.seed + seeds):
@@ -209,7 +227,10 @@ def _ages(options: argparse.Namespace) -> int:
 def _batches(options: argparse.Namespace) -> int:
     rows: dict[str, dict[str, float]] = {}
     for name, make in BATCHES.items():
-        found = [speedup(make(seed), seed, options.move_cost, options.nodes) for seed in range(1, options.seeds + 1)]
+        found = [
+            speedup(make(seed), seed, options.move_cost, options.nodes, options.start_cost)
+            for seed in range(1, options.seeds + 1)
+        ]
         rows[name] = {field: mean([getattr(one, field) for one in found]) for field in Speedup._fields}
     if options.json:
         print(json.dumps([{"batch": name, **row} for name, row in rows.items()], indent=1))

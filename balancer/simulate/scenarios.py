@@ -22,7 +22,7 @@ from balancer.simulate.streams import (
     memory_stream,
     pareto_stream,
 )
-from balancer.simulate.world import Outage, World
+from balancer.simulate.world import Outage, StartCost, World
 
 # In the model of Amir et al., machines page when memory is short; there is no OOM killer.
 PAGING = Limits(overcommit=True)
@@ -40,6 +40,7 @@ class ScenarioOptions(msgspec.Struct, frozen=True):
     bytes_per_s: float = 100e6
     place_cost_s: float = 0.0
     places: bool = True  # programs are started with mosrun
+    start_cost: StartCost | None = StartCost()  # see `World`; ignored unless `places`
 
 
 class Scenario(msgspec.Struct, frozen=True):
@@ -58,6 +59,7 @@ def _world(options: ScenarioOptions, speeds: tuple[float, ...], **more: object) 
         bytes_per_s=options.bytes_per_s,
         place_cost_s=options.place_cost_s,
         places=options.places,
+        start_cost=options.start_cost if options.places else None,
         loss=options.loss,
     )
     return msgspec.structs.replace(base, **more)

@@ -14,6 +14,13 @@ _JUMP_EVERY_S = 7.0
 _JUMP_S = 1000.0
 
 
+class StartCost(msgspec.Struct, frozen=True):
+    """The CPU time that a program placed at exec costs each node, its files included.  The defaults are gcc's."""
+
+    home_s: float = 0.012
+    host_s: float = 0.014
+
+
 class World(msgspec.Struct, frozen=True):
     """The machines and the network. One entry per node in `speeds`, `cpus` and `memory` (bytes); nodes are 1..n."""
 
@@ -30,6 +37,7 @@ class World(msgspec.Struct, frozen=True):
     babblers: tuple[int, ...] = ()  # nodes that report impossible loads
     jumpers: tuple[int, ...] = ()  # nodes whose clock jumps back and forth
     detect_s: float = 6.0  # time until all nodes know of a crash; see `omsim target deaths`
+    start_cost: StartCost | None = None  # if given, the policy "ours" places at exec, whatever `places` says
 
 
 class Outage(msgspec.Struct, frozen=True):
