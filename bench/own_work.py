@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 import sys
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 
@@ -67,15 +67,22 @@ def timed(nodes: Sequence[Node], command: str, programs: Collection[str]) -> Tim
     return Timed(seconds, output, sum(used_s), sum(used_s[1:]))
 
 
+def ended_programs(node: Node) -> list[str]:
+    """The command of every process that has ended in the node."""
+    return [command for command, _ in _parsed(node.path_of(_FILE).read_bytes())]
+
+
 def cpu_s_of(records: bytes, programs: Collection[str]) -> float:
     """The CPU time of these programs in an accounting file.  Raises ValueError if it has another format."""
-    ticks = 0.0
+    return sum(cpu_s for command, cpu_s in _parsed(records) if command in programs)
+
+
+def _parsed(records: bytes) -> Iterator[tuple[str, float]]:
     for version, user, system, command in _RECORD.iter_unpack(records):
         if version != _VERSION:
             raise ValueError(f"the kernel writes accounting records of version {version}, not {_VERSION}")
-        if command.partition(b"\0")[0].decode(errors="replace") in programs:
-            ticks += sum(_expanded(packed) + _ROUNDED_OFF_TICKS for packed in (user, system) if packed)
-    return ticks * _TICK_S
+        ticks = sum(_expanded(packed) + _ROUNDED_OFF_TICKS for packed in (user, system) if packed)
+        yield command.partition(b"\0")[0].decode(errors="replace"), ticks * _TICK_S
 
 
 def _expanded(packed: int) -> int:

@@ -23,6 +23,15 @@ _DISTCC_SLOTS = 4
 _DISTCC_HOME_COMPILES_BELOW = 8
 """From so many nodes on, preprocessing for the others takes all of node 1."""
 _ICECREAM_SLOTS = 2
+_AS_IF_IDLE = (
+    "unshare",
+    "-m",
+    "sh",
+    "-ec",
+    'cat /proc/stat >/tmp/stat; mount -B /tmp/stat /proc/stat; exec "$@"',
+    "sh",
+)
+"""/proc/stat counts the work of all nodes, so iceccd would take an idle node for a busy one."""
 _TOOLCHAIN = f"{ORDINARY_HOME}/toolchain.tar"
 _SSH_PORT = 2222
 _SSH_CONFIG = f"""\
@@ -65,7 +74,7 @@ def icecream(cluster: Cluster) -> Iterator[None]:
 
         def serve(node: Node, program: str, *options: str) -> Path:
             log = f"/tmp/{program}.log"
-            argv = [program, "--interface", "eth1", "--user-uid", "icecc", *options]
+            argv = [*_AS_IF_IDLE, program, "--interface", "eth1", "--user-uid", "icecc", *options]
             server = servers.enter_context(node.popen(argv, stdout=log, stderr=log))
             servers.callback(server.send_signal, signal.SIGKILL)
             return node.path_of(log)
@@ -77,7 +86,7 @@ def icecream(cluster: Cluster) -> Iterator[None]:
         home.wait_for(lambda: log.read_text().count("login node") >= len(cluster.nodes), "icecream's nodes")
         compile_on = f"ICECC_VERSION={_TOOLCHAIN} ICECC_PREFERRED_HOST={{}} icecc gcc -c first.c -o first-{{}}.o"
         names = " ".join(f"node{host.number}" for host in hosts)
-        shell(home, f"echo 'int first;' >first.c; printf '%s\\n' {names} | xargs -P2 -I{{}} env {compile_on}")
+        shell(home, f"echo 'int first;' >first.c; printf '%s\\n' {names} | xargs -P0 -I{{}} env {compile_on}")
         yield
 
 

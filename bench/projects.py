@@ -14,9 +14,10 @@ CACHE = CHECKOUT / "build/bench"
 C_COMPILER = ("gcc", "cc1", "as")
 """The processes of a gcc run."""
 LUA_FILES = 34
-_LUA_MAKEFILE = """\
+LUA_FLAGS = "-std=gnu99 -O2 -Wall -Wextra -DLUA_COMPAT_5_3 -DLUA_USE_LINUX"
+_LUA_MAKEFILE = f"""\
 CC = gcc
-CFLAGS = -std=gnu99 -O2 -Wall -Wextra -DLUA_COMPAT_5_3 -DLUA_USE_LINUX
+CFLAGS = {LUA_FLAGS}
 all: $(patsubst %.c,%.o,$(sort $(wildcard */*.c)))
 """
 _CRATE_FUNCTION = """\
