@@ -102,7 +102,7 @@ class Simulation:
         self._changed = 0.0
         self._away: dict[int, dict[int, Job]] | None = {node: {} for node in self.machines} if world.liars else None
         self._start_cost = world.start_cost if policy == "ours" else None
-        self._exec_starts = ExecStarts()
+        self._exec_starts = ExecStarts(self.machines, draw)
         Outages(self, outages).tell()
 
     # The clock ---------------------------------------------------------------------------------------------------

@@ -5,8 +5,9 @@ Every program counts as known to be worth placing, and every link as open.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections.abc import Iterable
 
+from balancer.draw import Draw
 from balancer.node import BalancerCore
 from balancer.simulate.machine import Job, Machine
 from balancer.slots import NodeSize, Slots
@@ -15,8 +16,8 @@ from balancer.slots import NodeSize, Slots
 class ExecStarts:
     """Chooses the node of each new job."""
 
-    def __init__(self) -> None:
-        self._slots: dict[int, Slots] = defaultdict(Slots)
+    def __init__(self, nodes: Iterable[int], draw: Draw) -> None:
+        self._slots = {node: Slots(draw.getrandbits(63)) for node in nodes}
         self._hosts: dict[int, int] = {}
         """By job number, for the jobs that are where they were placed."""
 

@@ -13,8 +13,9 @@ from balancer.simulate.ages import entry_ages
 from balancer.simulate.figures import interval, jain, percentile, ratio_interval
 from balancer.simulate.main import main
 from balancer.simulate.outcome import Outcome, outcome
-from balancer.simulate.scenarios import SCENARIOS, ScenarioOptions, prepare, simulate
-from balancer.simulate.streams import AMIR_HORIZON_S, amir_stream, pareto_stream
+from balancer.simulate.scenarios import SCENARIOS, Scenario, ScenarioOptions, prepare, simulate
+from balancer.simulate.streams import AMIR_HORIZON_S, StreamJob, amir_stream, pareto_stream
+from balancer.simulate.world import StartCost, World
 
 
 def results(name: str, options: ScenarioOptions, policies: tuple[str, ...], seed: int = 3) -> dict[str, Outcome]:
@@ -23,9 +24,10 @@ def results(name: str, options: ScenarioOptions, policies: tuple[str, ...], seed
 
 
 def test_ours_beats_the_others_on_equal_nodes() -> None:
+    """All policies place as mosrun does, which is the only way that the others have."""
     found = results(
         "equal",
-        ScenarioOptions(16, 0.8, 150.0, fixed_cost_s=0.3),
+        ScenarioOptions(16, 0.8, 150.0, fixed_cost_s=0.3, start_cost=None),
         ("none", "mosix", "opportunity", "placement", "ours"),
     )
     ours = found.pop("ours")
@@ -33,6 +35,16 @@ def test_ours_beats_the_others_on_equal_nodes() -> None:
     assert ours.delay_s <= 0.65 * found["placement"].delay_s
     assert ours.returns_per_move <= 0.02
     assert ours.moves_per_job <= 0.12
+
+
+def test_a_start_at_exec_costs_cpu_time_on_both_nodes() -> None:
+    def burst(cost: StartCost) -> Outcome:
+        stream = [StreamJob(5.0, 1.0, 1e6, 1)] * 2
+        return outcome(simulate(Scenario(World((1.0, 1.0), start_cost=cost), tuple(stream)), "ours", 1), "ours", 1)
+
+    free, costly = burst(StartCost(0.0, 0.0)), burst(StartCost(0.1, 0.2))
+    assert (free.placed_per_job, free.slowdown) == (0.5, pytest.approx(1.0))
+    assert costly.slowdown == pytest.approx((1.1 + 1.3) / 2)
 
 
 def test_the_amir_stream() -> None:
