@@ -51,7 +51,7 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 soak: setup ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
 	$(BIN)/python -m tests.soak $(ARGS)
 
-demo: setup ## three virtual nodes, six jobs, about two minutes (root)
+demo: setup ## a build and six jobs on three virtual nodes; about two minutes (root)
 	$(BIN)/python -m omlab.demo
 
 conformance: setup ## what holds when a process moves; ARGS=--write renews docs/conformance.md (root, minutes)

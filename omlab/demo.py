@@ -1,13 +1,13 @@
-"""The demonstration behind `make demo`. It takes about a minute and a half.
+"""The demonstration behind `make demo`. It takes about two minutes.
 
-An ordinary user starts six CPU-bound jobs on node 1 of three virtual nodes. The jobs spread over the cluster, one is
-moved manually, and then all are brought home. Their output is compared with that of the same jobs run without
-migration. Finally a fixed amount of work is timed, on node 1 alone and with the cluster. The cluster is removed on
-success, failure or interruption.
+An ordinary user runs `make -j` on node 1 of three virtual nodes, first alone and then with the cluster. Then six
+CPU-bound jobs start there. They spread over the cluster, one is moved manually, and then all are brought home. All
+results are compared with those of a single node. The cluster is removed on success, failure or interruption.
 """
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from omlab.cluster import Cluster
+from omlab.demo_build import FILES, TOOLS, build, write_project
 from omlab.demo_view import DemoJob, DemoView
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
@@ -28,9 +29,7 @@ NODES = 3
 JOBS = 6
 QUOTA_PERCENT = 60  # of one core per node, so that three nodes fit on two cores and spreading pays off
 AWAY_S = 3.0
-TIMED_ROUNDS = 12  # about 2 s of CPU time for each job
 _STEP_TIMEOUT_S = 120.0
-_TIMED_POLL_S = 1.0  # asking where the jobs are takes CPU time on node 1
 _LOG_LINES = 15
 
 # Runs for the given number of rounds or, with -1, until the file `enough` exists.
@@ -71,8 +70,9 @@ class Demo:
         return sum(self._moves.values())
 
     def run(self) -> None:
-        """Run all steps. Blocks for about a minute and a half."""
+        """Run all steps. Blocks for about two minutes."""
         self._wait_for_map()
+        self._compare_builds()
         self._start_jobs()
         self._spread()
         self._watch(AWAY_S)
@@ -81,7 +81,6 @@ class Demo:
         self._bring_home()
         rounds = self._finish()
         self._check(rounds)
-        self._compare_times()
 
     def _wait_for_map(self) -> None:
         def all_known() -> bool:
@@ -92,11 +91,24 @@ class Demo:
         self._view.say("The nodes have found each other:\n")
         self._view.say("    " + self._home.run(["showmap"]).stdout.strip().replace("\n", "\n    ") + "\n")
 
+    def _compare_builds(self) -> None:
+        write_project(self._home)
+        jobs = int(self._home.run(["mosctl", "nproc"]).stdout)
+        self._view.say(f"A program of {FILES} C files is built on node 1 alone:  $ mosctl stay; make -j{jobs}")
+        self._home.run(["mosctl", "stay"])
+        self.alone_s, expected = build(self._home, jobs)
+        self._view.say(f"That took {self.alone_s:.1f} s. With the cluster:  $ mosctl nostay; make -j$(mosctl nproc)")
+        self._home.run(["mosctl", "nostay"])
+        self.together_s, outcome = build(self._home, jobs)
+        if outcome != expected:
+            raise DemoFailed("the program built with the cluster is not that of node 1 alone")
+        self._view.say(f"That took {self.together_s:.1f} s, and the program is the same to the byte.\n")
+
     def _start_jobs(self) -> None:
         home = self._home.path_of(ORDINARY_HOME)
         (home / "job.py").write_text(JOB_PROGRAM)
         self._view.say(f"{JOBS} jobs of the user {ORDINARY_USER} start on node 1 (their program exists only there).")
-        self._launch(-1)
+        self._launch()
 
         def all_work() -> bool:
             self._all_alive()
@@ -104,39 +116,19 @@ class Demo:
 
         self._until(all_work, "the first round of every job")
 
-    def _launch(self, rounds: int) -> None:
+    def _launch(self) -> None:
         def start(number: int) -> NodeProcess:
             return self._home.popen(
-                [_python(), "job.py", f"seed {number}", str(rounds)],
+                [_python(), "job.py", f"seed {number}", "-1"],
                 user=ORDINARY_USER,
                 stdout=f"{ORDINARY_HOME}/job{number}.out",
                 stderr=f"{ORDINARY_HOME}/job{number}.err",
             )
 
-        for number, process in enumerate(self._processes, 1):
-            process.close()
-            (self._home.path_of(ORDINARY_HOME) / f"job{number}.out").unlink()
         # All at once, like a shell loop. Otherwise each start would queue behind the running jobs.
         with ThreadPoolExecutor(JOBS) as starting:
             self._processes = list(starting.map(start, range(1, JOBS + 1)))
         self._jobs = [DemoJob(f"job{number}", process.pid, 1) for number, process in enumerate(self._processes, 1)]
-
-    def _compare_times(self) -> None:
-        self._view.say(f"What does it gain? {JOBS} jobs of fixed length, first on node 1 alone.")
-        self.alone_s, expected = self._timed("stay")
-        self._view.say(f"That took {self.alone_s:.1f} s. The same with the cluster:  $ mosctl nostay")
-        self.together_s, outputs = self._timed("nostay")
-        if outputs != expected:
-            raise DemoFailed("the outputs with the cluster are not those of node 1 alone")
-
-    def _timed(self, switch: str) -> tuple[float, list[bytes]]:
-        """Run the jobs with the balancer off or on. Returns the seconds that they took, and their outputs."""
-        for node in self._cluster.nodes.values():
-            node.run(["mosctl", switch])
-        began = time.monotonic()
-        self._launch(TIMED_ROUNDS)
-        self._wait_for_jobs(_TIMED_POLL_S)
-        return time.monotonic() - began, [self._output(job.name) for job in self._jobs]
 
     def _spread(self) -> None:
         self._view.say("They spread over the cluster by themselves.")
@@ -182,8 +174,8 @@ class Demo:
         self._wait_for_jobs()
         return [job.rounds for job in self._jobs]
 
-    def _wait_for_jobs(self, poll_s: float = 0.0) -> None:
-        self._until(lambda: all(one.poll() is not None for one in self._processes), "the end of the jobs", poll_s)
+    def _wait_for_jobs(self) -> None:
+        self._until(lambda: all(one.poll() is not None for one in self._processes), "the end of the jobs")
         for job, process in zip(self._jobs, self._processes, strict=True):
             if process.returncode != 0:
                 errors = (self._home.path_of(ORDINARY_HOME) / f"{job.name}.err").read_text()
@@ -207,12 +199,10 @@ class Demo:
         end = time.monotonic() + duration_s
         self._until(lambda: time.monotonic() > end, "a while")
 
-    def _until(self, condition: Callable[[], bool], what: str, poll_s: float = 0.0) -> None:
-        end, poll_at = time.monotonic() + _STEP_TIMEOUT_S, 0.0
+    def _until(self, condition: Callable[[], bool], what: str) -> None:
+        end = time.monotonic() + _STEP_TIMEOUT_S
         while True:
-            if time.monotonic() >= poll_at:
-                self._poll_jobs()
-                poll_at = time.monotonic() + poll_s
+            self._poll_jobs()
             self._view.show(self._jobs)
             if condition():
                 return
@@ -258,6 +248,9 @@ def main() -> int:
     if os.geteuid() != 0:
         print("make demo needs root: it makes namespaces and migrates processes.", file=sys.stderr)
         return 3
+    if not all(map(shutil.which, TOOLS)):
+        print("make demo needs a C compiler: apt-get install build-essential", file=sys.stderr)
+        return 1
     if len(os.sched_getaffinity(0)) - os.getloadavg()[0] < 1.25:
         print("The nodes share this machine's cores, and fewer than two are idle: expect little or no speed-up.")
     began = time.monotonic()
@@ -277,13 +270,16 @@ def main() -> int:
         print(f"The demonstration failed: {error}", file=sys.stderr)
         return 1
     print(
-        f"\nOne node: {demo.alone_s:.1f} s. With {NODES} nodes: {demo.together_s:.1f} s, "
+        f"\nThe build on one node: {demo.alone_s:.1f} s. With {NODES} nodes: {demo.together_s:.1f} s, "
         f"{demo.alone_s / demo.together_s:.1f} times as fast.\n"
         f"{demo.moves} moves, all outputs identical to runs without moving, "
         f"{time.monotonic() - began:.0f} s.\nNothing is left behind. Try it yourself: .venv/bin/omlab up 3"
     )
     return 0
 
+
+# Released names.
+TIMED_ROUNDS = 12
 
 if __name__ == "__main__":
     sys.exit(main())

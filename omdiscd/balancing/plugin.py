@@ -47,6 +47,7 @@ from omdiscd.balancing.exits import Exits
 from omdiscd.balancing.explaining import Explaining
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.gossip import LoadGossip
+from omdiscd.balancing.guest_workers import GuestWorkers
 from omdiscd.balancing.heard import Heard, added_flags, heard_of
 from omdiscd.balancing.lending import Lending
 from omdiscd.balancing.orders import Orders
@@ -110,6 +111,7 @@ class Balancing:
         self._orders = Orders(node, migration, self._facts, advice, self._feed)
         self._orders.tick_soon = self._tick_wanted.set
         self._away = AwayWatch(migration, self._orders.shim_time.cpu_s)
+        self._guest_workers = GuestWorkers(self.core, node, migration, advice)
         migration.take_advice_of(advice)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -119,6 +121,7 @@ class Balancing:
         explaining.register(verbs, peer_verbs)
         verbs.add("balancing.decisions", self._decisions, "admin")
         verbs.add("balancing.lending", self._lending_state, "anyone")
+        self._guest_workers.register(peer_verbs)
         peer_verbs.add("lease-ask", self._lease_asked)
         peer_verbs.add("lease-release", self._lease_released)
 
@@ -128,6 +131,7 @@ class Balancing:
             self._orders.tasks = tasks
             tasks.create_task(self._away.run(), name="usage of processes away")
             tasks.create_task(self._lending.run(), name="lending")
+            tasks.create_task(self._guest_workers.run(), name="workers of guests")
             await self._init_speed(tasks)
             tasks.create_task(self._tick_on_demand(), name="ticks after exits")
             load_average = os.open("/proc/loadavg", os.O_RDONLY | os.O_CLOEXEC)

@@ -158,9 +158,15 @@ class Why(Catalog):
     # Pipes and terminals.
     PIPE_BY_PATH = "descriptor {fd} only names a pipe or FIFO (O_PATH)", _CLOSE
     BOTH_PIPE_ENDS = "holds both ends of a pipe that others hold too", _PARENT
-    BOTH_FIFO_ENDS = "holds both ends of a FIFO that others hold too", _PARENT
+    SHARED_FIFO = (
+        "holds both ends of a FIFO that others hold too: {path}",
+        "If that is the jobserver of GNU make, run make with --jobserver-style=pipe. " + _PARENT,
+    )
     CONSOLE = "leads the session of a console", "Move the programs that it starts instead."
-    SHARED_TERMINAL = "holds a terminal that others use", _PARENT
+    SHARED_MASTER = (
+        "holds a terminal that others use: descriptor {fd} is its master",
+        "If it has only inherited that descriptor, start it without: COMMAND {fd}>&- in bash. " + _PARENT,
+    )
     SEVERAL_TERMINALS = "more than one terminal", "It can move once it has closed all terminals but one."
     SESSION_TERMINAL = "holds the terminal of a session", "Move the programs of that session instead."
     OTHER_READER = (
@@ -213,6 +219,10 @@ class Why(Catalog):
         _MOMENT,
     )
     IN_SEMAPHORE_CALL = "it is about to finish a call on a semaphore", _MOMENT
+
+    # As the shims of releases 0.1.0 and 0.2.0 word SHARED_FIFO and SHARED_MASTER.
+    BOTH_FIFO_ENDS = "holds both ends of a FIFO that others hold too", _PARENT
+    SHARED_TERMINAL = "holds a terminal that others use", _PARENT
 
     # CRIU's other failures, in its own words.
     CRIU_TRANSIENT = "{line}", _MOMENT

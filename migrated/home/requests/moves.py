@@ -76,7 +76,7 @@ class HomeMoves:
         home = self._home
         home.cancellation.reset()
         home.is_recalled, home.precopies = is_recall, 0
-        if isinstance(request, RejoinRequest):
+        if isinstance(request, RejoinRequest) or (isinstance(request, HomeRequest) and request.hints.with_children):
             retries = Retries(_MUST_BE_IN_PLACE, *_RULES)
             return await retries.run(lambda: self._in_place(progress, with_new_children=True))
         home.hints, destination = request.hints, request.destination

@@ -43,7 +43,7 @@ class PipesCheck(Check):
         have_names = not any(entry.target.endswith(DELETED) for entry in fifos)
         is_shared = is_read_elsewhere if tolerate_writers and have_names else is_held_elsewhere
         if fifos and is_shared(self.pids, {one.target for one in fifos}, {(one.device, one.inode) for one in fifos}):
-            reasons.append(Why.BOTH_FIFO_ENDS())
+            reasons.append(Why.SHARED_FIFO(path=", ".join(sorted({one.target for one in fifos}))))
         return reasons
 
 

@@ -28,7 +28,7 @@ class TerminalsCheck(Check):
         slaves = {identity(f"/proc/{min(self.pids)}/root{path}") for path in internal}
         reasons = []
         if slaves and is_held_elsewhere(self.pids, internal, slaves):
-            reasons.append(Why.SHARED_TERMINAL())
+            reasons.append(Why.SHARED_MASTER(fd=next(entry.fd for entry in everything if entry.kind == "master")))
         if len({entry.key for entry in everything if entry.kind == "tty" and entry.target not in internal}) > 1:
             reasons.append(Why.SEVERAL_TERMINALS())
         if any(_leads_session_on(one, internal) for one in tree):  # as script(1) makes one: a move may end it
