@@ -52,7 +52,7 @@ def recover(record: Record, journal: Journal, work_dir: Path) -> str:
 
 def clear_work_dir(work_dir: Path) -> None:
     """Remove what a dead shim left in its directory, except the lock file."""
-    for path in [*work_dir.glob("images/*"), work_dir / "control"]:
+    for path in [*work_dir.glob("images/*"), *(one for one in work_dir.glob("*") if one.name != "claim")]:
         with contextlib.suppress(OSError):
             path.unlink()
     with contextlib.suppress(OSError):
