@@ -149,7 +149,7 @@ class Catcher:
     def _mark(self) -> None:
         now = time.monotonic()
         self._home.update()
-        if self._slots.is_crowded:
+        if self._slots.is_crowded and (self._slots.jobs_away or self._home.has_own_jobs):
             self._crowded_until = now + CROWDED_S
         self._orders = {pid: entry for pid, entry in self._orders.items() if now < entry[1]}
         ordered = [order.file for order, _ in self._orders.values()]

@@ -42,6 +42,11 @@ class HomeLoad:
         except OSError:
             return False
 
+    @property
+    def has_own_jobs(self) -> bool:
+        """False if only guests were running at the last `update`."""
+        return any(map(self.is_ours, self._counted))
+
     def add(self, pid: int, now: float) -> None:
         """Count a process that has just started its program."""
         if len(self._started) >= COUNTED_MAX:
