@@ -21,6 +21,7 @@ SLOWEST: Final = 0.5
 FIRST_REST_S, LONGEST_REST_S = 60.0, 3600.0
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
+_MEASURED_S: Final = 0.2
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
 
@@ -71,6 +72,7 @@ class Lifetimes:
         self._programs: dict[Executable, None] = {}
         self._rests: dict[tuple[int, Executable], ProgramRest] = {}
         self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
+        self._delivered = 1.0
         for program in known:
             self._use(program)
 
@@ -106,6 +108,14 @@ class Lifetimes:
                 new.append(program)
         return new
 
+    def observe_delivery(self, cpu_s: float, delay_s: float, share: float) -> None:
+        """Take the run time and run delay of home's jobs, each of which should get `share` of a processor.
+
+        Virtual machines and containers may get less than they seem to have.  That is no fault of a placed program.
+        """
+        if cpu_s + delay_s >= _MEASURED_S:
+            self._delivered = (self._delivered + min(1.0, cpu_s / (cpu_s + delay_s) / share)) / 2
+
     def note(self, run: PlacedRun, now: float) -> ProgramRest | None:
         """Take the result of a run.  Returns the rest that it begins, if any."""
         key = run.uid, run.program
@@ -113,7 +123,7 @@ class Lifetimes:
             return None
         self._use(run.program)
         runs = self._runs.pop(key, [])[1 - _WINDOW :]
-        runs.append(run)
+        runs.append(msgspec.structs.replace(run, home_cpu_s=run.home_cpu_s * self._delivered))
         if not (why := _verdict(runs)):
             self._runs[key] = runs
             _trim(self._runs, RESTS_MAX)

@@ -80,7 +80,7 @@ class HeldProcess:
             traced.on_stop = self._stopped
             # Only a placer that was itself stopped just now can find it released.  It may then be running.
             if time.monotonic_ns() > self._caught.deadline_ns:
-                raise StaysHome(NotPlaced.START_LATE())
+                raise StaysHome(NotPlaced.START_SLOW())
             if self._blocked:  # the body may unblock them
                 self._must_unblock = True
                 traced.interrupt()
@@ -109,7 +109,7 @@ class HeldProcess:
                 raise StaysHome(NotPlaced.START_INHERITED_STATE(what="a setting of prctl(2)"))
             else:
                 return
-        raise StaysHome(NotPlaced.START_LATE())
+        raise StaysHome(NotPlaced.START_SLOW())
 
     def _stopped(self, stop: PtraceStop) -> None:
         traced = self._traced

@@ -127,7 +127,10 @@ class PlacementService:
         demands = ((one, tracked[one.pid].demand) for one in samples if not one.yields and one.pid in tracked)
         busy = [(one, demand) for one, demand in demands if demand >= _BUSY][:COUNTED_MAX]
         self._busy, self._sampled_at = {one.pid: demand for one, demand in busy}, now
-        is_crowded = sum(self._busy.values()) > max(1.0, self._core.settings.cpus) + _BUSY
+        load, cpus = sum(self._busy.values()), self._core.settings.cpus
+        cpu_s, delay_s = sum(one.cpu_s for one, _ in busy), sum(one.run_delay_s for one, _ in busy)
+        self._lifetimes.observe_delivery(cpu_s, delay_s, min(1.0, cpus / max(1.0, load)))
+        is_crowded = load > max(1.0, cpus) + _BUSY
         if is_crowded and not self._why_off() and self._hosts(now):
             self._learn([one for one, _ in busy if one.program and not one.locked][:OBSERVED_MAX], now)
         self._tell()

@@ -27,7 +27,7 @@ _REPORT_S, _REPORT_ENTRIES = 0.25, 64
 _TRACED_POLL_S: Final = 0.1
 _OF_THE_HOST: Final = frozenset({NotPlaced.START_HOST_FULL.code, NotPlaced.START_HOST_FAILED.code})
 _OF_THE_MOMENT: Final = _OF_THE_HOST | {
-    why.code for why in (NotPlaced.START_LATE, NotPlaced.START_ENDED, NotPlaced.START_NO_LINK)
+    why.code for why in (NotPlaced.START_LATE, NotPlaced.START_SLOW, NotPlaced.START_ENDED, NotPlaced.START_NO_LINK)
 }
 
 
@@ -91,7 +91,7 @@ class Starts:
         while self._attempts.get(attempt.pid) is attempt and not attempt.is_committed:
             attempt.placer.is_late = True
             if await _release(attempt.pid, caught.deadline_ns):
-                self.stays(attempt, NotPlaced.START_LATE())
+                self.stays(attempt, NotPlaced.START_SLOW())
                 return
             await asyncio.sleep(_TRACED_POLL_S)
 

@@ -37,6 +37,7 @@ class NotPlaced(Catalog):
     # The moment.
     START_LATE = "it was not caught in time"
     START_NO_LINK = "the link to the node was not open yet"
+    START_SLOW = "its start on the other node took too long"
     START_ENDED = "it ended before its program could start"
     START_UNREADABLE = "it could not be inspected ({error})"
 

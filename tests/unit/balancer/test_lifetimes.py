@@ -45,6 +45,13 @@ def test_a_bad_program_rests_for_its_user_and_its_child_is_tried(run: PlacedRun,
     assert again.until == 220
 
 
+def test_slow_runs_are_forgiven_if_home_gets_as_little() -> None:
+    lifetimes = Lifetimes([GCC])
+    for _ in range(4):
+        lifetimes.observe_delivery(cpu_s=1, delay_s=9, share=0.5)
+    assert not any(lifetimes.note(PlacedRun(1000, GCC, "ended", cpu_s=0.1, home_cpu_s=0.5), 0) for _ in range(20))
+
+
 def test_a_rare_recall_or_short_run_is_forgiven() -> None:
     lifetimes = Lifetimes([GCC])
     runs = [*[GOOD] * 10, PlacedRun(1000, GCC, "recalled", "x"), *[PlacedRun(1000, GCC, "ended", cpu_s=0.001)] * 10]

@@ -207,7 +207,7 @@ def test_after_its_deadline_anybody_releases_it_and_nobody_commits(shell: Path) 
         async with caught(shell, wait_s=0) as catch:
             await until(lambda: (catch.held.pid, catch.deadline_ns) in find_waiting())
             assert (is_before_start(catch.held.pid), is_before_start(catch.parent.pid)) == (True, False)
-            with pytest.raises(StaysHome, match="in time"):
+            with pytest.raises(StaysHome, match="too long"):
                 await catch.commit()
             assert await release_waiting(catch.held.pid, catch.deadline_ns)
             await catch.held.release(NO_REASON)
