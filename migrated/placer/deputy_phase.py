@@ -57,10 +57,10 @@ class _JobRecalls(HomeRecalls):
 
 
 class DeputyPhase:
-    """One job from `begin` on.  Its tasks run in `tasks`."""
+    """One job from `begin` on.  Its tasks run in `tasks`.  It holds `returning` during a return."""
 
-    def __init__(self, home: JobState, tasks: asyncio.TaskGroup) -> None:
-        self._home, self._tasks = home, tasks
+    def __init__(self, home: JobState, tasks: asyncio.TaskGroup, returning: asyncio.Lock) -> None:
+        self._home, self._tasks, self._returning = home, tasks, returning
         self._moving = asyncio.Lock()
         self._over = asyncio.Event()
         self._moves = _JobMoves(home, tasks, self._over)
@@ -91,7 +91,7 @@ class DeputyPhase:
 
     async def bring_home(self, progress: ReportProgress) -> MoveReport:
         """Restore the job in place.  Raises a MosixError that says where it is."""
-        async with self._moving:
+        async with self._moving, self._returning:
             try:
                 return await self._moves.carry_out(RejoinRequest(), progress, is_recall=True)
             finally:

@@ -15,7 +15,6 @@ from typing import Final
 
 from migrated.core.compatibility import REVISION
 from migrated.core.lease import HomeLease
-from migrated.deputy.renice import SettingsWatch
 from migrated.home.reconnect import dial_again, restore_link
 from migrated.home.state import HostSession
 from migrated.linux.clock import now, uptimes_ns
@@ -30,6 +29,7 @@ from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.leases import STANDING_LEASE_S
+from migrated.placer.job_settings import JobSettings
 from migrated.registry.placer_table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost, connect
@@ -60,17 +60,18 @@ class _SharedServer(Child):
 
 
 class StandingHost:
-    """One host.  Make it with `open`, and then call `run`.  `pids`: the processes whose bodies run there."""
+    """One host.  Make it with `open`, and then call `run`."""
 
     def __init__(self, spec: PlacerSpec, reservation: Reservation, link: Link, order: InvalidationOrder) -> None:
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
-        self.pids: set[int] = set()
+        self.settings = JobSettings()
+        self.returning = asyncio.Lock()
+        """Held during a return, since all jobs share one port for pages."""
         self._spec, self._reservation, self._link, self._order = spec, reservation, link, order
         self._links = JobLinks(link)
         self._numbers = itertools.count(1)
-        self._settings = SettingsWatch(lambda: self.pids)
         self._used_at = now()
         self._why_closed = ""
         keep = {order.asked, order.tell, *self.files.for_server}
@@ -180,7 +181,8 @@ class StandingHost:
             return self._links.deliver(message)
         self.lease.answered(now())
         if message.number:
-            self._link.post(LeaseGranted(message.number, self._settings.changes()))
+            self._link.post(LeaseGranted(message.number))
+            self.settings.send_changes()
         return True
 
     def _end(self, why: str) -> None:

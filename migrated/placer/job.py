@@ -84,22 +84,21 @@ class JobAtHome:
         await until_ready(home, session, self._host)
         await home.at("placer-ready")
         self._site.records.add(home.pid, home.spec.start_ticks, session.node)
-        listed = cleanup.enter_context(contextlib.ExitStack())
-        listed.callback(self._site.records.remove, home.pid)
-        self._host.pids.add(home.pid)
-        listed.callback(self._host.pids.discard, home.pid)
+        cleanup.callback(self._site.records.remove, home.pid)
         self._supervisor = supervisor = HeldSupervisor(home, session, self._held)
         with home.switching(session, None):
             await self._held.commit(supervisor.on_signal, supervisor.on_killed)
             self._is_committed = True
             session.link.post(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
+        self._host.settings.add(home.placement.order.program, session.link)
+        cleanup.callback(self._host.settings.remove, home.pid)
         if self._is_wanted_home:
             supervisor.need_deputy()
         dispatcher = JobDispatcher(home, session)
         async with asyncio.TaskGroup() as tasks:
             dispatching = tasks.create_task(dispatcher.run(), name="dispatcher")
             if await supervisor.run(dispatcher) is Outcome.NEEDS_DEPUTY:
-                await self._serve_with_deputy(home, DeputyPhase(home, tasks), dispatcher)
+                await self._serve_with_deputy(home, DeputyPhase(home, tasks, self._host.returning), dispatcher)
             dispatching.cancel()
 
     async def _serve_with_deputy(self, home: JobState, phase: DeputyPhase, dispatcher: JobDispatcher) -> None:

@@ -1,0 +1,33 @@
+"""Passes on to placed jobs what renice, taskset or prlimit have set on their deputies."""
+
+from __future__ import annotations
+
+from migrated.catch.description import ProgramStart
+from migrated.core.x86 import WORD
+from migrated.deputy.renice import SettingsWatch
+from migrated.probe.sched_attributes import SchedulerSettings
+from migrated.wire.link import Link
+from migrated.wire.messages import LeaseGranted
+
+
+class JobSettings(SettingsWatch):
+    """The jobs of one host."""
+
+    def __init__(self) -> None:
+        self._links: dict[int, Link] = {}
+        super().__init__(self._links.keys)
+
+    def add(self, program: ProgramStart, link: Link) -> None:
+        """Watch a job that has been sent Go."""
+        limits = {number: (soft & WORD, hard & WORD) for number, (soft, hard) in enumerate(program.rlimits)}
+        self._links[program.pid], self._known[program.pid] = link, SchedulerSettings(program.nice, {}, limits)
+
+    def remove(self, pid: int) -> None:
+        """The job has ended or runs at home."""
+        self._links.pop(pid, None)
+
+    def send_changes(self) -> None:
+        """Send each job its changes since the last call."""
+        for pid, changes in self.changes().items():
+            if changes != SchedulerSettings():
+                self._links[pid].post(LeaseGranted(0, {pid: changes}))

@@ -1,0 +1,255 @@
+"""Programs that start on another node, seen from home: descriptors, signals, the end, recalls and faults."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import signal
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from migrated.wire.placed_records import listed_jobs, read_usage
+from omlab.cluster import Cluster
+from omlab.node import Node
+from omlab.process import PIPE, NodeProcess
+from tests.e2e.conftest import PYTHON, ask, read_line
+from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.shell_screen import PROMPT, Screen
+
+USER = "om"
+WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
+ANSWERS = 'echo ready; while read line; do eval "$line"; done'
+SIGNALLED = 128
+TRIES = 4
+
+
+@pytest.fixture(scope="module")
+def lab(run_label: str) -> Iterator[Cluster]:
+    with own_cluster(2, f"{run_label}-placed", start_daemon=False) as cluster:
+        configure(cluster.nodes[1], "[balancing]\nplace_at_exec = true\n")
+        start_daemons(*cluster.nodes.values())
+        wait_for_map(cluster)
+        yield cluster
+
+
+@pytest.fixture
+def home(lab: Cluster) -> Iterator[Node]:
+    """Home, once it places programs.  No test may leave a job or an error behind."""
+    node = lab.nodes[1]
+    logged = [len(one.log()) for one in lab.nodes.values()]
+    node.wait_for(lambda: places(lab), "a placed program", 20)
+    yield node
+    node.wait_for(lambda: not jobs(node) and not list(node.path_of("/run/openmosix").glob("away/*")), "no jobs", 10)
+    logs = "".join(one.log()[start:] for one, start in zip(lab.nodes.values(), logged, strict=True))
+    assert "Traceback" not in logs, logs
+
+
+def places(lab: Cluster) -> bool:
+    with lab.nodes[1].popen(["mosrun", "-2", "sh", "-c", ANSWERS], user=USER, stdin=PIPE, stdout=PIPE) as process:
+        return read_line(process) == "ready" and process.pid in jobs(lab.nodes[1])
+
+
+def jobs(node: Node) -> list[int]:
+    return [job[0] for placer in node.path_of("/run/openmosix/placers").glob("*/") for job in listed_jobs(placer)]
+
+
+def ended_on(host: Node) -> int:
+    return sum(read_usage(jail).jobs for jail in host.path_of("/run/openmosix/standing").glob("*/"))
+
+
+def run_at_home(home: Node, script: str) -> str:
+    """Run `script` in a new directory.  `away COMMAND` starts a shell on node 2."""
+    away = 'away() { mosrun -2 sh -c "$1"; }; cd $(mktemp -d); '
+    return home.run(["bash", "-c", f"exec 2>&1; {away}{script}"], user=USER, check=False).stdout
+
+
+def shell(home: Node, script: str) -> str:
+    """Like `run_at_home`, with every program placed.  mosrun moves one that was not caught, as on a busy machine."""
+    for _ in range(TRIES):
+        logged = len(home.log())
+        output = run_at_home(home, script)
+        if "move." not in home.log()[logged:]:
+            return output
+    pytest.fail(f"a program was not placed:\n{home.run(['mosctl', 'decisions']).stdout}")
+
+
+@contextlib.contextmanager
+def placed_shell(home: Node) -> Iterator[NodeProcess]:
+    """A placed shell that runs each line of its input."""
+    for _ in range(TRIES):
+        with home.popen(["mosrun", "-2", "sh", "-c", ANSWERS], user=USER, stdin=PIPE, stdout=PIPE) as process:
+            if read_line(process) == "ready" and process.pid in jobs(home):
+                yield process
+                return
+    pytest.fail(f"no shell was placed:\n{home.run(['mosctl', 'decisions']).stdout}")
+
+
+def signal_helper(node: Node, name: str, signo: int) -> None:
+    node.run(["kill", f"-{int(signo)}", node.run(["pgrep", "-xo", f"om-{name}"]).stdout.strip()])
+
+
+def test_a_compiler_runs_on_the_host_and_its_files_are_there_when_it_ends(lab: Cluster, home: Node) -> None:
+    before = ended_on(lab.nodes[2])
+    script = (
+        'for n in 3 4; do echo "int main() { return $n; }" > a.c; mosrun -2 gcc a.c; ./a.out; echo $?; done; '
+        "mosrun -2 gcc missing.c 2>&1 | grep -c 'No such file'"
+    )
+    assert shell(home, script) == "3\n4\n1\n"
+    lab.wait_for(lambda: ended_on(lab.nodes[2]) >= before + 3, "three more jobs on the host", 5)
+
+
+def test_the_parent_sees_how_the_body_has_ended(home: Node) -> None:
+    assert shell(home, f'away "{WHERE}; exit 7"; echo $?') == "away\n7\n"
+    assert shell(home, "away 'kill -USR1 $$' 2>/dev/null; echo $?") == f"{SIGNALLED + signal.SIGUSR1}\n"
+
+
+def test_jobs_and_home_write_one_log_through_one_offset(home: Node) -> None:
+    script = (
+        f'{{ echo first; for n in 1 2 3; do away "{WHERE}; seq 200 >&2" & done; wait; echo last; }} > log 2>&1; '
+        "head -1 log; tail -1 log; grep -c away log; wc -l < log"
+    )
+    assert shell(home, script) == "first\nlast\n3\n605\n"
+
+
+def test_a_job_moves_the_offset_of_an_inherited_file(home: Node) -> None:
+    assert shell(home, f'seq 3 > in; {{ read a; away "read b; {WHERE}"; cat; }} < in') == "away\n3\n"
+    assert shell(home, f'exec 3<> gone; rm gone; away "{WHERE} >&3"; echo end >&3; cat /dev/fd/3') == "away\nend\n"
+
+
+def test_pipes_carry_input_and_output_and_leave_unread_input_to_others(home: Node) -> None:
+    assert shell(home, f'seq 200000 | away "cat; {WHERE}" | tail -2') == "200000\naway\n"
+    assert shell(home, f'seq 3 | {{ away "read a; {WHERE}"; cat; }}') == "away\n2\n3\n"
+    assert shell(home, f'mkfifo f; cat f & away "{WHERE}" > f; wait') == "away\n"
+
+
+def test_a_placed_make_takes_tokens_from_a_jobserver_at_home(home: Node) -> None:
+    inner = f"all: a b\\na b:\\n\\t@touch $@; until [ -e a -a -e b ]; do sleep 0.02; done; {WHERE}\\n"
+    script = f"printf {shlex.quote(inner)} > inner; "
+    script += "printf 'all:\\n\\t+@mosrun -2 make -s -f inner\\n' > Makefile; timeout 20 make -s -j2"
+    assert shell(home, script) == "away\naway\n"
+
+
+def test_one_end_of_a_socket_pair_is_relayed(home: Node) -> None:
+    program = (
+        "import socket, subprocess\n"
+        "ours, theirs = socket.socketpair()\n"
+        f"command = ['mosrun', '-2', 'sh', '-c', '''read a; echo $a; {WHERE}''']\n"
+        "job = subprocess.Popen(command, stdin=theirs, stdout=theirs)\n"
+        "theirs.close(); ours.send(b'hello\\n')\n"
+        "print(ours.makefile().read(), job.wait())"
+    )
+    assert shell(home, shlex.join([PYTHON, "-c", program])) == "hello\naway\n 0\n"
+
+
+def test_a_reader_sees_the_end_when_the_body_closes_its_output(home: Node) -> None:
+    with placed_shell(home) as process:
+        assert ask(process, "exec >&-") == ""
+        assert process.poll() is None
+        assert process.pid in jobs(home)
+
+
+def test_signals_pass_in_both_directions(home: Node) -> None:
+    with placed_shell(home) as process, home.popen(["sleep", "60"], user=USER) as other:
+        assert ask(process, "trap 'echo got' USR1; echo set; sleep 60 & wait; kill $!") == "set"
+        process.send_signal(signal.SIGUSR1)
+        assert read_line(process) == "got"
+        assert ask(process, f"kill {other.pid}; {WHERE}") == "away"
+        assert other.wait() == -signal.SIGTERM
+
+
+def test_killing_the_held_process_kills_the_body(lab: Cluster, home: Node) -> None:
+    before = ended_on(lab.nodes[2])
+    with placed_shell(home) as process:
+        process.kill()
+        assert process.wait() == -signal.SIGKILL
+    lab.wait_for(lambda: ended_on(lab.nodes[2]) > before, "the body's end", 5)
+
+
+def test_the_keys_of_a_terminal_stop_continue_and_end_a_job(home: Node) -> None:
+    screen = Screen(home, USER)
+    try:
+        screen.type(f'mosrun -2 sh -c "{WHERE} | tr a-z A-Z; tty; tr a-z A-Z"\n')
+        screen.expect("AWAY\r\n/dev/pts/")
+        screen.type("one\n")
+        screen.expect("ONE")
+        screen.type("\x1a")
+        screen.expect("Stopped")
+        screen.type("fg\n")
+        screen.expect('tr a-z A-Z"\r\n')
+        screen.type("two\n")
+        screen.expect("TWO")
+        screen.type("\x03")
+        screen.expect(PROMPT)
+        screen.type("echo status $?\n")
+        screen.expect(f"status {SIGNALLED + signal.SIGINT}")
+    finally:
+        screen.close()
+
+
+def test_an_orphan_goes_on_after_the_job_has_ended(home: Node) -> None:
+    assert shell(home, f'{{ away "(sleep 0.5; {WHERE}) & exit 3"; echo $?; }} | cat') == "3\naway\n"
+
+
+def test_the_time_command_counts_the_cpu_time_on_the_host(home: Node) -> None:
+    spin = f"{PYTHON} -c 'import time\nwhile time.process_time() < 0.3: pass'"
+    times = shell(home, f"TIMEFORMAT='%U %S'; time (mosrun -2 {spin} & mosrun -2 {spin}; wait)")
+    assert sum(map(float, times.split())) >= 0.6
+
+
+def test_a_recalled_job_keeps_its_children_and_its_log(home: Node) -> None:
+    job = "sleep 60 & echo before; flock lock echo locked; kill $!; wait $! 2>/dev/null; echo $?"
+    script = f"{{ echo first; away '{job}'; echo last; }} > log; cat log"
+    lines = run_at_home(home, script).split()
+    assert lines == ["first", "before", "locked", str(SIGNALLED + signal.SIGTERM), "last"]
+    home.wait_for(lambda: "lock a file" in home.log(), "the recall in the log", 5)
+
+
+def test_migrate_brings_a_job_home_with_its_children(home: Node) -> None:
+    with placed_shell(home) as process:
+        child = ask(process, "sleep 60 & echo $!")
+        home.run(["migrate", str(process.pid), "home"])
+        assert not jobs(home)
+        assert ask(process, WHERE) == "home"
+        assert home.run(["ps", "-o", "ppid=,comm=", child]).stdout.split() == [str(process.pid), "sleep"]
+        assert ask(process, "kill $!; wait $!; echo $?") == str(SIGNALLED + signal.SIGTERM)
+
+
+def test_renice_reaches_the_body(home: Node) -> None:
+    with placed_shell(home) as process:
+        home.run(["renice", "7", str(process.pid)])
+        home.wait_for(lambda: ask(process, "nice") == "7", "the new nice value", 10)
+
+
+def test_a_job_outlives_an_outage_and_both_daemons(lab: Cluster, home: Node) -> None:
+    host = lab.nodes[2]
+    with placed_shell(home) as process:
+        for node in (home, host):
+            node.kill_daemon()
+        host.link("down")
+        assert process.stdin is not None
+        process.stdin.write(f"{WHERE}\n".encode())
+        time.sleep(1)
+        host.link("up")
+        assert read_line(process) == "away"
+        assert ask(process, f"flock /tmp/placed.lock true; {WHERE}") == "home"
+        start_daemons(home, host)
+        wait_for_map(lab)
+
+
+@pytest.mark.parametrize("name", ["standing", "placer"])
+def test_a_job_dies_by_sigkill_with_either_shim(lab: Cluster, home: Node, name: str) -> None:
+    with placed_shell(home) as held, placed_shell(home) as with_deputy:
+        assert ask(with_deputy, "kill -0 $PPID; echo sent") == "sent"
+        signal_helper(home if name == "placer" else lab.nodes[2], name, signal.SIGKILL)
+        assert (held.wait(), with_deputy.wait()) == (-signal.SIGKILL, -signal.SIGKILL)
+    lab.wait_for(lambda: not list(lab.nodes[2].path_of("/run/openmosix/standing").glob("*/")), "the jail's end")
+
+
+def test_a_program_runs_at_home_if_the_host_does_not_answer(lab: Cluster, home: Node) -> None:
+    signal_helper(lab.nodes[2], "standing", signal.SIGSTOP)
+    try:
+        assert run_at_home(home, "echo input | away 'cat >> once'; cat once") == "input\n"
+    finally:
+        signal_helper(lab.nodes[2], "standing", signal.SIGCONT)
