@@ -27,14 +27,16 @@ class _Stored(msgspec.Struct):
 
 
 def load_programs(state_dir: Path) -> list[Executable]:
-    """The stored programs, and this machine's compilers."""
+    """The stored programs; without any file, this machine's compilers."""
     try:
         stored = read_record(state_dir / FILE_NAME, _Stored, FIRST_VERSION)
     except UnreadableRecord as error:
         log.warning("placement.programs_unreadable", extra={"error": str(error)})
         stored = None
+    if stored is not None:
+        return stored.programs
     compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in COMPILERS))
-    return [*(stored.programs if stored else ()), *(Executable(os.path.realpath(path)) for path in compilers)]
+    return [Executable(os.path.realpath(path)) for path in compilers]
 
 
 def save_programs(state_dir: Path, programs: list[Executable]) -> None:

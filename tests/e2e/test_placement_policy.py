@@ -1,0 +1,84 @@
+"""A node learns a program, places it by the balancer's rules, and tells of that.  Only a private copy is marked."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from omlab.node import Node
+from omlab.process import PIPE
+from omprotocol.control import request
+from omprotocol.paths import Paths
+from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
+PROGRAMS = "/var/lib/openmosix/programs.json"
+JOBS = 6
+BATCH = f"seq {JOBS} | xargs -P4 -n1 /tmp/awk 'BEGIN {{ for (; i < 2e6; i++); print ARGV[1] }}' | sort -n"
+OUTPUT = "".join(f"{number + 1}\n" for number in range(JOBS))
+
+
+@pytest.fixture(scope="module")
+def home(run_label: str) -> Iterator[Node]:
+    cores = [str(min(os.sched_getaffinity(0))), str(max(os.sched_getaffinity(0)))]
+    with own_cluster(2, f"{run_label}-policy", start_daemon=False, cores=cores) as cluster:
+        node = cluster.nodes[1]
+        configure(node, "[balancing]\nplace_at_exec = true\n")
+        node.path_of(PROGRAMS).parent.mkdir(parents=True, exist_ok=True)
+        node.path_of(PROGRAMS).write_text('{"version": 1, "programs": []}')
+        node.run(["cp", "/usr/bin/awk", "/tmp/awk"])
+        start_daemons(*cluster.nodes.values())
+        wait_for_map(cluster)
+        yield node
+
+
+def ask(node: Node, verb: str, **args: int) -> dict[str, Any]:
+    return request(verb, args, timeout_s=30, paths=Paths(run_dir=node.path_of("/run/openmosix")))
+
+
+def placed_by(home: Node, *wrapper: str) -> int:
+    """Run the batch, and count the programs that were placed."""
+    before = ask(home, "balancing.decisions")["placed"]
+    done = home.run([*wrapper, "sh", "-c", f"{BATCH}; sleep 0.3"], user="om")  # the catcher reports in batches
+    assert done.stdout == OUTPUT
+    return int(ask(home, "balancing.decisions")["placed"] - before)
+
+
+def test_a_program_is_learned_placed_by_the_rules_and_remembered(home: Node) -> None:
+    home.wait_for(lambda: placed_by(home), "a placed program", timeout_s=120)
+    assert "(/tmp/awk) started on 2: home had no free processor" in home.run(["mosctl", "decisions"]).stdout
+    assert [path for path, _ in json.loads(home.path_of(PROGRAMS).read_text())["programs"]] == ["/tmp/awk"]
+    assert placed_by(home, "nomig") == 0
+    home.run(["mosctl", "lstay"])
+    assert placed_by(home) == 0
+    home.run(["mosctl", "nolstay"])
+
+    daemon = home.daemon
+    assert daemon is not None
+    daemon.send_signal(signal.SIGSTOP)
+    try:
+        assert home.run(["sh", "-c", BATCH], user="om").stdout == OUTPUT
+    finally:
+        daemon.send_signal(signal.SIGKILL)
+    daemon.wait()
+    home.start_daemon()
+    home.wait_for(lambda: placed_by(home), "a placed program after the restart", timeout_s=120)
+    assert home.log().count("placement.learned") == 1
+
+
+def test_mosrun_starts_a_job_on_its_node(home: Node) -> None:
+    def explanation() -> str:
+        code = 'BEGIN { print "ready"; fflush(); for (;;); }'
+        with home.popen(["mosrun", "-F", "-2", "/tmp/awk", code], user="om", stdout=PIPE) as job:
+            try:
+                assert job.stdout.readline() == b"ready\n"
+                return " ".join(ask(home, "explain", pid=job.pid)["text"])
+            finally:
+                job.kill()
+
+    home.wait_for(lambda: "Its program was started on node 2" in explanation(), "a start without a move")
