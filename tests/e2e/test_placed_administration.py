@@ -39,7 +39,9 @@ def verb(node: Node, name: str, **args: Any) -> dict[str, Any]:
 
 def placed(home: Node) -> NodeProcess:
     job = start(home, "mosrun", "-2", PYTHON, "-c", COUNTER, user="om")
-    assert list(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{job.pid}.*.2"))
+    assert list(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{job.pid}.*.2")), verb(
+        home, "explain", pid=job.pid
+    )
     return job
 
 
@@ -78,14 +80,15 @@ def test_new_daemons_list_a_placed_process_and_move_it(two_nodes: Cluster) -> No
 def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, command: list[str]) -> None:
     home, _ = pair = tuple(two_nodes.nodes.values())
 
-    def counted() -> int:
-        return int(json.loads(home.run(["mosctl", "report", "--json"]).stdout)["data"]["total"]["placed"])
+    def total() -> dict[str, Any]:
+        return dict(json.loads(home.run(["mosctl", "report", "--json"]).stdout)["data"]["total"])
 
-    before = counted()
+    before = total()
     with placed(home) as first, placed(home) as second:
         pair[node].run(command)
         assert [(where(home, job)[0], ask(job, "")) for job in (first, second)] == [(0, "1"), (0, "1")]
-    home.wait_for(lambda: counted() >= before + 2, "both in the report")
+    home.wait_for(lambda: total()["placed"] >= before["placed"] + 2, "both in the report")
+    assert total()["cpu_s"] > before["cpu_s"]
     for one in pair:
         one.run(["mosctl", "noblock"])
         one.run(["mosctl", "nolstay"])
