@@ -18,7 +18,7 @@ JOBS_PER_CPU_MAX: Final = 8
 SERVING_SHARE: Final = 0.05
 """What home spends on files and messages for each second of CPU time that its placed jobs use."""
 GOSSIP_LAG_S: Final = 4.0
-FIRST_REST_S, LONGEST_REST_S = 0.5, 60.0
+FIRST_REST_S, LONGEST_REST_S = 0.5, 8.0
 _NOISE: Final = 0.5
 
 

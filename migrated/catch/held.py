@@ -20,7 +20,7 @@ from typing import Final
 from migrated.catch import waiting
 from migrated.catch.describe import check_processor_use, describe
 from migrated.catch.description import ProgramStart
-from migrated.catch.messages import Caught, FromPlacer, RanAway, RunsAtHome, WasPlaced
+from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, RanAway, Releasing, RunsAtHome, WasPlaced
 from migrated.catch.tracing import PtraceStop, Traced
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
@@ -30,9 +30,7 @@ from omprotocol.reason import Reason
 
 log = logging.getLogger(__name__)
 
-_MARGIN_NS: Final = 20_000_000
-"""How long before its deadline the placer stops committing, so that it does not meet the catcher."""
-_POLL_S, _TRACED_POLL_S = 0.001, 0.1
+_FIRST_POLL_S, _LAST_POLL_S, _TRACED_POLL_S = 0.001, 0.02, 0.1
 _REPLAYED_MAX: Final = 64
 _PR_SET_DUMPABLE: Final = 4
 _SIGINFO: Final = struct.Struct("=i124x")
@@ -56,6 +54,11 @@ class HeldProcess:
         self._is_stopped = False
         self._passed_on: list[int] = []
 
+    @property
+    def time_left_s(self) -> float:
+        """The time until the catcher may release it."""
+        return max(0.0, (self._caught.deadline_ns - time.monotonic_ns()) / 1e9)
+
     def describe(self) -> ProgramStart:
         """What the host needs to start the program.  Raises StaysHome."""
         start = describe(self.pid)
@@ -78,8 +81,8 @@ class HeldProcess:
             traced = Traced(self.pid, dies_with_us=True)
             self._traced = traced
             traced.on_stop = self._stopped
-            # Only a placer that was itself stopped just now can find it released.  It may then be running.
-            if time.monotonic_ns() > self._caught.deadline_ns:
+            # The catcher releases nothing before the deadline.
+            if not self.time_left_s and waiting.wait_state(self.pid) != (self._caught.deadline_ns, False, False):
                 raise StaysHome(NotPlaced.START_SLOW())
             if self._blocked:  # the body may unblock them
                 self._must_unblock = True
@@ -97,10 +100,12 @@ class HeldProcess:
         self._report(WasPlaced(self.pid))
 
     async def _check_own_state(self) -> None:
-        while time.monotonic_ns() < self._caught.deadline_ns - _MARGIN_NS:
+        pause_s = _FIRST_POLL_S
+        while time.monotonic_ns() < self._caught.deadline_ns + STARVED_NS:
             if (state := waiting.wait_state(self.pid)) is None:
                 signal.pidfd_send_signal(self.pidfd, 0)
-                await asyncio.sleep(_POLL_S)  # it has not had a processor yet
+                await asyncio.sleep(pause_s)  # it has not had a processor yet, or has been released
+                pause_s = min(2 * pause_s, _LAST_POLL_S)
             elif state.deadline_ns != self._caught.deadline_ns:
                 break
             elif state.has_timer:
@@ -139,6 +144,7 @@ class HeldProcess:
 
     async def release(self, reason: Reason) -> None:
         """Run the program at home.  After `commit`, only if the host has said that it never started it."""
+        self._report(Releasing(self.pid))
         try:
             if self._traced is not None:
                 await self._put_back(self._traced)

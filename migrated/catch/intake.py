@@ -12,7 +12,7 @@ import msgspec
 
 from migrated.catch.description import JobOwner
 from migrated.catch.held import HeldProcess
-from migrated.catch.messages import Caught, FromPlacer, OpenHosts, WasPlaced, placer_socket
+from migrated.catch.messages import Caught, FromPlacer, OpenHosts, RanAway, RunsAtHome, WasPlaced, placer_socket
 from migrated.catch.packets import PacketChannel
 from migrated.catch.tracing import Traced
 
@@ -71,7 +71,7 @@ class Intake:
     def _report(self, outcome: FromPlacer) -> None:
         if isinstance(outcome, WasPlaced):
             self._placed[outcome.pid] = self._held.pop(outcome.pid)
-        elif not isinstance(outcome, OpenHosts):
+        elif isinstance(outcome, RunsAtHome | RanAway):
             self._held.pop(outcome.pid, None)
             self._placed.pop(outcome.pid, None)
         if self._catcher is not None:

@@ -7,10 +7,14 @@ needs a default, and an unknown message is ignored.
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from migrated.catch.description import JobOwner
+
+STARVED_NS: Final = 3_000_000_000
+"""How far the deadline moves for a process that is not yet in its pause(2).  Its program would not have run either."""
 
 
 def placer_socket(run_dir: Path, owner: JobOwner) -> Path:
@@ -50,6 +54,12 @@ class WasPlaced(msgspec.Struct, tag="WasPlaced"):
     pid: int
 
 
+class Releasing(msgspec.Struct, tag="Releasing"):
+    """From the placer: RunsAtHome follows as soon as the process has had a processor, which can take long."""
+
+    pid: int
+
+
 class RunsAtHome(msgspec.Struct, tag="RunsAtHome"):
     """From the placer: the process was released, or has come back.  `reason`: from `Reason.to_wire`."""
 
@@ -65,4 +75,4 @@ class RanAway(msgspec.Struct, tag="RanAway"):
     cpu_s: float | None
 
 
-FromPlacer = OpenHosts | WasPlaced | RunsAtHome | RanAway
+FromPlacer = OpenHosts | WasPlaced | Releasing | RunsAtHome | RanAway

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import Callable
 
 from migrated.catch.exec_events import ExecEvent, ExecEvents
@@ -34,16 +35,21 @@ class StoppingExec:
         finally:
             os.close(event.fd)
 
-    async def make_wait(self, deadline_ns: int, check: Callable[[], None]) -> None:
-        """Leave the process waiting.  Raises StaysHome, as `check` may once the process has stopped; it then runs."""
+    async def make_wait(self, wait_s: float, check: Callable[[], None]) -> int:
+        """Leave the process waiting, and return its deadline.  The time that its exec takes is not part of `wait_s`.
+
+        Raises StaysHome, as `check` may once the process has stopped.  It then runs its program.
+        """
         try:
             stop = await self._stop
             try:
                 if stop.arriving or stop.stopped_by:
                     raise StaysHome(NotPlaced.START_SIGNAL_PENDING())
                 check()
+                deadline_ns = time.monotonic_ns() + int(wait_s * 1e9)
                 if not make_wait(self._traced, deadline_ns):
                     raise StaysHome(NotPlaced.START_LATE())
+                return deadline_ns
             finally:
                 self._traced.detach(stop.arriving)
         except ProcessGone:

@@ -190,6 +190,7 @@ def _paused(registers: Registers, vdso: int, entry: int, deadline_ns: int) -> Re
     """The registers for a pause(2) in the vdso, which needs nothing in the process's memory."""
     paused = _cleared(registers, vdso + _vdso_call_offset())
     paused.rax, paused.r13 = _PAUSE, entry
+    paused.rdi = 1  # nobody may commit it: its state is unknown
     paused.r8 = paused.r14 = deadline_ns
     paused.r9 = paused.r15 = _MARK
     return paused

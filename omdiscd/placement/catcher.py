@@ -50,7 +50,8 @@ from omdiscd.placement.starts import ProgramAttempt, Starts
 # These four are not scaled: together they keep the promise that an exec goes on within a second.
 LINK_WAIT_S: Final = 0.35
 """For how long an exec may wait for a link that is being opened.  Home's processors are busy meanwhile."""
-COMMIT_S: Final = 0.6
+DELAY_S: Final = 0.95
+"""For that and the placer's commit together."""
 BEAT_S, KILLED_AFTER_S = 0.2, 0.8
 LOADS_VALID_S: Final = 3.0
 CROWDED_S: Final = 2.0
@@ -68,6 +69,7 @@ class _Delayed:
     path: str
     allowed: frozenset[int] | None
     order: CatchOrder | None
+    since: float
     until: float
 
 
@@ -203,7 +205,9 @@ class Catcher:
                 self._starts.stays(attempt, error.reason)
             return
         self._home.remove(caller.parent, pid)
-        delayed = _Delayed(event, caller, path, allowed, order, now + LINK_WAIT_S * (len(self._queue) < QUEUED_MAX))
+        delayed = _Delayed(
+            event, caller, path, allowed, order, now, now + LINK_WAIT_S * (len(self._queue) < QUEUED_MAX)
+        )
         if not self._decide(delayed, now):
             self._queue.append(delayed)
             asyncio.get_running_loop().call_at(delayed.until, self._retry)
@@ -247,13 +251,14 @@ class Catcher:
         self._tasks.create_task(self._hold(stopping, delayed, attempt))
 
     async def _hold(self, stopping: StoppingExec, delayed: _Delayed, attempt: ProgramAttempt) -> None:
+        waited_s = attempt.began - delayed.since
+
         def check() -> None:
             if not attempt.is_ordered:
                 attempt.program = check_after_exec(delayed.caller, delayed.path, self._wanted)
 
-        deadline_ns = time.monotonic_ns() + int(COMMIT_S * 1e9)
         try:
-            await stopping.make_wait(deadline_ns, check)
+            deadline_ns = await stopping.make_wait(DELAY_S - min(waited_s, LINK_WAIT_S), check)
         except StaysHome as error:
             self._starts.stays(attempt, error.reason)
         except NotWanted:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -22,13 +23,14 @@ _DECODER: Final = msgspec.msgpack.Decoder(FromPlacer)
 
 
 class PlacerEnd:
-    """One placer.  `is_late`: it has missed a deadline and said nothing since, so it gets no processes."""
+    """One placer.  `is_late`: it has said nothing from a catch until that deadline, so it gets no processes."""
 
     def __init__(self, path: Path, connection: socket.socket, placers: PlacerEnds) -> None:
         self.path = path
         self.owner: JobOwner | None = None
         self.nodes: frozenset[int] = frozenset()
         self.is_late = False
+        self.heard_at = 0.0
         self.channel: PacketChannel[FromPlacer] = PacketChannel(
             connection, _DECODER, lambda message: placers.heard(self, message), lambda: placers.lost(self)
         )
@@ -87,7 +89,7 @@ class PlacerEnds:
 
     def heard(self, placer: PlacerEnd, message: FromPlacer) -> None:
         """Handle a message."""
-        placer.is_late = False
+        placer.is_late, placer.heard_at = False, time.monotonic()
         if isinstance(message, OpenHosts):
             placer.owner, placer.nodes = message.owner, frozenset(message.nodes)
             self._by_owner[message.owner] = placer

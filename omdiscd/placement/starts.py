@@ -11,9 +11,10 @@ from typing import Any, Final, Literal
 
 from balancer.lifetimes import Executable, PlacedRun
 from balancer.slots import Slots
-from migrated.catch.messages import Caught, FromPlacer, OpenHosts, RanAway, RunsAtHome, WasPlaced
+from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, OpenHosts, RanAway, RunsAtHome, WasPlaced
 from migrated.catch.waiting import find_waiting, release_waiting
 from migrated.core.reasons.placing import NotPlaced
+from migrated.probe.status import state_of
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import CatchReport, StartEvent
 from omdiscd.placement.placers import PlacerEnd
@@ -87,11 +88,16 @@ class Starts:
 
     async def _expire(self, attempt: ProgramAttempt, caught: Caught) -> None:
         assert attempt.placer is not None
+        while _is_starved(attempt.pid) and time.monotonic_ns() < caught.deadline_ns + STARVED_NS:
+            await asyncio.sleep(_TRACED_POLL_S)
+            if not _is_starved(attempt.pid):
+                await asyncio.sleep(_TRACED_POLL_S)  # the placer is polling too
         attempt.placer.channel.receive()
+        attempt.placer.is_late = attempt.placer.heard_at < attempt.began
         while self._attempts.get(attempt.pid) is attempt and not attempt.is_committed:
-            attempt.placer.is_late = True
             if await _release(attempt.pid, caught.deadline_ns):
-                self.stays(attempt, NotPlaced.START_SLOW())
+                if self._attempts.get(attempt.pid) is attempt:
+                    self.stays(attempt, NotPlaced.START_SLOW())
                 return
             await asyncio.sleep(_TRACED_POLL_S)
 
@@ -125,7 +131,7 @@ class Starts:
             if message.cpu_s is not None:
                 home_cpu_s = (time.monotonic() - attempt.began) * attempt.share_at_home
                 self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", message.cpu_s, home_cpu_s))
-        else:
+        elif isinstance(message, RunsAtHome):
             self._came_home(attempt, message)
 
     def _committed(self, attempt: ProgramAttempt) -> None:
@@ -191,6 +197,11 @@ class Starts:
         report, self._report, self._is_report_due = self._report, CatchReport([], []), False
         if report.events or report.runs:
             self._send(report)
+
+
+def _is_starved(pid: int) -> bool:
+    """Whether a waiting process needs a processor in order to reach its pause(2)."""
+    return state_of(pid) == "R"
 
 
 async def _release(pid: int, deadline_ns: int) -> bool:

@@ -15,7 +15,7 @@ async def place(held: HeldProcess) -> None:
         held.describe()
         if "slow" in sys.argv:
             print("caught", flush=True)
-            await asyncio.sleep(0.7)
+            await asyncio.sleep(held.time_left_s + 0.3)
         await held.commit(lambda _info: None, lambda: None)
     except StaysHome as error:
         await held.release(error.reason)

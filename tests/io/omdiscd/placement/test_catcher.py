@@ -163,7 +163,7 @@ def test_an_exec_goes_on_at_home_if_a_helper_has_failed(rig: Rig, victim: str, s
 
 @pytest.mark.parametrize("signo", [signal.SIGSTOP, signal.SIGKILL])
 @pytest.mark.parametrize("victims", [["catcher"], ["placer"], ["catcher", "placer"]], ids="+".join)
-def test_a_waiting_process_runs_once_at_home_if_helpers_fail(rig: Rig, victims: list[str], signo: int) -> None:
+def test_a_waiting_process_runs_once_if_helpers_fail(rig: Rig, victims: list[str], signo: int) -> None:
     rig.link("slow")
     while not select.select([rig.placer.stdout, (job := rig.job()).stdout], [], [], 20)[0].count(rig.placer.stdout):
         rig.load(2)  # the catcher has lost the race
@@ -173,7 +173,7 @@ def test_a_waiting_process_runs_once_at_home_if_helpers_fail(rig: Rig, victims: 
     if len(victims) == 2:
         rig.catcher.wait(20)
         rig.start_catcher()  # as the daemon does
-    assert job.communicate(timeout=20)[0] == AT_HOME
+    assert job.communicate(timeout=20)[0] == (AT_HOME if "placer" in victims else PLACED)
     assert len(victims) == 2 or time.monotonic() - began < PROMISED_S + BUSY_MACHINE_S
 
 
