@@ -20,7 +20,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from bench.mfs_mounts import NOBODY
-from bench.speedup_workloads import download_source
+from bench.projects import source_of
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
 from migrated.mfs.server.export import Export
@@ -82,7 +82,7 @@ def main() -> None:
     parser.add_argument("--no-copies", action="store_true")
     parser.add_argument("options", nargs="*")
     arguments = parser.parse_args()
-    tarball = download_source(Path("build/speedup")).resolve()
+    tarball = source_of("lua5.4").resolve()
     with tempfile.TemporaryDirectory() as disk, contextlib.ExitStack() as stack:
         fs_syscalls.unshare(fs_syscalls.CLONE_NEWNS)
         fs_syscalls.mount("none", "/", None, fs_syscalls.MS_REC | fs_syscalls.MS_PRIVATE)
