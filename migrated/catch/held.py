@@ -20,7 +20,7 @@ from typing import Final
 from migrated.catch import waiting
 from migrated.catch.describe import check_processor_use, describe
 from migrated.catch.description import ProgramStart
-from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, RanAway, Releasing, RunsAtHome, WasPlaced
+from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, RanAway, RunsAtHome, WasPlaced
 from migrated.catch.tracing import PtraceStop, Traced
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
@@ -56,8 +56,8 @@ class HeldProcess:
 
     @property
     def time_left_s(self) -> float:
-        """The time until the catcher may release it."""
-        return max(0.0, (self._caught.deadline_ns - time.monotonic_ns()) / 1e9)
+        """For how long the placer may still wait for the host."""
+        return max(0.0, (self._caught.deadline_ns + self._caught.extra_ns - time.monotonic_ns()) / 1e9)
 
     def describe(self) -> ProgramStart:
         """What the host needs to start the program.  Raises StaysHome."""
@@ -82,7 +82,8 @@ class HeldProcess:
             self._traced = traced
             traced.on_stop = self._stopped
             # The catcher releases nothing before the deadline.
-            if not self.time_left_s and waiting.wait_state(self.pid) != (self._caught.deadline_ns, False, False):
+            is_overdue = time.monotonic_ns() > self._caught.deadline_ns
+            if is_overdue and waiting.wait_state(self.pid) != (self._caught.deadline_ns, False, False):
                 raise StaysHome(NotPlaced.START_SLOW())
             if self._blocked:  # the body may unblock them
                 self._must_unblock = True
@@ -101,7 +102,7 @@ class HeldProcess:
 
     async def _check_own_state(self) -> None:
         pause_s = _FIRST_POLL_S
-        while time.monotonic_ns() < self._caught.deadline_ns + STARVED_NS:
+        while time.monotonic_ns() < self._caught.deadline_ns + self._caught.extra_ns + STARVED_NS:
             if (state := waiting.wait_state(self.pid)) is None:
                 signal.pidfd_send_signal(self.pidfd, 0)
                 await asyncio.sleep(pause_s)  # it has not had a processor yet, or has been released
@@ -144,7 +145,6 @@ class HeldProcess:
 
     async def release(self, reason: Reason) -> None:
         """Run the program at home.  After `commit`, only if the host has said that it never started it."""
-        self._report(Releasing(self.pid))
         try:
             if self._traced is not None:
                 await self._put_back(self._traced)

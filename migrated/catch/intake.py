@@ -12,7 +12,17 @@ import msgspec
 
 from migrated.catch.description import JobOwner
 from migrated.catch.held import HeldProcess
-from migrated.catch.messages import Caught, FromPlacer, OpenHosts, RanAway, RunsAtHome, WasPlaced, placer_socket
+from migrated.catch.messages import (
+    BEAT_S,
+    Caught,
+    FromPlacer,
+    OpenHosts,
+    RanAway,
+    RunsAtHome,
+    StillStarting,
+    WasPlaced,
+    placer_socket,
+)
 from migrated.catch.packets import PacketChannel
 from migrated.catch.tracing import Traced
 
@@ -28,6 +38,7 @@ class Intake:
         self._held: dict[int, int] = {}
         self._placed: dict[int, int] = {}
         self._catcher: PacketChannel[Caught] | None = None
+        self._is_beating = False
         self._path = placer_socket(run_dir, owner)
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
         self._path.unlink(missing_ok=True)
@@ -66,7 +77,19 @@ class Intake:
         except OSError:  # if it still lives, the catcher releases it
             return
         self._held[caught.pid] = caught.node
+        if not self._is_beating:
+            self._beat_later()
         self._on_caught(held)
+
+    def _beat_later(self) -> None:
+        self._is_beating = True
+        asyncio.get_running_loop().call_later(BEAT_S, self._beat)
+
+    def _beat(self) -> None:
+        self._is_beating = False
+        if self._held:
+            self._report(StillStarting())
+            self._beat_later()
 
     def _report(self, outcome: FromPlacer) -> None:
         if isinstance(outcome, WasPlaced):

@@ -13,8 +13,9 @@ import msgspec
 
 from migrated.catch.description import JobOwner
 
+BEAT_S: Final = 0.2
 STARVED_NS: Final = 3_000_000_000
-"""How far the deadline moves for a process that is not yet in its pause(2).  Its program would not have run either."""
+"""How much longer a process may take to reach its pause(2).  Without a processor its program would not run either."""
 
 
 def placer_socket(run_dir: Path, owner: JobOwner) -> Path:
@@ -25,9 +26,10 @@ def placer_socket(run_dir: Path, owner: JobOwner) -> Path:
 class Caught(msgspec.Struct, tag="Caught"):
     """To the placer: this process waits before its first instruction; start its program on `node`.
 
-    `deadline_ns`: on CLOCK_MONOTONIC; after it the catcher releases the process unless the placer has committed.  It
+    `deadline_ns`: on CLOCK_MONOTONIC; after it the catcher may release the process unless the placer has committed.  It
     also tells this wait from any other of that PID.  `is_ordered`: its user has asked for that node.
-    `has_same_processor`: a compiler would detect the same processor there.
+    `has_same_processor`: a compiler would detect the same processor there.  `extra_ns`: for how long after the
+    deadline the catcher waits for a placer that is not silent.
     """
 
     pid: int
@@ -35,6 +37,7 @@ class Caught(msgspec.Struct, tag="Caught"):
     deadline_ns: int
     is_ordered: bool = False
     has_same_processor: bool = False
+    extra_ns: int = 0
 
 
 class OpenHosts(msgspec.Struct, tag="OpenHosts"):
@@ -54,10 +57,8 @@ class WasPlaced(msgspec.Struct, tag="WasPlaced"):
     pid: int
 
 
-class Releasing(msgspec.Struct, tag="Releasing"):
-    """From the placer: RunsAtHome follows as soon as the process has had a processor, which can take long."""
-
-    pid: int
+class StillStarting(msgspec.Struct, tag="StillStarting"):
+    """From the placer, every BEAT_S while it has a process that it has neither committed nor released."""
 
 
 class RunsAtHome(msgspec.Struct, tag="RunsAtHome"):
@@ -75,4 +76,4 @@ class RanAway(msgspec.Struct, tag="RanAway"):
     cpu_s: float | None
 
 
-FromPlacer = OpenHosts | WasPlaced | Releasing | RunsAtHome | RanAway
+FromPlacer = OpenHosts | WasPlaced | StillStarting | RunsAtHome | RanAway

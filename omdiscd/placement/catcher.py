@@ -21,7 +21,7 @@ from balancer.lifetimes import Executable
 from balancer.slots import Slots
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
 from migrated.catch.kill_timer import KillTimer
-from migrated.catch.messages import Caught, FromPlacer
+from migrated.catch.messages import BEAT_S, Caught, FromPlacer
 from migrated.catch.packets import PacketChannel
 from migrated.catch.stop_at_exec import StoppingExec
 from migrated.catch.tracing import Traced
@@ -47,12 +47,14 @@ from omdiscd.placement.messages import (
 from omdiscd.placement.placers import PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
 
-# These four are not scaled: together they keep the promise that an exec goes on within a second.
+# These are not scaled: together they keep the promise that an exec goes on within a second.  Only a node with a part of
+# a processor waits longer, in proportion, and only for a daemon or placer that is not silent.
 LINK_WAIT_S: Final = 0.35
 """For how long an exec may wait for a link that is being opened.  Home's processors are busy meanwhile."""
 DELAY_S: Final = 0.95
 """For that and the placer's commit together."""
-BEAT_S, KILLED_AFTER_S = 0.2, 0.8
+KILLED_AFTER_S: Final = 0.8
+SLOWEST_CPUS: Final = 0.1
 LOADS_VALID_S: Final = 3.0
 CROWDED_S: Final = 2.0
 """For how long execs are still delayed after home was last crowded."""
@@ -89,7 +91,7 @@ class Catcher:
         self._loads: CatchLoads | None = None
         self._orders: dict[int, tuple[CatchOrder, float]] = {}
         self._queue: list[_Delayed] = []
-        self._crowded_until = 0.0
+        self._crowded_until = self._told_at = 0.0
         self._marks: tuple[list[ProgramFile], list[ProgramFile]] = [], []
         self._paths: dict[tuple[int, int], str] = {}
         self._delays = asyncio.Event()
@@ -121,7 +123,7 @@ class Catcher:
         self._delays.set()
 
     def _told(self, message: ToCatcher) -> None:
-        now = time.monotonic()
+        now = self._told_at = time.monotonic()
         match message:
             case CatchPrograms():
                 self._wanted = message

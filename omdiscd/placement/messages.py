@@ -57,6 +57,10 @@ class LinkOutcome(msgspec.Struct, tag=True):
     is_open: bool
 
 
+class StillOpening(msgspec.Struct, tag=True):
+    """From the daemon, repeatedly until its LinkOutcome."""
+
+
 class LinkWanted(msgspec.Struct, tag=True):
     """From the catcher: start the owner's placer if necessary, and have it link to `node`."""
 
@@ -89,5 +93,5 @@ class CatchReport(msgspec.Struct, tag=True):
     runs: list[PlacedRun] = []
 
 
-ToCatcher = CatchPrograms | CatchLoads | CatchRules | CatchOrder | LinkOutcome
+ToCatcher = CatchPrograms | CatchLoads | CatchRules | CatchOrder | LinkOutcome | StillOpening
 FromCatcher = LinkWanted | OrderTaken | CatchReport

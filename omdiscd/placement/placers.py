@@ -19,11 +19,13 @@ from omdiscd.placement.messages import LinkOutcome, LinkWanted
 OPENING_MAX: Final = 4
 """The links of one owner that are opened at a time.  A job that needs one link is usually followed by more."""
 LINK_REST_S: Final = 30.0
+SILENT_S: Final = 0.8
+"""A placer or daemon that an exec waits for speaks every BEAT_S.  After this silence it counts as hung."""
 _DECODER: Final = msgspec.msgpack.Decoder(FromPlacer)
 
 
 class PlacerEnd:
-    """One placer.  `is_late`: it has said nothing from a catch until that deadline, so it gets no processes."""
+    """One placer.  `is_late`: it was silent after a deadline, and gets no process until it speaks again."""
 
     def __init__(self, path: Path, connection: socket.socket, placers: PlacerEnds) -> None:
         self.path = path
@@ -34,6 +36,11 @@ class PlacerEnd:
         self.channel: PacketChannel[FromPlacer] = PacketChannel(
             connection, _DECODER, lambda message: placers.heard(self, message), lambda: placers.lost(self)
         )
+
+    def is_silent(self) -> bool:
+        """Whether it has said nothing for SILENT_S."""
+        self.channel.receive()
+        return time.monotonic() - self.heard_at > SILENT_S
 
 
 class PlacerEnds:

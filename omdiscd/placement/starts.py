@@ -11,10 +11,18 @@ from typing import Any, Final, Literal
 
 from balancer.lifetimes import Executable, PlacedRun
 from balancer.slots import Slots
-from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, OpenHosts, RanAway, RunsAtHome, WasPlaced
+from migrated.catch.messages import (
+    STARVED_NS,
+    Caught,
+    FromPlacer,
+    OpenHosts,
+    RanAway,
+    RunsAtHome,
+    StillStarting,
+    WasPlaced,
+)
 from migrated.catch.waiting import find_waiting, release_waiting
 from migrated.core.reasons.placing import NotPlaced
-from migrated.probe.status import state_of
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import CatchReport, StartEvent
 from omdiscd.placement.placers import PlacerEnd
@@ -25,7 +33,7 @@ log = logging.getLogger(__name__)
 COUNTED_S: Final = 10.0
 """For how long a placed job counts as load on its host.  After that the gossip knows better: the job may sleep."""
 _REPORT_S, _REPORT_ENTRIES = 0.25, 64
-_TRACED_POLL_S: Final = 0.1
+_POLL_S: Final = 0.1
 _OF_THE_HOST: Final = frozenset({NotPlaced.START_HOST_FULL.code, NotPlaced.START_HOST_FAILED.code})
 _OF_THE_MOMENT: Final = _OF_THE_HOST | {
     why.code for why in (NotPlaced.START_LATE, NotPlaced.START_SLOW, NotPlaced.START_ENDED, NotPlaced.START_NO_LINK)
@@ -80,7 +88,7 @@ class Starts:
         attempt.share_at_home = self._slots.share_at_home
 
     def pass_on(self, attempt: ProgramAttempt, caught: Caught) -> None:
-        """Tell the placer of the waiting process, and release it at its deadline unless the placer has answered."""
+        """Tell the placer of the waiting process, and release it after its deadline if the placer is silent."""
         assert attempt.placer is not None
         attempt.placer.channel.send(caught)
         loop = asyncio.get_running_loop()
@@ -88,18 +96,19 @@ class Starts:
 
     async def _expire(self, attempt: ProgramAttempt, caught: Caught) -> None:
         assert attempt.placer is not None
-        while _is_starved(attempt.pid) and time.monotonic_ns() < caught.deadline_ns + STARVED_NS:
-            await asyncio.sleep(_TRACED_POLL_S)
-            if not _is_starved(attempt.pid):
-                await asyncio.sleep(_TRACED_POLL_S)  # the placer is polling too
-        attempt.placer.channel.receive()
-        attempt.placer.is_late = attempt.placer.heard_at < attempt.began
-        while self._attempts.get(attempt.pid) is attempt and not attempt.is_committed:
+        placer, last_ns = attempt.placer, caught.deadline_ns + caught.extra_ns + STARVED_NS
+        while self._is_waiting(attempt) and not placer.is_silent() and time.monotonic_ns() < last_ns:
+            await asyncio.sleep(_POLL_S)
+        placer.is_late = placer.is_silent()
+        while self._is_waiting(attempt):
             if await _release(attempt.pid, caught.deadline_ns):
-                if self._attempts.get(attempt.pid) is attempt:
+                if self._is_waiting(attempt):
                     self.stays(attempt, NotPlaced.START_SLOW())
                 return
-            await asyncio.sleep(_TRACED_POLL_S)
+            await asyncio.sleep(_POLL_S)
+
+    def _is_waiting(self, attempt: ProgramAttempt) -> bool:
+        return self._attempts.get(attempt.pid) is attempt and not attempt.is_committed
 
     def release_leftovers(self) -> None:
         """Release the processes that an earlier catcher has left waiting."""
@@ -122,7 +131,7 @@ class Starts:
         """Handle a placer's message; None means that it is gone, and with it its deputies."""
         if message is None or isinstance(message, OpenHosts):
             self._reconcile(placer, message.jobs if message else {})
-        elif (attempt := self._attempts.get(message.pid)) is None:
+        elif isinstance(message, StillStarting) or (attempt := self._attempts.get(message.pid)) is None:
             return
         elif isinstance(message, WasPlaced):
             self._committed(attempt)
@@ -131,7 +140,7 @@ class Starts:
             if message.cpu_s is not None:
                 home_cpu_s = (time.monotonic() - attempt.began) * attempt.share_at_home
                 self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", message.cpu_s, home_cpu_s))
-        elif isinstance(message, RunsAtHome):
+        else:
             self._came_home(attempt, message)
 
     def _committed(self, attempt: ProgramAttempt) -> None:
@@ -197,11 +206,6 @@ class Starts:
         report, self._report, self._is_report_due = self._report, CatchReport([], []), False
         if report.events or report.runs:
             self._send(report)
-
-
-def _is_starved(pid: int) -> bool:
-    """Whether a waiting process needs a processor in order to reach its pause(2)."""
-    return state_of(pid) == "R"
 
 
 async def _release(pid: int, deadline_ns: int) -> bool:
