@@ -10,17 +10,19 @@ _exit then crashes.
 from __future__ import annotations
 
 import dataclasses
+import os
 from collections.abc import Mapping
 from typing import Final
 
 from migrated.core import syscall_filter
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import SCRATCH_MARK, ByArgument, Recall, Rule
-from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, STATS_OPTION, TABLE, entry_for
+from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, RECALL, STATS_OPTION, TABLE, entry_for
 
 _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER, _TIOCSCTTY = 0x21, 1, 36, 0x540E
 _F_SETLK, _F_SETLKW = 6, 7
+_O_NEW: Final = os.O_CREAT | os.O_EXCL
 
 
 def _recall(action: str) -> Recall:
@@ -34,6 +36,16 @@ def _except(name: str, cases: Mapping[tuple[int, ...], Rule]) -> Rule:
     return dataclasses.replace(rule, cases={**cases, **rule.cases})
 
 
+def _open(flags: int) -> Rule:
+    """Intercept every open that could succeed on a FIFO of home.  `flags`: the number of that argument.
+
+    A blocking open for reading needs no interception.  It finds no writer on the host, and waits for its recall.
+    """
+    unless_read = ByArgument(flags, {(os.O_RDONLY,): AT_HOME}, EMULATED, mask=os.O_ACCMODE | os.O_NONBLOCK)
+    unless_new = ByArgument(flags, {(_O_NEW,): AT_HOME}, unless_read, mask=_O_NEW)
+    return ByArgument(flags, {(0,): unless_new}, AT_HOME, mask=os.O_DIRECTORY | os.O_PATH)
+
+
 _LOCK: Final = _recall("lock a file")
 """The file server knows a lock's holder by its PID in the standing jail, so it could not hand the lock over."""
 _SYSTEM_V: Final = _recall("create or look up a System V object")
@@ -41,6 +53,10 @@ _SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _recall("crea
 _SERVER: Final = _recall("give a socket a name")
 _SOCKET: Final = ByArgument(0, {(_AF_UNIX,): ANYWHERE}, _recall("use the network"))
 _CHANGED: Final[dict[str, Rule]] = {
+    "open": _open(1),
+    "openat": _open(2),
+    "creat": RECALL,  # these two are rare, and can open a FIFO too
+    "openat2": RECALL,
     "mmap": ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, _RULES["mmap"], mask=_MAP_SHARED_ANONYMOUS),
     "memfd_create": _recall("create a memfd"),
     "shmget": _SYSTEM_V,

@@ -8,8 +8,9 @@
  */
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, EINTR = 4 };
 enum { OPEN = 2, POLL = 7, SENDMSG = 46, FCNTL = 72, OPENAT = 257 };
-enum { O_NONBLOCK = 04000, F_GETFL = 3, F_SETLKW = 7, F_OFD_SETLKW = 38, MSG_DONTWAIT = 0x40, POLLOUT = 4 };
-enum { TYPE = 0170000, DIRECTORY = 0040000 };
+enum { O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, AT_FDCWD = -100 };
+enum { F_GETFL = 3, F_SETLKW = 7, F_OFD_SETLKW = 38, MSG_DONTWAIT = 0x40, POLLOUT = 4 };
+enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define PASS_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
@@ -17,7 +18,7 @@ typedef unsigned long word;
 struct row { word device, inode, home_device, home_inode; };
 struct table { word generation, served, asks, count; struct row rows[]; };
 struct registers { long rax, rdi, rsi, rdx, r10, r8, r9; };
-struct stat { word device, inode, links; unsigned mode, owners[3]; word sizes[4]; long atime; };
+struct stat { word device, inode, links; unsigned mode, owners[3]; word sizes[4]; long atime, rest[8]; };
 struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[8]; unsigned major, minor; };
 
 #pragma GCC visibility push(hidden)
@@ -78,11 +79,24 @@ __attribute__((used)) static long status_as_at_home(const struct registers *aske
     return result;
 }
 
+/* On a host, an open for writing can block only at a FIFO: a jail has no device that makes it wait. */
+static int opens_promptly(long directory, long path, long flags) {
+    if (flags & O_NONBLOCK) return 1;
+    if (!table.count || !(flags & (O_WRONLY | O_RDWR))) return 0;
+    struct stat status;
+    status.mode = 0;
+    struct registers asked = {.rax = NEWFSTATAT, .rdi = directory, .rsi = path, .rdx = (long)&status};
+    while (call(&asked, PASS_MARK) == -EINTR) continue;
+    return flags & O_RDWR || (status.mode & TYPE) != FIFO;
+}
+
 /* A call that may block has failed with EINTR. Returns its number if it would not have blocked, and else -EINTR. */
 __attribute__((used)) static long repeat_unless_blocked(const struct registers *asked) {
     int is_prompt;
-    if (asked->rax == OPEN || asked->rax == OPENAT) {
-        is_prompt = (asked->rax == OPEN ? asked->rsi : asked->rdx) & O_NONBLOCK;
+    if (asked->rax == OPEN) {
+        is_prompt = opens_promptly(AT_FDCWD, asked->rdi, asked->rsi);
+    } else if (asked->rax == OPENAT) {
+        is_prompt = opens_promptly(asked->rdi, asked->rsi, asked->rdx);
     } else if (asked->rax == FCNTL) {
         is_prompt = (int)asked->rsi != F_SETLKW && (int)asked->rsi != F_OFD_SETLKW;
     } else {

@@ -120,17 +120,23 @@ def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -
     Only read-only and write-only opens count: blocking ones if `is_waiting`, otherwise non-blocking ones. Raises
     OSError, ValueError.
     """
-    directory, address, flags = words[:3] if call == OPENAT else (AT_FDCWD, *words[:2])
-    access = flags & (os.O_ACCMODE | os.O_NONBLOCK)
+    flags = words[2 if call == OPENAT else 1]
     if bool(flags & os.O_NONBLOCK) == is_waiting or flags & os.O_ACCMODE not in (os.O_RDONLY, os.O_WRONLY):
         return None
+    return any_opening_in(pid, call, words)
+
+
+def any_opening_in(pid: int, call: int, words: Sequence[int]) -> FifoOpening | None:
+    """Like `opening_in`, whatever the flags are."""
+    directory, address, flags = words[:3] if call == OPENAT else (AT_FDCWD, *words[:2])
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         memory.seek(address)
         path = os.fsdecode(memory.read(_PATH_BYTES).partition(b"\0")[0])
-    device = stat_cached(f"/proc/{pid}/root").st_dev
     fd = open_as_seen_by(pid, ctypes.c_int(directory & 0xFFFFFFFF).value, path)
-    status = os.fstat(fd)
-    if stat.S_ISFIFO(status.st_mode) and status.st_dev == device:
-        return FifoOpening(os.readlink(f"/proc/self/fd/{fd}"), status.st_ino, access, fd)
-    os.close(fd)
-    return None
+    try:
+        status = stat_cached(link := f"/proc/self/fd/{fd}")
+        if stat.S_ISFIFO(status.st_mode) and status.st_dev == stat_cached(f"/proc/{pid}/root").st_dev:
+            return FifoOpening(os.readlink(link), status.st_ino, flags & (os.O_ACCMODE | os.O_NONBLOCK), os.dup(fd))
+        return None
+    finally:
+        os.close(fd)

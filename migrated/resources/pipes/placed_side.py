@@ -1,6 +1,7 @@
 """Pipes of a placed process.  Inherited ones are relayed as for any guest, but opening a FIFO causes a recall.
 
-All jobs of a standing jail share its mount, and so would share the host's pipe behind a FIFO of home.
+All jobs of a standing jail share its mount, and so would share the host's pipe behind a FIFO of home.  The
+filter intercepts each open that could succeed on that pipe.  A reader that blocks in open(2) is found by polling.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.interface.guest_side import Arrival, Guest
-from migrated.resources.pipes.fifo_open_waiters import opening_in
+from migrated.resources.pipes.fifo_open_waiters import any_opening_in
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.messages import FifoWaitEnded, FifoWanted
 from migrated.wire.messages import Message
@@ -61,7 +62,7 @@ class PlacedPipes(GuestPipes, PendingSyscalls):
 def _fifo_of(call: InterceptedCall) -> str | None:
     """The path of the FIFO of home that the call opens, if any.  Blocks."""
     try:
-        opening = opening_in(call.tid, call.number, call.words, is_waiting=False)
+        opening = any_opening_in(call.tid, call.number, call.words)
     except (OSError, ValueError, OverflowError):
         return None  # the kernel reports the error
     if opening is None:

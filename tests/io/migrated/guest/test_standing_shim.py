@@ -256,12 +256,21 @@ async def test_only_a_socket_that_exists_at_home_causes_a_recall(home: Home) -> 
     assert job.output.endswith(b"1 ")
 
 
-@pytest.mark.parametrize("command", ["cat fifo", "dd if=/dev/null of=fifo oflag=nonblock conv=nocreat"])
-async def test_opening_a_fifo_causes_a_recall(home: Home, command: str) -> None:
+async def test_opening_a_fifo_causes_a_recall(home: Home) -> None:
     os.mkfifo(fifo := home.directory / "fifo")
     fifo.chmod(0o666)
-    job = await home.shell(f"exec {command}")
-    assert (await job.expect(RecallWanted)).name == f"use the FIFO {fifo}"
+    accesses = (os.O_RDONLY, os.O_WRONLY, os.O_RDWR, os.O_WRONLY | os.O_CREAT)
+    opens = [f"sysopen(F, 'fifo', {access | more})" for access in accesses for more in (0, os.O_NONBLOCK)]
+    # Each job would end at once.  The two blocking opens would meet each other on the host.
+    for job in [await home.start("/usr/bin/perl", "-e", one).go() for one in opens]:
+        assert (await job.expect(RecallWanted)).name == f"use the FIFO {fifo}"
+
+
+async def test_signals_do_not_interrupt_an_intercepted_open(home: Home) -> None:
+    script = """$SIG{ALRM} = sub {}; my $often = pack("q4", 0, 200, 0, 200); syscall(38, 0, $often, 0);
+        for (1 .. 100) { open(F, $_, "/dev/null") or die $! for ">", "+<" } alarm 0"""
+    job = await home.start("/usr/bin/perl", "-e", script).go()
+    assert (await job.expect(BodyEnded)).status == 0, job.output
 
 
 async def test_without_a_lease_jobs_are_frozen_and_none_starts(home: Home) -> None:

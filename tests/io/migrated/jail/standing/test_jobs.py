@@ -312,7 +312,8 @@ def test_a_compiler_is_not_recalled(standing: Standing) -> None:
     (standing.directory / "a.c").write_text('#include <stdio.h>\nint main(void) { puts("built"); }\n')
     job = standing.shell("gcc -O2 -c a.c && gcc a.o && ./a.out && kill -0 $$")
     assert job.output() == "built\n"
-    assert [placed_entry_for(call.number)[0] for call in job.calls] == []
+    assert {placed_entry_for(call.number)[0] for call in job.calls} == {"openat"}  # of files that might be FIFOs
+    assert len(job.calls) < 10
 
 
 def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
