@@ -44,7 +44,7 @@ from omdiscd.placement.messages import (
     OrderTaken,
     ToCatcher,
 )
-from omdiscd.placement.placers import PlacerEnd, PlacerEnds
+from omdiscd.placement.placers import SILENT_S, PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
 
 # These are not scaled: together they keep the promise that an exec goes on within a second.  Only a node with a part of
@@ -107,7 +107,7 @@ class Catcher:
             while self._marks[1] or self._queue or self._starts.is_any_waiting:
                 self._kill_timer.set(KILLED_AFTER_S)
                 await asyncio.sleep(BEAT_S)
-                self._retry_soon()  # a job at home may have ended
+                self._retry_soon()  # a job at home may have ended, or the daemon fallen silent
                 self._mark()
             self._delays.clear()
             self._read_events()  # those from before the marks were changed
@@ -146,6 +146,10 @@ class Catcher:
     def _placer_said(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
         self._starts.heard(placer, message)
         self._retry_soon()
+
+    @property
+    def _slowness(self) -> float:
+        return 1 / min(1.0, max(SLOWEST_CPUS, self._slots.home.cpus))
 
     def _may_place(self, now: float) -> bool:
         return self._loads is not None and bool(self._loads.hosts) and now < self._loads.at + LOADS_VALID_S
@@ -207,9 +211,8 @@ class Catcher:
                 self._starts.stays(attempt, error.reason)
             return
         self._home.remove(caller.parent, pid)
-        delayed = _Delayed(
-            event, caller, path, allowed, order, now, now + LINK_WAIT_S * (len(self._queue) < QUEUED_MAX)
-        )
+        wait_s = LINK_WAIT_S * self._slowness if len(self._queue) < QUEUED_MAX else 0.0
+        delayed = _Delayed(event, caller, path, allowed, order, now, now + wait_s)
         if not self._decide(delayed, now):
             self._queue.append(delayed)
             asyncio.get_running_loop().call_at(delayed.until, self._retry)
@@ -233,7 +236,8 @@ class Catcher:
         node = next((node for node in better if placer is not None and node in placer.nodes), 0)
         if better and node != better[0] and not (node and self._slots.has_room_on(node)):
             closed = better[: better.index(node)] if node else better
-            if self._placers.open_some(owner, closed, now) and now < delayed.until - _TIMER_SLACK_S:
+            until = min(delayed.until, max(delayed.since + LINK_WAIT_S, self._told_at + SILENT_S))
+            if self._placers.open_some(owner, closed, now) and now < until - _TIMER_SLACK_S:
                 return False
         attempt = ProgramAttempt(delayed.caller.pid, node, owner.uid, Executable(delayed.path), placer, bool(order))
         if node:
@@ -267,4 +271,6 @@ class Catcher:
             self._starts.stays(attempt, None)
         else:
             is_alike = self._loads is not None and attempt.node in self._loads.alike
-            self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, deadline_ns, attempt.is_ordered, is_alike))
+            extra_ns = int(DELAY_S * (self._slowness - 1) * 1e9)
+            caught = Caught(attempt.pid, attempt.node, deadline_ns, attempt.is_ordered, is_alike, extra_ns)
+            self._starts.pass_on(attempt, caught)

@@ -18,6 +18,7 @@ from balancer.slots import NodeSize
 from balancer.speed import relative_speed
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile, markable
+from migrated.catch.messages import BEAT_S
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.balancing.programs import selection_of
 from omdiscd.cluster.node import MemberView, ThisNode
@@ -39,6 +40,7 @@ from omdiscd.placement.messages import (
     LinkOutcome,
     LinkWanted,
     OrderTaken,
+    StillOpening,
 )
 from omdiscd.placement.ordered_starts import OrderedStarts
 from omdiscd.placement.processor_model import processor_model
@@ -89,6 +91,8 @@ class PlacementService:
         self._sampled_at = 0.0
         self._told: dict[type, CatchPrograms | CatchRules] = {}
         self._has_too_many_rules = False
+        self._opening = 0
+        self._next_beat: asyncio.TimerHandle | None = None
         balancing.on_sample(self._sampled)
         balancing.tell_of_starts(self._explain, self._history.plain)
         self._admin.on_change(lambda _settings: self._tell())
@@ -209,19 +213,34 @@ class PlacementService:
         self._tasks.create_task(work)
 
     async def _open_link(self, owner: JobOwner, node: int) -> bool:
-        is_open = False
+        self._opening += 1
+        if self._opening == 1:
+            self._beat()
+        try:
+            is_open = await self._try_link(owner, node)
+        finally:
+            self._opening -= 1
+            if not self._opening and self._next_beat is not None:
+                self._next_beat.cancel()
+        self._catcher.send(LinkOutcome(owner, node, is_open))
+        return is_open
+
+    def _beat(self) -> None:
+        self._catcher.send(StillOpening())
+        self._next_beat = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
+
+    async def _try_link(self, owner: JobOwner, node: int) -> bool:
         for _attempt in range(2):
             try:
                 async with asyncio.timeout(OPEN_S):
                     await self._migration.open_standing(owner, node)
-                is_open = True
+                return True
             except (MosixError, OSError) as error:
                 if isinstance(error, MosixError) and error.code == "shim-lost":
                     continue  # an idle placer was just exiting
                 log.info("placement.no_link", extra={"uid": owner.uid, "node": node, "why": str(error) or "timeout"})
             break
-        self._catcher.send(LinkOutcome(owner, node, is_open))
-        return is_open
+        return False
 
     async def _order(self, pid: int, node: int, program: str) -> asyncio.Future[bool] | None:
         self._tell()

@@ -186,7 +186,7 @@ def test_what_a_new_process_would_lack_keeps_it_at_home(shell: Path, as_user: st
                 await catch.commit()
             await catch.held.release(refusal.value.reason)
             assert [await catch.line(), await catch.line()] == ["ran", "status 0"]
-            assert catch.reports[1:] == [RunsAtHome(catch.held.pid, refusal.value.reason.to_wire())]
+            assert catch.reports == [RunsAtHome(catch.held.pid, refusal.value.reason.to_wire())]
 
     asyncio.run(check())
 

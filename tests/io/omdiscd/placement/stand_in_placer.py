@@ -1,4 +1,4 @@
-"""A placer without hosts: each job ends at once with status 40 + its node.  With "slow" it never answers in time."""
+"""A placer without hosts: each job ends at once with status 40 + its node.  With "slow" it commits late."""
 
 import asyncio
 import sys
@@ -15,7 +15,7 @@ async def place(held: HeldProcess) -> None:
         held.describe()
         if "slow" in sys.argv:
             print("caught", flush=True)
-            await asyncio.sleep(held.time_left_s + 0.3)
+            await asyncio.sleep(1.2)
         await held.commit(lambda _info: None, lambda: None)
     except StaysHome as error:
         await held.release(error.reason)

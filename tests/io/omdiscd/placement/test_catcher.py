@@ -37,7 +37,7 @@ OWNER = JobOwner(1000, 1000)
 JOB = "echo ran"
 AT_HOME, PLACED = "ran\n0\n", "42\n"
 PROMISED_S = 1.0
-BUSY_MACHINE_S = 1.0
+BUSY_MACHINE_S = 2.0
 
 
 class Rig:
@@ -175,6 +175,11 @@ def test_a_waiting_process_runs_once_if_helpers_fail(rig: Rig, victims: list[str
         rig.start_catcher()  # as the daemon does
     assert job.communicate(timeout=20)[0] == (AT_HOME if "placer" in victims else PLACED)
     assert len(victims) == 2 or time.monotonic() - began < PROMISED_S + BUSY_MACHINE_S
+
+
+def test_a_placer_that_is_slow_but_not_silent_keeps_its_process(rig: Rig) -> None:
+    rig.link("slow")
+    assert rig.placed() == PLACED
 
 
 def test_without_its_daemon_the_catcher_ends(rig: Rig) -> None:
