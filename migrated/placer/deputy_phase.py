@@ -73,6 +73,7 @@ class DeputyPhase:
         with contextlib.suppress(OSError):  # if the placer then dies, the deputy stays until it is killed
             home.journal.write(home.record)
         await held.detach()
+        await home.at("placer-detached")
         become_deputies(home, NoFreezer(home.pid))
         home.remote_children.exist = True
         home.record.state = State.COMMITTED
@@ -108,6 +109,8 @@ class DeputyPhase:
     def close(self) -> None:
         """Release what a new shim for this process would need."""
         home = self._home
+        if home.lock.fd < 0:
+            return  # they are another shim's
         with contextlib.suppress(OSError):
             home.journal.remove(home.pid)
         clear_directory(home.work_dir / "images")

@@ -1,7 +1,10 @@
 """Supervises a placed job while its held process is enough to stand for it, which for most jobs is until they end.
 
 It passes on signals, serves the relays, and ends the held process as the body has ended.  For anything else it returns
-with Outcome.NEEDS_DEPUTY, and leaves the events to the ordinary Supervisor.
+with HeldOutcome.NEEDS_DEPUTY, and leaves the events to the ordinary Supervisor.
+
+A held process can still be released if the program never ran.  The usual deputy cannot, and input that was read at home
+cannot be put back.  So both wait until the program is known to run.
 """
 
 from __future__ import annotations
@@ -20,28 +23,29 @@ from migrated.home.kind_contexts import KindContexts
 from migrated.home.state import HostSession, SupervisedEvent
 from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
+from migrated.placer.spare_deputies import SpareDeputies
 from migrated.placer.start import reason_of
-from migrated.relay.ends import hung_up
+from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
-from migrated.wire.messages import BodyEnded, Failed, Finish, Message, Orphaned, Signal
+from migrated.wire.messages import BodyEnded, Failed, Finish, Message, Orphaned, Signal, UsageReport
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
-_CLOSED_S: Final = 0.1
+_CLOSED_S: Final = 0.5
 """A body that closes a pipe is usually exiting.  If it still runs after this time, the deputy must close its copy."""
-_INPUT_DELAY_S: Final = 0.05
-"""Input that is read at home cannot be put back.  So it is left there until a failed execve would be known."""
+_EXEC_S: Final = 0.05
+"""How long after the host has got Go it would have reported a failed execve."""
 _LONG_CPU_S, _LONG_S = 1.0, 10.0
-"""A job that has used this much, or is this old, gets the usual deputy and with it a proxy child."""
+"""A job that has used this much, or is this old, gets the usual deputy even if there is none to spare."""
 _LAST_OUTPUT_S: Final = scaled(2.0)
 _SIGINFO: Final = struct.Struct("=i4xi4xiI")  # number, code, sender's PID and UID
 _SI_KERNEL: Final = 0x80
 _JOB_CONTROL: Final = frozenset({signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCONT})
 
 
-class Outcome(enum.Enum):
+class HeldOutcome(enum.Enum):
     """How the held phase has ended."""
 
     OVER = enum.auto()
@@ -56,6 +60,8 @@ class JobDispatcher(HomeDispatcher):
         super().__init__(home, session)
         self._placement = home.placement
         self.never_ran: Failed | None = None
+        self.has_run = False
+        """Whether a message has come that only a running program causes."""
 
     def _steered_pids(self) -> set[int]:
         return set()
@@ -65,23 +71,25 @@ class JobDispatcher(HomeDispatcher):
         self._home.defer(_wake)
 
     def _call_handlers(self, message: Message) -> bool:
-        if isinstance(message, RecallWanted):
-            self._placement.need_deputy()
-        elif isinstance(message, Failed) and self._home.deputy is None:  # nothing has been asked of the host
+        if isinstance(message, Failed) and self._home.deputy is None:  # nothing has been asked of the host
             self.never_ran = message
             self._home.defer(_wake)
             return True
+        self.has_run |= not isinstance(message, (*HomeRelays.handles, Closed, UsageReport))
+        if isinstance(message, RecallWanted):
+            self._placement.need_deputy()
         return super()._call_handlers(message)
 
 
 class HeldSupervisor:
     """Pass `on_signal` and `on_killed` to `HeldProcess.commit`, and call `run` after Go."""
 
-    def __init__(self, home: JobState, session: HostSession, held: HeldProcess) -> None:
-        self._home, self._session, self._held = home, session, held
+    def __init__(self, home: JobState, session: HostSession, held: HeldProcess, spare: SpareDeputies) -> None:
+        self._home, self._session, self._held, self._spare = home, session, held, spare
         self._loop = asyncio.get_running_loop()
         self._began = now()
-        self._is_killed = self._needs_deputy = self._has_resumed = False
+        self._is_killed = self._needs_deputy = self._is_running = False
+        self._confirming: asyncio.Task[None] | None = None
         self._left: list[SupervisedEvent] = []
         """The events that the ordinary Supervisor would have to handle."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
@@ -111,19 +119,21 @@ class HeldSupervisor:
             for_group = forwarded.is_from_key or (code == _SI_KERNEL and signo in (signal.SIGHUP, signal.SIGCONT))
             self._session.link.post(Signal(signo, b"" if signo == signal.SIGSTOP else info, group=for_group))
 
-    async def run(self, dispatcher: JobDispatcher) -> Outcome:
+    async def run(self, dispatcher: JobDispatcher) -> HeldOutcome:
         """Supervise until the job is over or needs the usual deputy."""
         if self._home.placement.needs_other_ends:
-            self._timers["input"] = self._loop.call_later(_INPUT_DELAY_S, self._resume)
+            self._confirm()
         else:
-            self._resume()
+            self._home.resume()
         self._timers["poll"] = self._loop.call_later(_POLL_S, self._poll)
         try:
             outcome = await self._handle_events(dispatcher)
         finally:
             for timer in self._timers.values():
                 timer.cancel()
-        if outcome is Outcome.NEEDS_DEPUTY:
+            if self._confirming is not None:
+                self._confirming.cancel()
+        if outcome is HeldOutcome.NEEDS_DEPUTY:
             events = self._home.events
             while not events.empty():
                 self._left.append(events.get_nowait())
@@ -131,39 +141,50 @@ class HeldSupervisor:
                 events.put_nowait(event)
         return outcome
 
-    async def _handle_events(self, dispatcher: JobDispatcher) -> Outcome:
+    async def _handle_events(self, dispatcher: JobDispatcher) -> HeldOutcome:
         events = self._home.events
         while True:
             event = await events.get()
             if self._is_killed:
                 self._ending(None).close()
-                return Outcome.OVER
+                return HeldOutcome.OVER
             if isinstance(event, BodyEnded) and not event.orphans and event.how != "core":
                 await self._body_ended(event)
-                return Outcome.OVER
+                return HeldOutcome.OVER
             if isinstance(event, EndOfInput | Broken | Closed):
                 self._closed(event)
             elif callable(event):
                 await event()
             else:
                 self._left.append(event)
-                return Outcome.NEEDS_DEPUTY
+                return HeldOutcome.NEEDS_DEPUTY
             if not events.empty():
                 continue
             if dispatcher.never_ran is not None or dispatcher.lost.is_set():
                 await self._without_body(dispatcher)
-                return Outcome.OVER
+                return HeldOutcome.OVER
             if self._needs_deputy:
-                return Outcome.NEEDS_DEPUTY
+                if self._is_running or dispatcher.has_run:
+                    return HeldOutcome.NEEDS_DEPUTY
+                self._confirm()
 
-    def _resume(self) -> None:
-        self._has_resumed = True
-        self._home.resume()
+    def _confirm(self) -> None:
+        async def confirm() -> None:
+            await self._session.link.delivered()
+            await asyncio.sleep(_EXEC_S)
+            self._home.defer(self._note_running)
+
+        self._confirming = self._confirming or asyncio.create_task(confirm(), name="is it running")
+
+    async def _note_running(self) -> None:
+        if not self._session.link.is_closed and self._home.deputy is None:  # the host closes it after Failed
+            self._is_running = True
+            self._home.resume()
 
     def _closed(self, event: EndOfInput | Broken | Closed) -> None:
         self._left.append(event)
         relay = self._home.relays.find(event.relay)
-        if relay is None or relay.is_terminal or (isinstance(event, Broken) and hung_up(relay.fd)):
+        if relay is None or relay.is_terminal or (isinstance(event, Broken) and relay.has_no_writer):
             return  # no process waits for this end to close
         if "closed" not in self._timers:
             self._timers["closed"] = self._loop.call_later(_CLOSED_S, self.need_deputy)
@@ -176,8 +197,8 @@ class HeldSupervisor:
         for kind in home.kinds:
             kind.poll()
         cpu_s = home.usage.cpu_s + sum(used_s for used_s, _ in home.usage.members.values())
-        is_long = cpu_s >= _LONG_CPU_S or (now() > self._began + _LONG_S and self._session.link.is_connected)
-        if is_long or home.recall_needed.is_set():
+        is_long = cpu_s >= _LONG_CPU_S or now() > self._began + _LONG_S
+        if not self._needs_deputy and (is_long or home.recall_needed.is_set() or self._spare.take(now())):
             self.need_deputy()
 
     async def _body_ended(self, event: BodyEnded) -> None:
@@ -190,7 +211,7 @@ class HeldSupervisor:
 
     async def _without_body(self, dispatcher: JobDispatcher) -> None:
         home, failed = self._home, dispatcher.never_ran
-        if failed is not None and not (self._has_resumed and home.placement.needs_other_ends):
+        if failed is not None and not (self._is_running and home.placement.needs_other_ends):
             home.close_resources()
             await self._held.release(reason_of(failed, self._session.node))
             return

@@ -72,7 +72,7 @@ class StandingHost:
         self._spec, self._reservation, self._link, self._order = spec, reservation, link, order
         self._links = JobLinks(link)
         self._numbers = itertools.count(1)
-        self._used_at = now()
+        self._jobs, self._used_at = 0, now()
         self._why_closed = ""
         keep = {order.asked, order.tell, *self.files.for_server}
         self._server = fork_child("files", keep, self._serve_files)
@@ -125,7 +125,8 @@ class StandingHost:
     @property
     def takes_jobs(self) -> bool:
         """Whether a job is likely to start there now."""
-        return self._link.is_connected and not self._link.is_closed and not self.lease.has_lapsed(now())
+        is_linked = self._link.is_connected and not self._link.is_closed and not self.lease.has_lapsed(now())
+        return is_linked and not self._server.ended()
 
     async def run(self) -> None:
         """Serve the link until it ends, and then tell its jobs.  Never raises."""
@@ -141,18 +142,17 @@ class StandingHost:
 
     def poll(self) -> None:
         """End the link if it is idle, or can serve no job any more."""
-        if self._links.by_job:
-            self._used_at = now()
         if self._server.ended():
             self._end("its file server has ended")
         elif self.lease.certainly_gone(now()):
             self._end("no sign of life")
-        elif not self._links.by_job and (now() > self._used_at + IDLE_S or not self.takes_jobs):
+        elif not self._jobs and (now() > self._used_at + IDLE_S or not self.takes_jobs):
             self._end("it is idle")
 
     def new_session(self) -> tuple[int, HostSession]:
-        """The number and the session of a new job.  The caller closes its link."""
-        number, reservation, self._used_at = next(self._numbers), self._reservation, now()
+        """The number and the session of a new job.  The caller must call `end_session`."""
+        number, reservation = next(self._numbers), self._reservation
+        self._jobs += 1
         session = HostSession(
             node=self.node,
             link=self._links.open(number),
@@ -168,6 +168,13 @@ class StandingHost:
         )
         session.file_server = _SharedServer(self._server.pid, self._server.name)
         return number, session
+
+    def end_session(self, session: HostSession) -> None:
+        """The job is over there.  Its body is killed if it still exists."""
+        session.link.close()
+        self._jobs, self._used_at = self._jobs - 1, now()
+        if not self._jobs:
+            self._order.rest()
 
     def start(self, order: StartJob) -> None:
         """Send `order` as soon as the host can see all that has happened to home's files.  Raises LinkLost."""

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 import signal
+from typing import Final
 
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
@@ -18,19 +19,21 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
+from migrated.linux.clock import now
 from migrated.placer.deputy_phase import DeputyPhase
-from migrated.placer.held_phase import HeldSupervisor, JobDispatcher, Outcome
+from migrated.placer.held_phase import HeldOutcome, HeldSupervisor, JobDispatcher
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState, PlacerSite
 from migrated.placer.start import take_resources, until_ready
 from migrated.probe.status import ProcessVanished
-from migrated.resources.interface.placer_side import Placement
+from migrated.resources.interface.placer_side import JobStart
 from migrated.wire.messages import Go
 from migrated.wire.placement_messages import StartJob
 from migrated.wire.requests import MoveReport, ReportProgress, ShimStatus
-from omprotocol.errors import MosixError
+from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 
 _log = logging.getLogger(__name__)
+_POLL_S: Final = 0.25
 
 
 class JobAtHome:
@@ -40,6 +43,7 @@ class JobAtHome:
         self._site, self._host, self._held = site, host, held
         self._home: JobState | None = None
         self._supervisor: HeldSupervisor | None = None
+        self._dispatcher: JobDispatcher | None = None
         self._phase: DeputyPhase | None = None
         self._is_committed = False
         self._is_wanted_home = False
@@ -51,7 +55,7 @@ class JobAtHome:
         try:
             with contextlib.ExitStack() as cleanup:
                 cleanup.callback(self._has_deputy_or_ended.set)
-                cleanup.callback(session.link.close)
+                cleanup.callback(self._host.end_session, session)
                 self._home = home = self._new_state(number, session, cleanup)
                 await self._start_and_serve(home, session, cleanup)
         except StaysHome as refusal:
@@ -72,7 +76,7 @@ class JobAtHome:
         cleanup.callback(lambda: child_pids.give_back(children, came_home=self._phase is not None))
         cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
         order = StartJob(number, program, (children.start, children.stop), b"")
-        home = JobState(self._site, Placement(order, self._host.files, self._need_deputy), pidfd)
+        home = JobState(self._site, JobStart(order, self._host.files, self._need_deputy), pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address
         home.record.migration_id = session.migration_id
@@ -81,11 +85,13 @@ class JobAtHome:
 
     async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:
         await take_resources(home, session)
-        await until_ready(home, session, self._host)
+        await until_ready(home, session, self._host, self._held.time_left_s)
         await home.at("placer-ready")
+        if not self._host.takes_jobs:
+            raise StaysHome(NotPlaced.START_HOST_FAILED(node=session.node, error="it cannot be reached"))
         self._site.records.add(home.pid, home.spec.start_ticks, session.node)
         cleanup.callback(self._site.records.remove, home.pid)
-        self._supervisor = supervisor = HeldSupervisor(home, session, self._held)
+        self._supervisor = supervisor = HeldSupervisor(home, session, self._held, self._site.spare_deputies)
         with home.switching(session, None):
             await self._held.commit(supervisor.on_signal, supervisor.on_killed)
             self._is_committed = True
@@ -94,10 +100,11 @@ class JobAtHome:
         cleanup.callback(self._host.settings.remove, home.pid)
         if self._is_wanted_home:
             supervisor.need_deputy()
-        dispatcher = JobDispatcher(home, session)
+        await home.at("placer-gone")
+        self._dispatcher = dispatcher = JobDispatcher(home, session)
         async with asyncio.TaskGroup() as tasks:
             dispatching = tasks.create_task(dispatcher.run(), name="dispatcher")
-            if await supervisor.run(dispatcher) is Outcome.NEEDS_DEPUTY:
+            if await supervisor.run(dispatcher) is HeldOutcome.NEEDS_DEPUTY:
                 await self._serve_with_deputy(home, DeputyPhase(home, tasks, self._host.returning), dispatcher)
             dispatching.cancel()
 
@@ -124,12 +131,25 @@ class JobAtHome:
         """Restore the job in place.  Raises MosixError, which is "at-home" if it is not on its host any more."""
         self._is_wanted_home = True
         self._need_deputy()
-        await self._has_deputy_or_ended.wait()
+        while not self._has_deputy_or_ended.is_set():
+            self._check_can_get_deputy()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_POLL_S):
+                    await self._has_deputy_or_ended.wait()
         if self._phase is None:
             raise self._at_home()
         report = await self._phase.bring_home(progress)
         self._site.records.remove(self._held.pid)
         return report
+
+    def _check_can_get_deputy(self) -> None:
+        pid, node = self._held.pid, self._host.node
+        if self._dispatcher is not None and self._dispatcher.has_body_ended:
+            text = f"Process {pid} has ended on node {node}; it is listed until its output has been read."
+            raise MosixError("ended", text, EXIT_NOT_FOUND)
+        if self._host.lease.has_lapsed(now()):
+            text = f"Process {pid} waits on node {node}, which cannot be reached"
+            raise MosixError("waiting", f"{text}; it goes on by itself when the network is back.", 255)
 
     def status(self) -> ShimStatus:
         """Raises MosixError("at-home") if the job is not on its host."""

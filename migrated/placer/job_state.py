@@ -12,11 +12,12 @@ from migrated.deputy.process_lock import ProcessLock
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState
 from migrated.placer.child_pids import ChildPids
+from migrated.placer.spare_deputies import SpareDeputies
 from migrated.probe.status import boot_id
 from migrated.ptrace.freezer import Freezer
 from migrated.registry.placer_table import PLACER_SIDES
 from migrated.resources.interface.home_side import HomeSide
-from migrated.resources.interface.placer_side import Placement, PlacerSide
+from migrated.resources.interface.placer_side import JobStart, PlacerSide
 from migrated.wire.placed_records import PlacerRecords
 from migrated.wire.standing_requests import PlacerSpec
 from omprotocol.paths import Paths
@@ -63,12 +64,13 @@ class PlacerSite:
         self.run_dir = Path(spec.run_dir)
         self.journal = _UnsyncedJournal(Paths(run_dir=self.run_dir, state_dir=Path(spec.state_dir)).journal_dir)
         self.boot_id = boot_id()
+        self.spare_deputies = SpareDeputies()
 
 
 class JobState(HomeState):
     """Begins in the state AWAY, which is journaled only when the job gets the usual deputy."""
 
-    def __init__(self, site: PlacerSite, placement: Placement, pidfd: int) -> None:
+    def __init__(self, site: PlacerSite, placement: JobStart, pidfd: int) -> None:
         self.placement, self._run_dir = placement, site.run_dir
         program = placement.order.program
         self._work_dir = site.run_dir.joinpath("away", str(program.pid))

@@ -34,10 +34,11 @@ from migrated.wire.standing_requests import (
     StandingLinks,
 )
 from omprotocol.errors import MosixError
-from omprotocol.rhythm import BEAT_S
+from omprotocol.rhythm import next_beat
 
 _log = logging.getLogger(__name__)
 JOBS_MAX: Final = 1024
+_POLL_S: Final = 1.0
 _IDLE_S: Final = 5.0
 
 
@@ -66,12 +67,12 @@ class PlacerShim:
             on_ready()
             idle_s = 0.0
             while idle_s < _IDLE_S:
-                await asyncio.sleep(BEAT_S)
+                await next_beat(_POLL_S)
                 for host in list(self._hosts.values()):
                     host.poll()
                 self._announce_hosts()
                 is_needed = self._hosts or self._running or any(lock.locked() for lock in self._linking.values())
-                idle_s = 0.0 if is_needed else idle_s + BEAT_S
+                idle_s = 0.0 if is_needed else idle_s + _POLL_S
         finally:
             server.close()
             self._intake.close()

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from typing import Final
 
+from migrated.catch.description import ProgramStart
 from migrated.core.compatibility import REVISION
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
 from migrated.jail.parent_cmdline import read_names
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState, NoFreezer
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished
 from migrated.probe.tree import Survey
 from migrated.resources.interface.home_side import Move
 from migrated.wire.link import LinkLost
@@ -19,8 +21,7 @@ from migrated.wire.messages import AtBarrier, BadMessage, Failed, Prepare
 from migrated.wire.placement_messages import enclose
 from omprotocol.reason import Reason
 
-READY_TIMEOUT_S: Final = 0.5
-"""Not scaled: the catcher releases a process soon after this, whatever the placer does."""
+_NAME_BYTES: Final = 15
 
 
 async def take_resources(home: JobState, session: HostSession) -> None:
@@ -30,7 +31,7 @@ async def take_resources(home: JobState, session: HostSession) -> None:
         descriptors = order.program.descriptors
         for side in home.sides:
             descriptors = side.classify(descriptors)
-        home.survey = Survey(read_facts(home.pid), descriptors, [])
+        home.survey = Survey(_facts_of(order.program), descriptors, [])
         if home.placement.needs_other_ends:
             await home.relays.find_other_ends(home.survey)
         home.relays.take(home.survey)
@@ -50,10 +51,10 @@ async def take_resources(home: JobState, session: HostSession) -> None:
     order.prepare = enclose(prepare)
 
 
-async def until_ready(home: JobState, session: HostSession, host: StandingHost) -> None:
+async def until_ready(home: JobState, session: HostSession, host: StandingHost, timeout_s: float) -> None:
     """Send the order, and wait until the program needs only Go.  Raises StaysHome."""
     try:
-        async with asyncio.timeout(READY_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             host.start(home.placement.order)
             answer = await session.link.receive()
     except (LinkLost, BadMessage, TimeoutError) as error:
@@ -69,3 +70,32 @@ def reason_of(failed: Failed, node: int) -> Reason:
     codes = {member.code for member in NotPlaced}
     known = (reason for reason in failed.reasons if reason.code in codes)
     return next(known, NotPlaced.START_HOST_FAILED(node=node, error=failed.why))
+
+
+def _facts_of(program: ProgramStart) -> ProcessStatus:
+    """The facts of the held process, without reading /proc again.  It uses no memory and no time worth knowing."""
+    uid, gid = program.owner.uid, program.owner.gid
+    return ProcessStatus(
+        pid=program.pid,
+        start_ticks=program.start_ticks,
+        comm=os.path.basename(program.path)[:_NAME_BYTES].decode(errors="replace"),
+        state="S",
+        ppid=program.ppid,
+        pgid=program.pgid,
+        sid=program.sid,
+        tty_device=program.tty_device,
+        foreground_pgid=program.foreground_pgid,
+        threads=1,
+        uids=(uid, uid, uid, uid),
+        gids=(gid, gid, gid, gid),
+        groups=program.owner.groups,
+        tracer_pid=0,
+        seccomp=0,
+        locked_bytes=0,
+        shared_bytes=0,
+        rss_bytes=0,
+        size_bytes=0,
+        policy=program.attributes.policy,
+        cpu_ticks=0,
+        kernel_thread=False,
+    )

@@ -154,6 +154,11 @@ class HomeRelay:
             _log.error("relay.input_lost", extra={"pipe": self.descriptor.target, "why": error.strerror})
 
     @property
+    def has_no_writer(self) -> bool:
+        """Whether it is the read end of a pipe whose writers have all closed it."""
+        return self.descriptor.kind == "pipe" and self.fd >= 0 and hung_up(self.fd)
+
+    @property
     def is_lent(self) -> bool:
         """Whether it is a shared pipe, whose other readers must get back any input that the body does not read."""
         return self.is_shared and self.descriptor.kind == "pipe"

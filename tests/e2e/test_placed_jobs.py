@@ -206,6 +206,41 @@ def test_a_recalled_job_keeps_its_children_and_its_log(home: Node) -> None:
     home.wait_for(lambda: "lock a file" in home.log(), "the recall in the log", 5)
 
 
+PLACED_CALLS = {
+    "pwd.getpwuid(os.getuid())": "",
+    "a, b = socket.socketpair(); a.sendmsg([b'x']); assert b.recv(1) == b'x'": "",
+    "a = socket.socket(socket.AF_UNIX); a.connect('socket'); assert a.recv(9) == b'hello'": "reach the socket",
+    "a, b = socket.socketpair(); socket.send_fds(a, [b'x'], [1]); socket.recv_fds(b, 1, 1)": "pass a descriptor",
+    "assert open('fifo').read() == 'hello'": "use the FIFO",
+    "assert os.read(os.open('fifo', os.O_RDWR), 9) == b'hello'": "use the FIFO",
+    "assert open('/run/openmosix/hpc/admin/version').read()": "use the hpc tree",
+}
+SERVER = """import socket, subprocess, sys
+(server := socket.socket(socket.AF_UNIX)).bind('socket')
+server.listen()
+job = subprocess.Popen(['mosrun', '-2', sys.executable, '-c', sys.argv[1]])
+if "'socket'" in sys.argv[1]:
+    server.accept()[0].send(b'hello')
+if "'fifo'" in sys.argv[1]:
+    print('hello', end='', file=open('fifo', 'w'))
+job.wait()"""
+
+
+@pytest.mark.parametrize(("call", "cause"), PLACED_CALLS.items())
+def test_only_a_socket_or_fifo_of_home_causes_a_recall(home: Node, call: str, cause: str) -> None:
+    job = f"import os, pwd, socket; {call}; print('done')"
+    script = "mkfifo fifo; " + shlex.join(["timeout", "30", PYTHON, "-c", SERVER, job])
+    for _ in range(TRIES):
+        known = len(home.log())
+        assert run_at_home(home, script).endswith("done\n")
+        if "started at home" not in home.run(["mosctl", "decisions"]).stdout.splitlines()[-1]:
+            break
+    if cause:
+        home.wait_for(lambda: f"about to {cause}" in home.log()[known:], "the recall in the log", 5)
+    else:
+        assert "about to" not in home.log()[known:]
+
+
 def test_migrate_brings_a_job_home_with_its_children(home: Node) -> None:
     with placed_shell(home) as process:
         child = ask(process, "sleep 60 & echo $!")
@@ -214,6 +249,32 @@ def test_migrate_brings_a_job_home_with_its_children(home: Node) -> None:
         assert ask(process, WHERE) == "home"
         assert home.run(["ps", "-o", "ppid=,comm=", child]).stdout.split() == [str(process.pid), "sleep"]
         assert ask(process, "kill $!; wait $!; echo $?") == str(SIGNALLED + signal.SIGTERM)
+
+
+def test_a_signal_to_the_process_group_reaches_the_children(home: Node) -> None:
+    job = "(trap 'echo child; exit' TERM; echo ready; sleep 60 & wait) & wait"
+    script = (
+        f'set -m; away() {{ exec mosrun -2 sh -c "$1"; }}; away {shlex.quote(job)} > out & '
+        "until pgrep -P $! om-children > /dev/null; do sleep 0.1; done; kill %1; "
+        "until grep -q child out; do sleep 0.1; done; cat out"
+    )
+    assert "ready\nchild\n" in shell(home, script)
+
+
+def test_a_program_that_never_ran_on_the_host_runs_at_home(lab: Cluster, home: Node) -> None:
+    hold = lab.nodes[2].path_of("/run/openmosix/fault-points/placed-go")
+    hold.parent.mkdir(exist_ok=True)
+    hold.touch()
+    home.run(["sh", "-c", "cp /bin/cat /tmp/placed-cat; echo input > /tmp/placed-input"], user=USER)
+    command = ["sh", "-c", "exec mosrun -2 /tmp/placed-cat < /tmp/placed-input"]
+    with home.popen(command, user=USER, stdout=PIPE) as process:
+        try:
+            lab.wait_for(hold.with_suffix(".reached").exists, "Go on the host", 20)
+            home.run(["chmod", "-x", "/tmp/placed-cat"])
+            time.sleep(0.5)  # until the host has heard of it
+        finally:
+            hold.unlink()
+        assert (process.communicate()[0], process.wait()) == (b"input\n", 0)
 
 
 def test_renice_reaches_the_body(home: Node) -> None:

@@ -26,13 +26,13 @@ from migrated.resources.files.messages import FilePlan
 from migrated.resources.files.shared_files import is_like_a_log
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import Move
-from migrated.resources.interface.placer_side import Placement, PlacerSide, refusal_of
+from migrated.resources.interface.placer_side import JobStart, PlacerSide, refusal_of
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Prepare
 
 
 class PlacerFiles(PlacerSide, HomeFiles):
-    def __init__(self, home: Home, placement: Placement) -> None:
+    def __init__(self, home: Home, placement: JobStart) -> None:
         super().__init__(home, placement)
         self._handed: dict[int, Descriptor] = {}
         """By number in the file server."""

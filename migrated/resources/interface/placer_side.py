@@ -16,7 +16,7 @@ from migrated.wire.placement_messages import StartJob
 
 
 @dataclass
-class Placement:
+class JobStart:
     """What the kinds share about one job.  They complete `order` before it is sent.
 
     `files` belongs to the host's file server.  `need_deputy` has the held process turned into the usual deputy soon.
@@ -37,7 +37,7 @@ class PlacerSide(HomeSide):
     Until the start they may raise StaysHome.  They run for every job of a build, so they should cost microseconds.
     """
 
-    def __init__(self, home: Home, placement: Placement) -> None:
+    def __init__(self, home: Home, placement: JobStart) -> None:
         super().__init__(home)
         self.placement = placement
 
