@@ -27,7 +27,8 @@ from migrated.placer.spare_deputies import SpareDeputies
 from migrated.placer.start import reason_of
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
-from migrated.wire.messages import BodyEnded, Failed, Finish, Message, Orphaned, Signal, UsageReport
+from migrated.wire.messages import BodyEnded, Failed, Finish, Message, Orphaned, Running, Signal, UsageReport
+from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.timeouts import scaled
 
@@ -35,8 +36,6 @@ _log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
 _CLOSED_S: Final = 0.5
 """A body that closes a pipe is usually exiting.  If it still runs after this time, the deputy must close its copy."""
-_EXEC_S: Final = 0.05
-"""How long after the host has got Go it would have reported a failed execve."""
 _LONG_CPU_S, _LONG_S = 1.0, 10.0
 """A job that has used this much, or is this old, gets the usual deputy even if there is none to spare."""
 _LAST_OUTPUT_S: Final = scaled(2.0)
@@ -76,9 +75,16 @@ class JobDispatcher(HomeDispatcher):
             self._home.defer(_wake)
             return True
         self.has_run |= not isinstance(message, (*HomeRelays.handles, Closed, UsageReport))
+        if isinstance(message, Running):
+            self._home.defer(self._send_input)
+            return True
         if isinstance(message, RecallWanted):
             self._placement.need_deputy()
         return super()._call_handlers(message)
+
+    async def _send_input(self) -> None:
+        if self._home.deputy is None:  # otherwise that has been done, and a return may have paused it
+            self._home.resume()
 
 
 class HeldSupervisor:
@@ -88,8 +94,7 @@ class HeldSupervisor:
         self._home, self._session, self._held, self._spare = home, session, held, spare
         self._loop = asyncio.get_running_loop()
         self._began = now()
-        self._is_killed = self._needs_deputy = self._is_running = False
-        self._confirming: asyncio.Task[None] | None = None
+        self._is_killed = self._needs_deputy = self._has_asked = False
         self._left: list[SupervisedEvent] = []
         """The events that the ordinary Supervisor would have to handle."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
@@ -122,7 +127,7 @@ class HeldSupervisor:
     async def run(self, dispatcher: JobDispatcher) -> HeldOutcome:
         """Supervise until the job is over or needs the usual deputy."""
         if self._home.placement.needs_other_ends:
-            self._confirm()
+            self._ask_if_running()
         else:
             self._home.resume()
         self._timers["poll"] = self._loop.call_later(_POLL_S, self._poll)
@@ -131,8 +136,6 @@ class HeldSupervisor:
         finally:
             for timer in self._timers.values():
                 timer.cancel()
-            if self._confirming is not None:
-                self._confirming.cancel()
         if outcome is HeldOutcome.NEEDS_DEPUTY:
             events = self._home.events
             while not events.empty():
@@ -164,22 +167,14 @@ class HeldSupervisor:
                 await self._without_body(dispatcher)
                 return HeldOutcome.OVER
             if self._needs_deputy:
-                if self._is_running or dispatcher.has_run:
+                if dispatcher.has_run:
                     return HeldOutcome.NEEDS_DEPUTY
-                self._confirm()
+                self._ask_if_running()
 
-    def _confirm(self) -> None:
-        async def confirm() -> None:
-            await self._session.link.delivered()
-            await asyncio.sleep(_EXEC_S)
-            self._home.defer(self._note_running)
-
-        self._confirming = self._confirming or asyncio.create_task(confirm(), name="is it running")
-
-    async def _note_running(self) -> None:
-        if not self._session.link.is_closed and self._home.deputy is None:  # the host closes it after Failed
-            self._is_running = True
-            self._home.resume()
+    def _ask_if_running(self) -> None:
+        if not self._has_asked:
+            self._has_asked = True
+            self._session.link.post(WantRunning())
 
     def _closed(self, event: EndOfInput | Broken | Closed) -> None:
         self._left.append(event)
@@ -211,12 +206,11 @@ class HeldSupervisor:
 
     async def _without_body(self, dispatcher: JobDispatcher) -> None:
         home, failed = self._home, dispatcher.never_ran
-        if failed is not None and not (self._is_running and home.placement.needs_other_ends):
+        if failed is not None:
             home.close_resources()
             await self._held.release(reason_of(failed, self._session.node))
             return
-        why = dispatcher.why_lost if failed is None else f"{failed.why}, and its input was already sent there"
-        _log.error("process.lost", extra={"pid": home.pid, "node": self._session.node, "why": why})
+        _log.error("process.lost", extra={"pid": home.pid, "node": self._session.node, "why": dispatcher.why_lost})
         await self._output_written(_LAST_OUTPUT_S)
         home.close_resources()
         await self._held.end(signal.SIGKILL, 0.0)

@@ -56,6 +56,10 @@ class StartJob(Message, tag="StartJob"):
     tty_index: int | None = None
 
 
+class WantRunning(Message, tag="WantRunning"):
+    """From home, after Go: answer with Running as soon as Failed cannot follow any more."""
+
+
 class ForJob(Message, tag="ForJob"):
     """The envelope of one message of a job.  Without a body: the sender has closed that job's link."""
 

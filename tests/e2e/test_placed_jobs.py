@@ -75,6 +75,17 @@ def shell(home: Node, script: str) -> str:
     pytest.fail(f"a program was not placed:\n{home.run(['mosctl', 'decisions']).stdout}")
 
 
+def recalled(home: Node, script: str, cause: str) -> str:
+    """Like `shell`, for a job that is recalled because it is about to do `cause`."""
+    for _ in range(TRIES):
+        logged = len(home.log())
+        output = run_at_home(home, script)
+        with contextlib.suppress(TimeoutError):
+            home.wait_for(lambda start=logged: f"about to {cause}" in home.log()[start:], "the recall", 2)
+            return output
+    pytest.fail(f"no job was recalled:\n{home.log()}")
+
+
 @contextlib.contextmanager
 def placed_shell(home: Node) -> Iterator[NodeProcess]:
     """A placed shell that runs each line of its input."""
@@ -201,9 +212,8 @@ def test_the_time_command_counts_the_cpu_time_on_the_host(home: Node) -> None:
 def test_a_recalled_job_keeps_its_children_and_its_log(home: Node) -> None:
     job = "sleep 60 & echo before; flock lock echo locked; kill $!; wait $! 2>/dev/null; echo $?"
     script = f"{{ echo first; away '{job}'; echo last; }} > log; cat log"
-    lines = run_at_home(home, script).split()
+    lines = recalled(home, script, "lock a file").split()
     assert lines == ["first", "before", "locked", str(SIGNALLED + signal.SIGTERM), "last"]
-    home.wait_for(lambda: "lock a file" in home.log(), "the recall in the log", 5)
 
 
 PLACED_CALLS = {
@@ -230,15 +240,7 @@ job.wait()"""
 def test_only_a_socket_or_fifo_of_home_causes_a_recall(home: Node, call: str, cause: str) -> None:
     job = f"import os, pwd, socket; {call}; print('done')"
     script = "mkfifo fifo; " + shlex.join(["timeout", "30", PYTHON, "-c", SERVER, job])
-    for _ in range(TRIES):
-        known = len(home.log())
-        assert run_at_home(home, script).endswith("done\n")
-        if "started at home" not in home.run(["mosctl", "decisions"]).stdout.splitlines()[-1]:
-            break
-    if cause:
-        home.wait_for(lambda: f"about to {cause}" in home.log()[known:], "the recall in the log", 5)
-    else:
-        assert "about to" not in home.log()[known:]
+    assert (recalled(home, script, cause) if cause else shell(home, script)) == "done\n"
 
 
 def test_migrate_brings_a_job_home_with_its_children(home: Node) -> None:
@@ -261,20 +263,24 @@ def test_a_signal_to_the_process_group_reaches_the_children(home: Node) -> None:
     assert "ready\nchild\n" in shell(home, script)
 
 
-def test_a_program_that_never_ran_on_the_host_runs_at_home(lab: Cluster, home: Node) -> None:
+def test_a_program_that_never_ran_on_the_host_gets_its_input_at_home(lab: Cluster, home: Node) -> None:
     hold = lab.nodes[2].path_of("/run/openmosix/fault-points/placed-go")
     hold.parent.mkdir(exist_ok=True)
-    hold.touch()
-    home.run(["sh", "-c", "cp /bin/cat /tmp/placed-cat; echo input > /tmp/placed-input"], user=USER)
-    command = ["sh", "-c", "exec mosrun -2 /tmp/placed-cat < /tmp/placed-input"]
-    with home.popen(command, user=USER, stdout=PIPE) as process:
-        try:
-            lab.wait_for(hold.with_suffix(".reached").exists, "Go on the host", 20)
-            home.run(["chmod", "-x", "/tmp/placed-cat"])
-            time.sleep(0.5)  # until the host has heard of it
-        finally:
+    home.run(["cp", "/bin/cat", "/tmp/placed-cat"], user=USER)
+    for _ in range(TRIES):
+        hold.touch()
+        with home.popen(["mosrun", "-2", "/tmp/placed-cat"], user=USER, stdin=PIPE, stdout=PIPE) as process:
+            assert process.stdin is not None
+            process.stdin.write(b"input\n")
+            with contextlib.suppress(TimeoutError):
+                lab.wait_for(hold.with_suffix(".reached").exists, "Go on the host", 5)
+                home.run(["chmod", "-x", "/tmp/placed-cat"])
+                time.sleep(0.5)  # until the host has heard of it
             hold.unlink()
-        assert (process.communicate()[0], process.wait()) == (b"input\n", 0)
+            assert (process.communicate()[0], process.wait()) == (b"input\n", 0)
+        if hold.with_suffix(".reached").exists():
+            return
+    pytest.fail(f"it was not placed:\n{home.run(['mosctl', 'decisions']).stdout}")
 
 
 def test_renice_reaches_the_body(home: Node) -> None:
