@@ -125,6 +125,8 @@ class DeputyChannel:
                 message = self._socket.recv(4096, socket.MSG_DONTWAIT)
             except (BlockingIOError, InterruptedError):
                 break
+            except ConnectionResetError:  # it was killed with a command unread
+                message = b""
             if not message:
                 self.ended = True
                 break

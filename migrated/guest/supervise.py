@@ -11,6 +11,7 @@ from typing import Any
 from migrated.deputy.renice import apply_settings
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.dispatch import GuestDispatcher
+from migrated.guest.exec_report import report_running
 from migrated.guest.exit_reports import report
 from migrated.guest.state import GuestState
 from migrated.guest.usage import usage_of
@@ -31,6 +32,7 @@ from migrated.wire.messages import (
     Signal,
     WantPages,
 )
+from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallDeclined
 
 _log = logging.getLogger(__name__)
@@ -52,6 +54,7 @@ class GuestSupervisor:
         """The CPU time of the root and its children here, once it has ended."""
         self._orphaned = self._was_killed = False
         self._leaving: asyncio.Task[None] | None = None
+        self._reporting: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
         """Serve the guest until it has ended or left.  Raises LinkLost, BadMessage, MosixError, OSError."""
@@ -81,7 +84,7 @@ class GuestSupervisor:
                         return
                     order = asyncio.create_task(dispatcher.order(), name="order")
         finally:
-            tasks |= {task for task in (order, event, self._leaving) if task is not None}
+            tasks |= {task for task in (order, event, self._leaving, self._reporting) if task is not None}
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -136,6 +139,8 @@ class GuestSupervisor:
                 self._guest.recalls.declined(message)
             case Orphaned():
                 self._guest.jail.send("leave")
+            case WantRunning():
+                self._reporting = self._reporting or asyncio.create_task(report_running(self._guest), name="its exec")
             case InspectMemory():
                 await self._link.send(await self._departures.rounds.inspect())
             case StartRounds():

@@ -141,7 +141,7 @@ def _give_all_deputies(home: HomeState, back: Return, new_children: NewChildren 
     reasons = list(back.reasons)
     if born and new_children is None:
         reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
-    if back.states[0].forked.would_multiply:
+    if back.states[0].forked.would_multiply and home.can_be_local_guest:
         reasons.append(WhyNotBack.FORKED_MEMORY_AWAY())
     if reasons:
         raise NotInPlace(home.pid, reasons)

@@ -180,6 +180,11 @@ class HomeState:
         return precopy_policy.RETRIED if self.precopies >= precopy_policy.ATTEMPTS else ""
 
     @property
+    def can_be_local_guest(self) -> bool:
+        """Whether the body has another way home than a restore in place."""
+        return True
+
+    @property
     def run_dir(self) -> Path:
         return Path(self.spec.run_dir)
 

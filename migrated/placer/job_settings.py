@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from migrated.catch.description import ProgramStart
 from migrated.core.x86 import WORD
 from migrated.deputy.renice import SettingsWatch
@@ -15,12 +17,14 @@ class JobSettings(SettingsWatch):
 
     def __init__(self) -> None:
         self._links: dict[int, Link] = {}
+        self._processors = sorted(os.sched_getaffinity(0))  # a process that is bound to fewer is not placed
         super().__init__(self._links.keys)
 
     def add(self, program: ProgramStart, link: Link) -> None:
         """Watch a job that has been sent Go."""
         limits = {number: (soft & WORD, hard & WORD) for number, (soft, hard) in enumerate(program.rlimits)}
-        self._links[program.pid], self._known[program.pid] = link, SchedulerSettings(program.nice, {}, limits)
+        self._known[program.pid] = SchedulerSettings(program.nice, {program.pid: self._processors}, limits)
+        self._links[program.pid] = link
 
     def remove(self, pid: int) -> None:
         """The job has ended or runs at home."""

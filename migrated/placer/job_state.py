@@ -95,6 +95,10 @@ class JobState(HomeState):
         return self._work_dir
 
     @property
+    def can_be_local_guest(self) -> bool:
+        return False
+
+    @property
     def no_precopy(self) -> str:
         return precopy_policy.RECALLED
 
