@@ -53,6 +53,9 @@ YOUNG_S = 2.0
 IMPORTS_S = 1.0
 """The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
 STARTING_WORKER = "it is a pool's worker that is still starting"
+PASS_S = 0.5
+"""The CPU time below which a compiler's pass is not moved: the same effort at home places a dozen compilers."""
+PASS_OF_PLACEABLE = "it has used little CPU time, and its parent's program is started on other nodes instead"
 IsTooShort = Callable[[ProcessSample, float], bool]
 
 
@@ -76,6 +79,8 @@ class ProcessFactsOfHere:
         self._failed = FailedMoves(REFUSED_FOR_S)
         self._guests: dict[int, GuestHere] = {}
         self._held: dict[int, float] = {}
+        self.is_placeable: Callable[[int], bool] = lambda _pid: False
+        """Whether a process runs a program that is started on other nodes."""
 
     def refused(self, pid: int, reason: str, now: float, code: str = "") -> None:
         """Record a failed move, so that the process is left alone for a while or until its next exec."""
@@ -144,6 +149,8 @@ class ProcessFactsOfHere:
                 sample.vetoes = (TOO_SHORT,)
             elif entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
                 sample.vetoes = (STARTING_WORKER,)
+            elif sample.program and entry.cpu_s < PASS_S and self.is_placeable(entry.parent):
+                sample.vetoes = (PASS_OF_PLACEABLE,)
             elif guest is None and not exempt:
                 sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
                 sample.exempt = self._exempt(entry, names, server) if server else ""

@@ -202,6 +202,10 @@ class Balancing:
         """Set the function that gets the busy processes of each tick, and the time at which they were sampled."""
         self._sample_listener = listener
 
+    def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:
+        """Set the function that says of a PID whether its program is placed, so that its young children do not move."""
+        self._facts.is_placeable = is_placeable
+
     def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: Callable[[], dict[str, object]]) -> None:
         """Set the functions that add to `explain` and `balancing.decisions` what was decided at exec."""
         self._explain_start, self._start_decisions = explain, decisions

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final
@@ -27,7 +28,7 @@ from omdiscd.control.registry import Registry
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.service import Migration
-from omdiscd.placement.busy_jobs import busy_job
+from omdiscd.placement.busy_jobs import busy_job, executable_of
 from omdiscd.placement.catcher_process import CatcherProcess
 from omdiscd.placement.history import StartHistory
 from omdiscd.placement.home_load import COUNTED_MAX
@@ -94,6 +95,7 @@ class PlacementService:
         self._opening = 0
         self._next_beat: asyncio.TimerHandle | None = None
         balancing.on_sample(self._sampled)
+        balancing.spare_children_of(self._is_placeable)
         balancing.tell_of_starts(self._explain, self._history.plain)
         self._admin.on_change(lambda _settings: self._tell())
         self._admin.processes.on_change(self._tell)
@@ -146,6 +148,14 @@ class PlacementService:
             log.info("placement.learned", extra={"program": program.path})
         if new or now - self._files_at > FILES_VALID_S:
             self._files_due.set()
+
+    def _is_placeable(self, pid: int) -> bool:
+        try:
+            program, uid = executable_of(pid), os.stat(f"/proc/{pid}").st_uid
+        except OSError:  # it has ended
+            return False
+        is_marked = not self._why_off() and any(file.path == program.path for file in self._files)
+        return is_marked and not program.script and self._lifetimes.rest_of(uid, program, time.monotonic()) is None
 
     def _why_off(self) -> str:
         settings = self._core.settings
