@@ -230,9 +230,11 @@ class Migration:
     async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
         """Ask the guest's home node, which may be this node, to move it.
 
-        Returns the report of `move`. Raises MosixError.
+        `pid` is its PID here or, if no guest has that, its PID at home. Returns the report of `move`.
+        Raises MosixError.
         """
-        guest = next((entry for entry in self.service.guests() if pid in (entry.host_pid, entry.pid)), None)
+        matches = [entry for entry in self.service.guests() if pid in (entry.host_pid, entry.pid)]
+        guest = max(matches, key=lambda entry: entry.host_pid == pid, default=None)
         if guest is None:
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
         if guest.home == self._node.number:
