@@ -26,6 +26,7 @@ class Cause(enum.StrEnum):
     SECCOMP = "seccomp"
     DESCRIPTOR = "descriptor"
     RELAYED_DESCRIPTOR = "relayed-descriptor"
+    NEW_TERMINAL = "new-terminal"
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -65,6 +66,7 @@ RULES: Final = {
     Cause.SECCOMP: RecallRule("it was about to use a seccomp filter", 0, True, is_optional=True),
     Cause.DESCRIPTOR: RecallRule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
     Cause.RELAYED_DESCRIPTOR: RecallRule("it was about to pass on a relayed descriptor", 0, False, needs_place=True),
+    Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal", errno.ENOSPC, True),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""
