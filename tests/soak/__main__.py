@@ -1,12 +1,13 @@
-"""`python -m tests.soak`: everyday programs on three nodes, with the balancer on, random moves and faults.
+"""`python -m tests.soak`: everyday programs on three nodes, balanced and placed, with random moves and faults.
 
-Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if something moved,
-no job was wrong, lost or hung, and nothing is left behind.
+Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if something moved
+or was placed, no job was wrong, lost or hung, and nothing is left behind.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import random
 import sys
@@ -17,6 +18,7 @@ import traceback
 from collections import Counter
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 
+from migrated.placer.host import IDLE_S
 from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from tests.real.__main__ import install
@@ -24,6 +26,7 @@ from tests.soak.disturbances import Disturbances
 from tests.soak.jobs import Jobs, Result
 from tests.soak.workloads import WORKLOADS, Workload
 from tests.support.fault_lab import FaultLab
+from tests.support.placed_lab import processes_named
 
 _QUOTA_PERCENT = 60
 """Each node's share of one core, so that two jobs are a reason to balance."""
@@ -46,6 +49,9 @@ def main() -> int:
     install(sorted({package for one in workloads for package in one.packages}))
     reset_ignored_internal_signals()
     with Cluster(3, name=f"soak{os.getpid()}", start_daemon=False, quota_percent=_QUOTA_PERCENT) as cluster:
+        for node in cluster.nodes.values():
+            with node.path_of("/etc/openmosix/openmosix.toml").open("a") as settings:
+                settings.write("[balancing]\nplace_at_exec = true\n")
         is_clean = False
         try:
             is_clean = soak(FaultLab(cluster), workloads, options)
@@ -92,13 +98,15 @@ def soak(lab: FaultLab, workloads: list[Workload], options: argparse.Namespace) 
     verdicts = Counter(verdict for _, verdict in results)
     left = _left_behind(lab)
     moves = lab.home.log().count("move.done ")
-    print(f"seed {options.seed}, {options.minutes:g} minutes: {moves} moves, {disturbances.faults.total()} faults")
+    placed = json.loads(lab.home.run(["mosctl", "report", "--json"]).stdout)["data"]["total"]["placed"]
+    happened = f"{moves} moves, {placed} placed starts, {disturbances.faults.total()} faults"
+    print(f"seed {options.seed}, {options.minutes:g} minutes: {happened}")
     print(f"faults: {_counts(disturbances.faults)}\nmigrate commands: {_counts(disturbances.commands)}")
     bad = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("wrong", "lost", "hung"))
     print(f"{verdicts.total()} jobs: {bad}; {left or 'nothing left behind'}")
     if failed := Counter(f"{name} {verdict}" for name, verdict in results if verdict != "right"):
         print(f"not right: {_counts(failed)}")
-    return bool(moves) and not (failed or left or errors or disturbances.commands["hung"])
+    return bool(moves or placed) and not (failed or left or errors or disturbances.commands["hung"])
 
 
 def _unmoved(jobs: Jobs, workload: Workload) -> Result:
@@ -112,6 +120,7 @@ def _unmoved(jobs: Jobs, workload: Workload) -> Result:
 def _left_behind(lab: FaultLab) -> str:
     try:
         lab.wait_for_map()
+        lab.home.wait_for(lambda: not processes_named(lab.home, "om-placer"), "the end of idle placers", 2 * IDLE_S)
         lab.wait_clean()
     except (AssertionError, TimeoutError) as error:
         return str(error)

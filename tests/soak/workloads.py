@@ -24,6 +24,19 @@ WORKLOADS = (
         ("make", "gcc", "libc6-dev"),
         "for n in $(seq 16); do sed s/NUMBER/$n/g part.c.in > part$n.c; done; make -s -j3; sha256sum program said",
     ),
+    Workload(
+        "builds",
+        ("make", "gcc", "libc6-dev"),
+        "for round in 1 2 3; do for n in $(seq 16); do sed s/NUMBER/$((round * n))/g part.c.in"
+        " | sed s/part$((round * n))/part$n/ > part$n.c; done; make -j6 > log 2>&1; sort log; cat said; done",
+    ),
+    Workload(
+        "xargs",
+        (),
+        "for n in $(seq 40); do seq $n 150000 > in$n; done; ls in* | xargs -P6 -n1 gzip -9v 2> log; sort log;"
+        " ls in* | xargs -P6 -n1 awk 'BEGIN { for (; n < 2e6; n++) s += n % 7; print s, ARGV[1] >> \"once\"; exit }';"
+        " sort once; cat in* | gunzip | sha256sum",
+    ),
     *(Workload(method, (), f"/usr/bin/python3 pool.py {method}") for method in ("fork", "spawn", "forkserver")),
     Workload("joblib", ("python3-joblib", "python3-numpy"), "/usr/bin/python3 arrays.py"),
     Workload("mclapply", ("r-base-core",), "Rscript sums.R"),

@@ -1,0 +1,107 @@
+"""Two virtual nodes, of which the first places the programs that it is told to and moves no process away."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from omlab.cluster import Cluster
+from omlab.node import DAEMON_LOG, Node
+from omlab.process import PIPE, NodeProcess
+from omprotocol.control import request
+from omprotocol.paths import Paths
+from tests.support.clusters import configure, own_cluster, wait_for_map
+
+SHELL = os.path.realpath("/bin/sh")
+_DAEMON = Path(__file__).with_name("placing_daemon.py")
+
+
+class PlacedLab:
+    """Make it with `placed_lab`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.home, self.host = cluster.nodes.values()
+        self.daemons: dict[Node, NodeProcess] = {}
+
+    def start_daemons(self) -> None:
+        """Start those that do not run, and wait until a program can be placed."""
+        for node in (self.home, self.host):
+            if node in self.daemons and self.daemons[node].poll() is not None:
+                self.daemons.pop(node).close()
+            if node not in self.daemons:
+                command = [sys.executable, str(_DAEMON), "-n", "-i", "eth1"]
+                self.daemons[node] = node.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG)
+        wait_for_map(self.cluster)
+        self.wait_until_placing()
+
+    def wait_until_placing(self) -> None:
+        """Start shells until one is placed."""
+        self.home.wait_for(self._places, "a placed program")
+
+    def _places(self) -> bool:
+        with self.ordered_shell("echo; read line") as shell:
+            assert shell.stdin is not None
+            assert shell.stdout is not None
+            shell.stdin.write(b"\n")
+            is_placed = bool(shell.stdout.read(1)) and self.is_placed(shell.pid)
+            shell.stdin.write(b"\n")
+            return shell.wait() == 0 and is_placed
+
+    def ordered_shell(self, script: str) -> NodeProcess:
+        """A process that reads a line, and then starts a shell with `script`, which the catcher expects."""
+        command = [SHELL, "-c", 'echo; read line; exec "$0" -c "$1"', SHELL, script]
+        process = self.home.popen(command, user="om", stdin=PIPE, stdout=PIPE, directory="/tmp")
+        try:
+            assert process.stdout is not None
+            process.stdout.read(1)
+            self.ask("process.place", pid=process.pid, to=self.host.number, program=SHELL)
+        except BaseException:
+            process.close()
+            raise
+        return process
+
+    def ask(self, verb: str, **args: Any) -> dict[str, Any]:
+        """A control request to home's daemon."""
+        return request(verb, args, timeout_s=60, paths=Paths(run_dir=self.home.path_of("/run/openmosix")))
+
+    def is_placed(self, pid: int) -> bool:
+        """Whether a placer lists the process."""
+        return any(self.home.path_of("/run/openmosix/placers").glob(f"*/jobs/{pid}.*"))
+
+
+@contextlib.contextmanager
+def placed_lab(name: str, migration_settings: str = "") -> Iterator[PlacedLab]:
+    """A lab that is ready to place.  `migration_settings`: lines for the section `migration` of both nodes."""
+    with own_cluster(2, name, start_daemon=False) as cluster:
+        lab = PlacedLab(cluster)
+        for node in cluster.nodes.values():
+            configure(node, f'[balancing]\nplace_at_exec = true\npolicy = "none"\n[migration]\n{migration_settings}')
+        try:
+            lab.start_daemons()
+            yield lab
+        finally:
+            for daemon in lab.daemons.values():
+                daemon.close()
+
+
+def processes_named(node: Node, name: str) -> list[int]:
+    """The node's PIDs of the living processes with this command name."""
+    found = []
+    for pid in node.processes():
+        with contextlib.suppress(OSError):  # it has ended
+            before, _, after = node.path_of(f"/proc/{pid}/stat").read_text().rpartition(") ")
+            found += [pid] * (before.endswith(f"({name}") and after[0] != "Z")
+    return found
+
+
+def send_signal(node: Node, pid: int, number: signal.Signals) -> None:
+    """Signal a process of the node, without the delay of starting `kill` there.  It may have ended."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError), contextlib.ExitStack() as stack:
+        stack.callback(os.close, directory := os.open(node.path_of(f"/proc/{pid}"), os.O_DIRECTORY))
+        signal.pidfd_send_signal(directory, number)
