@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -12,8 +14,12 @@ from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from tests.conformance.conversation import WAYS, Run, Verdict, install
 from tests.conformance.old_kernel import oldest_kernel
+from tests.conformance.placed import run_placed
+from tests.conformance.protocol import PLACED
 from tests.conformance.rows import Row, all_rows, build, chosen
 from tests.conformance.table import write_table
+from tests.support.clusters import wait_for_map
+from tests.support.placed_lab import placed_lab
 
 BUILD = Path("build/conformance")
 
@@ -22,7 +28,7 @@ def main() -> int:
     """Run what was asked for; the status is 1 when a row failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.conformance", description=__doc__)
     parser.add_argument("--row", action="append", default=[], metavar="GROUP[/NAME]", help="only these (repeatable)")
-    parser.add_argument("--way", action="append", default=[], choices=list(WAYS), help="only these ways")
+    parser.add_argument("--way", action="append", default=[], choices=[*WAYS, PLACED], help="only these ways")
     parser.add_argument("--jobs", type=int, default=2, help="rows at a time (default: 2)")
     parser.add_argument("--write", action="store_true", help="update docs/conformance.md with these rows")
     parser.add_argument("--list", action="store_true", help="list the rows")
@@ -38,9 +44,12 @@ def main() -> int:
             print(f"{row.title:32} {row.holds}")
         return 0
     reset_ignored_internal_signals()
-    verdicts = run(
-        rows, options.way or list(WAYS), options.name, options.jobs, logs=options.logs, is_oldest=options.oldest_kernel
-    )
+    ways = options.way or [*WAYS, PLACED]
+    verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
+    for some in filter(None, ([way for way in ways if way != PLACED], [way for way in ways if way == PLACED])):
+        found = run(rows, some, options.name, options.jobs, logs=options.logs, is_oldest=options.oldest_kernel)
+        for row in rows:
+            verdicts[row] |= found[row]
     if options.write:
         write_table(known, verdicts)
     counts = {word: sum(v.result == word for found in verdicts.values() for v in found.values()) for word in WORDS}
@@ -57,19 +66,16 @@ WORDS = ("pass", "refused", "fail")
 def run(
     rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = False, is_oldest: bool = False
 ) -> dict[Row, dict[str, Verdict]]:
-    """Run every row in every way on a cluster of four nodes.  Blocks."""
+    """Run every row in every way on one cluster.  PLACED cannot be run together with other ways.  Blocks."""
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
-    with Cluster(4, name=name) as cluster:
-        for node in cluster.nodes.values():
-            node.wait_for(
-                lambda node=node: node.run(["showmap"], check=False).stdout.count("10.77.0.") == 4, "four nodes"
-            )
-            node.run(["mosctl", "stay"])  # only what the runner asks for is moved
+    with contextlib.ExitStack() as stack:
+        lab = stack.enter_context(placed_lab(name, "accept_root = true\n")) if ways == [PLACED] else None
+        cluster = lab.cluster if lab else stack.enter_context(_moving_cluster(name))
         install(cluster.nodes[1], BUILD)
 
         def one(row: Row) -> Row:
             for way in ways:
-                verdicts[row][way] = Run(cluster, row, way).verdict()
+                verdicts[row][way] = run_placed(lab, row) if lab else Run(cluster, row, way).verdict()
             return row
 
         began = time.monotonic()
@@ -81,8 +87,17 @@ def run(
     return verdicts
 
 
+@contextlib.contextmanager
+def _moving_cluster(name: str) -> Iterator[Cluster]:
+    with Cluster(4, name=name) as cluster:
+        wait_for_map(cluster)
+        for node in cluster.nodes.values():
+            node.run(["mosctl", "stay"])  # only what the runner asks for is moved
+        yield cluster
+
+
 def _print(row: Row, found: dict[str, Verdict], seconds: float) -> None:
-    words = " ".join(f"{found[way].result + ('*' if found[way].behind else ''):8}" for way in found)
+    words = " ".join(f"{found[way].result + ('*' if found[way].behind else ''):8}{found[way].place}" for way in found)
     print(f"{seconds:5.0f} {row.title:32} {words}", flush=True)
     for text in dict.fromkeys(f"{verdict.result}: {verdict.text}" for verdict in found.values() if verdict.text):
         ways = [way for way, verdict in found.items() if f"{verdict.result}: {verdict.text}" == text]

@@ -39,6 +39,9 @@ WAYS: dict[str, tuple[str, ...]] = {
     "after failed moves": ("fail", "2", "fail", "home"),
 }
 """The destination of each move, by way. "fail": a node whose shim is killed once the body is restored."""
+PLACED = "placed"
+"""One more way, without moves: see placed.py."""
+AWAY, RECALLED, NOT_PLACED = PLACES = "away", "recalled", "not placed"
 HOME_DIRECTORY = "/home/conformance"
 REFUSALS = ("unmovable", "cannot come home in place", "cannot move to node")
 LINE_TIMEOUT_S = 30.0
@@ -48,11 +51,15 @@ _SETTLE_S = 0.15
 
 
 class Verdict(msgspec.Struct):
-    """The result of one run: "pass", "refused" or "fail".  `text`: why.  `behind`: it came home as a local guest."""
+    """The result of one run: "pass", "refused" or "fail".  `text`: why.  `behind`: it came home as a local guest.
+
+    `place`, in the way PLACED: one of PLACES.
+    """
 
     result: str
     text: str = ""
     behind: bool = False
+    place: str = ""
 
 
 class Failed(Exception):

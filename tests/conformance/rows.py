@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from pathlib import Path
 
 import msgspec
@@ -93,13 +93,13 @@ class Row(msgspec.Struct, frozen=True):
         return next((int(word[5:]) for word in self.options if word.startswith("ends=")), 0)
 
 
-def build(directory: Path, options: Sequence[str] = ()) -> None:
-    """Compile and copy the programs into `directory`, which is made; `options` are for gcc.  Blocks."""
+def build(directory: Path, options: Sequence[str] = (), groups: Container[str] = ORDER) -> None:
+    """Compile and copy the programs of `groups` into `directory`, which is made; `options` are for gcc.  Blocks."""
     directory.mkdir(parents=True, exist_ok=True)
     for source in sorted(PROGRAMS.iterdir()):
         if source.suffix == ".py":
             (directory / source.name).write_bytes(source.read_bytes())
-        elif source.suffix == ".c":
+        elif source.suffix == ".c" and source.stem in groups:
             target = directory / source.stem
             command = ["gcc", "-O1", "-Wall", "-Wextra", "-pthread", *options, "-o", str(target), str(source), "-lm"]
             newest = max(source.stat().st_mtime, (PROGRAMS / "conformance.h").stat().st_mtime)
@@ -113,11 +113,11 @@ def command_of(group: str, name: str, directory: str) -> list[str]:
     return [f"{directory}/{group}", name] if compiled else [PYTHON, f"{directory}/{group}.py", name]
 
 
-def all_rows(directory: Path) -> list[Row]:
-    """Every row of the programs built in `directory`, in the order of the table.  Blocks."""
+def all_rows(directory: Path, groups: Container[str] = ORDER) -> list[Row]:
+    """Every row of the `groups` built in `directory`, in the order of the table.  Blocks."""
     rows: list[Row] = []
     for group in ORDER:
-        if not list(PROGRAMS.glob(f"{group}.*")):
+        if group not in groups or not list(PROGRAMS.glob(f"{group}.*")):
             continue
         listed = subprocess.run(
             command_of(group, "--list", str(directory)), check=True, capture_output=True, text=True, timeout=60

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from tests.conformance.protocol import WAYS, Verdict
+from tests.conformance.protocol import PLACED, PLACES, WAYS, Verdict
 from tests.conformance.rows import GROUPS, Row
 
 PAGE = Path("docs/conformance.md")
@@ -21,6 +21,7 @@ RESULTS = Path(__file__).with_name("results.tsv")
 BEGIN, END = "<!-- table: make conformance -->", "<!-- end of the table -->"
 _NOT_RUN = "not run"
 _WORDS = {"pass": "yes", "refused": "refused", "fail": "no"}
+_COUNTED = ("group", "subject", "rows", "yes in every way", "of these, as a local guest")
 _REFUSAL_PREFIX = re.compile(r"^(\w+: )?Process is unmovable: ")
 
 
@@ -30,11 +31,14 @@ class Result(msgspec.Struct, frozen=True):
     `ways`: "yes", "refused", "no" or "not run" for each of WAYS, in that order.
     `local_guest`: in at least one way the process was restored at home as a local guest.
     `reasons`: why it was refused, or what failed.
+    `placed`: one of PLACES, "no" or "not run".  `placed_reason`: why it was not away throughout, or what failed.
     """
 
     ways: tuple[str, ...] = (_NOT_RUN,) * len(WAYS)
     local_guest: bool = False
     reasons: str = ""
+    placed: str = _NOT_RUN
+    placed_reason: str = ""
 
     @property
     def passed(self) -> bool:
@@ -42,14 +46,20 @@ class Result(msgspec.Struct, frozen=True):
         return set(self.ways) == {"yes"}
 
 
-def result_of(verdicts: Mapping[str, Verdict]) -> Result:
-    """Summarise the verdicts of one row, given by way."""
-    reasons = (_REFUSAL_PREFIX.sub("", verdict.text).rstrip(".") for verdict in verdicts.values() if verdict.text)
-    return Result(
-        tuple(_WORDS[verdicts[way].result] if way in verdicts else _NOT_RUN for way in WAYS),
-        any(verdict.behind for verdict in verdicts.values()),
-        " ".join("; ".join(dict.fromkeys(reasons)).split()),
-    )
+def updated(result: Result, verdicts: Mapping[str, Verdict]) -> Result:
+    """The result of a row after a run with these verdicts, given by way.  Moves and PLACED are kept apart."""
+    if moved := {way: verdict for way, verdict in verdicts.items() if way in WAYS}:
+        reasons = (_REFUSAL_PREFIX.sub("", verdict.text).rstrip(".") for verdict in moved.values() if verdict.text)
+        result = msgspec.structs.replace(
+            result,
+            ways=tuple(_WORDS[moved[way].result] if way in moved else _NOT_RUN for way in WAYS),
+            local_guest=any(verdict.behind for verdict in moved.values()),
+            reasons=" ".join("; ".join(dict.fromkeys(reasons)).split()),
+        )
+    if placed := verdicts.get(PLACED):
+        word = placed.place if placed.result == "pass" else "no"
+        result = msgspec.structs.replace(result, placed=word, placed_reason=" ".join(placed.text.split()))
+    return result
 
 
 def write_table(
@@ -57,19 +67,20 @@ def write_table(
 ) -> None:
     """Update the stored results and the page.  `rows`: all rows; those without verdicts keep their stored result."""
     stored = _load(store)
-    results = {row: result_of(verdicts[row]) if row in verdicts else stored.get(row.title, Result()) for row in rows}
+    results = {row: updated(stored.get(row.title, Result()), verdicts.get(row, {})) for row in rows}
     _save(store, results)
     before, _, rest = page.read_text().partition(BEGIN)
     page.write_text(f"{before}{BEGIN}\n{render(results)}\n{END}{rest.partition(END)[2]}")
 
 
 def render(results: Mapping[Row, Result]) -> str:
-    """Markdown: the rows that did not pass in every way, then the counts per group."""
+    """Markdown: the rows that did not pass in every way, those that fail when placed, and the counts per group."""
     exceptions = (
         [row.title, row.holds, *("**no**" if word == "no" else word for word in result.ways), result.reasons]
         for row, result in results.items()
         if not result.passed
     )
+    wrong = [[row.title, row.holds, result.placed_reason] for row, result in results.items() if result.placed == "no"]
     counts = [
         [group, GROUPS[group], *_counts([result for row, result in results.items() if row.group == group])]
         for group in dict.fromkeys(row.group for row in results)
@@ -79,8 +90,10 @@ def render(results: Mapping[Row, Result]) -> str:
         [
             '\n### Rows that are not "yes" in every way\n',
             _markdown(["row", "situation", *WAYS, "reason"], exceptions),
+            "\n### Rows that fail when placed\n",
+            _markdown(["row", "situation", "difference"], wrong) if wrong else "None.",
             "\n### All rows by group\n",
-            _markdown(["group", "subject", "rows", "yes in every way", "of these, as a local guest"], [*counts, total]),
+            _markdown([*_COUNTED, *(f"placed: {place}" for place in PLACES)], [*counts, total]),
             "",
         ]
     )
@@ -88,7 +101,8 @@ def render(results: Mapping[Row, Result]) -> str:
 
 def _counts(results: Sequence[Result]) -> list[str]:
     passed = [result for result in results if result.passed]
-    return [str(len(results)), str(len(passed)), str(sum(result.local_guest for result in passed))]
+    placed = (sum(result.placed == place for result in results) for place in PLACES)
+    return list(map(str, (len(results), len(passed), sum(result.local_guest for result in passed), *placed)))
 
 
 def _markdown(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
@@ -104,7 +118,11 @@ def _load(store: Path) -> dict[str, Result]:
     with store.open(newline="") as file:
         return {
             line["row"]: Result(
-                tuple(line.get(way, _NOT_RUN) for way in WAYS), line["local guest"] == "yes", line["reasons"]
+                tuple(line.get(way, _NOT_RUN) for way in WAYS),
+                line["local guest"] == "yes",
+                line["reasons"],
+                line.get(PLACED, _NOT_RUN),
+                line.get("placed reason", ""),
             )
             for line in csv.DictReader(file, delimiter="\t")
         }
@@ -113,6 +131,7 @@ def _load(store: Path) -> dict[str, Result]:
 def _save(store: Path, results: Mapping[Row, Result]) -> None:
     with store.open("w", newline="") as file:
         writer = csv.writer(file, delimiter="\t", lineterminator="\n")
-        writer.writerow(["row", "reasons", *WAYS, "local guest"])
+        writer.writerow(["row", "reasons", *WAYS, "local guest", "placed reason", PLACED])
         for row, result in results.items():
-            writer.writerow([row.title, result.reasons, *result.ways, "yes" if result.local_guest else "no"])
+            local_guest = "yes" if result.local_guest else "no"
+            writer.writerow([row.title, result.reasons, *result.ways, local_guest, result.placed_reason, result.placed])

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.conformance.protocol import WAYS, Verdict
+from tests.conformance.protocol import PLACED, WAYS, Verdict
 from tests.conformance.rows import Row
 from tests.conformance.table import BEGIN, END, PAGE, write_table
 
@@ -32,8 +32,8 @@ def test_it_lists_the_exceptions_and_counts_the_rest(tmp_path: Path) -> None:
     text = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: LOCAL_GUEST})
     assert "| files/two | a \\| b | yes | yes | refused | yes | yes | refused | it is traced |\n" in text
     assert "files/one" not in text
-    assert "| 2 | 1 | 0 |\n| locks |" in text
-    assert "| **total** |  | 3 | 2 | 1 |\n" in text
+    assert "| 2 | 1 | 0 | 0 | 0 | 0 |\n| locks |" in text
+    assert "| **total** |  | 3 | 2 | 1 | 0 | 0 | 0 |\n" in text
     assert text.startswith("before\n")
     assert text.endswith("\nafter\n")
     assert "stale" not in text
@@ -51,7 +51,16 @@ def test_what_was_not_run_does_not_count_as_passed(tmp_path: Path) -> None:
     text = written(tmp_path, {ONE: {"away": Verdict("pass")}})
     assert "| files/one | first | not run | yes | not run |" in text
     assert "| locks/three | third | not run | not run |" in text
-    assert "| **total** |  | 3 | 0 | 0 |\n" in text
+    assert "| **total** |  | 3 | 0 | 0 | 0 | 0 | 0 |\n" in text
+
+
+def test_the_placed_column_is_kept_apart_from_the_moves(tmp_path: Path) -> None:
+    written(tmp_path, {ONE: PASSED, TWO: PASSED, THREE: PASSED})
+    placed = Verdict("pass", place="away"), Verdict("fail", "EPERM", place="away"), Verdict("pass", place="recalled")
+    text = written(tmp_path, {row: {PLACED: verdict} for row, verdict in zip(ROWS, placed, strict=True)})
+    assert "| files/two | a \\| b | EPERM |\n" in text
+    assert "| **total** |  | 3 | 3 | 0 | 1 | 1 | 0 |\n" in text
+    assert written(tmp_path, {TWO: PASSED}) == text
 
 
 def test_the_page_has_a_place_for_the_tables() -> None:

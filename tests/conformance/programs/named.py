@@ -47,6 +47,8 @@ def serve(server: socket.socket) -> None:
             data, sender = server.recvfrom(100)
             server.sendto(data + b" by %r" % sender, sender)
         step()
+    for _ in range(3):  # or the client might send one of them to a closed socket
+        server.recv(100)
     server.sendto(b"end", OTHER[server.getsockname()])
 
 
