@@ -102,11 +102,11 @@ class GuestRecalls:
         else:
             self._hold(recall_request(call.tid, cause, name), partial(self._end_call, call))
 
-    def enter_hpc(self, tid: int, end: Callable[[int], None]) -> None:
-        """Hold a thread that enters the hpc tree; see GuestHpc."""
+    def enter_hpc(self, tid: int, end: Callable[[int], None], cause: Cause = Cause.HPC_TREE) -> None:
+        """Hold a thread that enters the hpc tree, or another mount of GuestHpc."""
         try:
             is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._tree_pids()
-            wanted = recall_request(tid, Cause.HPC_TREE) if is_guest else None
+            wanted = recall_request(tid, cause) if is_guest else None
         except ProcessGone:
             wanted = None
         if wanted is None:
@@ -134,7 +134,7 @@ class GuestRecalls:
         if for_a_move and self._home_revision:
             self._report_long_freeze()
         for wanted in list(self._held):
-            if wanted.cause is not Cause.HPC_TREE:
+            if wanted.cause not in (Cause.HPC_TREE, Cause.NEW_TERMINAL):
                 self._held.pop(wanted)(ERESTARTNOINTR)
             elif for_a_move:
                 self._held.pop(wanted)(errno.EINTR)

@@ -34,6 +34,7 @@ from migrated.wire.messages import AtBarrier, Failed, Go
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.placement_messages import StartJob, enclosed_prepare
 from omprotocol.errors import MosixError
+from omprotocol.rhythm import BEAT_S
 
 _log = logging.getLogger(__name__)
 
@@ -90,8 +91,8 @@ class StandingJob:
                 if not isinstance(await guest.link.receive(), Go):
                     return False
             await guest.at("placed-go")
-            if not self._site.is_leased():
-                raise MosixError("no-lease", "its lease has lapsed")
+            while not self._site.is_leased():  # home may have sent its input, and then could not run it itself
+                await asyncio.sleep(BEAT_S)  # until the lease is renewed, or the link ends
             self._calls.begin_recalls()
             guest.jail.send("go")
         except LinkLost:

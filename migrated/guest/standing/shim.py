@@ -17,6 +17,7 @@ from pathlib import Path
 from migrated.catch.description import JobOwner
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import GuestLease, LeaseAction
+from migrated.core.recall import Cause
 from migrated.guest.connections import CONNECT_TIMEOUT_S, until_given_up
 from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.lease import LeaseKeeper
@@ -24,6 +25,7 @@ from migrated.guest.migrate_in import in_background, until_hung_up
 from migrated.guest.root import GuestRoot
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.jail.guest_records import GuestSpec
+from migrated.jail.standing.packets import NEW_TERMINALS_DIR
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
@@ -63,7 +65,8 @@ class StandingShim:
         self._pages = pages
         self._links = JobLinks(link)
         self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
-        self._hpc = GuestHpc(self._enter_hpc)
+        self._hpc = GuestHpc(partial(self._enter_hpc, Cause.HPC_TREE))
+        self._new_terminals = GuestHpc(partial(self._enter_hpc, Cause.NEW_TERMINAL))
         self._kinds = PlacedKinds()
         self._jail: StandingJail | None = None
 
@@ -104,6 +107,7 @@ class StandingShim:
 
             await jail.build(self._root.device, mounted)
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
+            await self._new_terminals.cover(jail.init_pid, Path(NEW_TERMINALS_DIR))
             await self._kinds.set_up(jail, enclosed_prepare(order.prepare))
         except (MosixError, OSError, ValueError) as error:
             await self._link.send(Failed.by(error, f"Node {self._spec.node} could not build a standing jail: {error}"))
@@ -155,12 +159,12 @@ class StandingShim:
                 _log.error("standing.job_failed", extra={"pid": job.guest.spec.pid, "why": str(error)})
                 task.cancel()
 
-    def _enter_hpc(self, tid: int, end: Callable[[int], None]) -> None:
+    def _enter_hpc(self, cause: Cause, tid: int, end: Callable[[int], None]) -> None:
         with contextlib.suppress(ProcessGone):
             pid = int(read_status(tid)["Tgid"]) if tid > 0 else 0
             for job in self._jobs:
                 if job.has_process(pid):
-                    job.guest.recalls.enter_hpc(tid, end)
+                    job.guest.recalls.enter_hpc(tid, end, cause)
                     return
         end(errno.ENOENT)
 
@@ -173,6 +177,7 @@ class StandingShim:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._hpc.close()
+        self._new_terminals.close()
         if self._jail is not None:
             self._jail.kill()
         self._kinds.close()

@@ -279,9 +279,10 @@ async def test_without_a_lease_jobs_are_frozen_and_none_starts(home: Home) -> No
     home.grants = False
     await asyncio.sleep(2 * LEASE_S)
     job.link.post(Data(INPUT, b"go\n"))
-    assert "lease" in (await (await home.shell("echo > ran")).expect(Failed)).why
+    late = await home.shell("echo > ran")
     ending = asyncio.create_task(job.expect(BodyEnded))
     assert not (await asyncio.wait([ending], timeout=LEASE_S / 5))[0]
-    home.grants = True
-    assert (await ending).status == 0
     assert os.listdir(home.directory) == []
+    home.grants = True
+    assert (await ending).status == (await late.expect(BodyEnded)).status == 0
+    assert os.listdir(home.directory) == ["ran"]
