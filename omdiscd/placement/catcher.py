@@ -48,7 +48,7 @@ from omdiscd.placement.placers import SILENT_S, PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
 
 # These are not scaled: together they keep the promise that an exec goes on within a second.  Only a node with a part of
-# a processor waits longer, in proportion, and only for a daemon or placer that is not silent.
+# a processor waits longer, in proportion, and only for a daemon or placer that shows signs of life.
 LINK_WAIT_S: Final = 0.35
 """For how long an exec may wait for a link that is being opened.  Home's processors are busy meanwhile."""
 DELAY_S: Final = 0.95

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import struct
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -21,6 +22,7 @@ OPENING_MAX: Final = 4
 LINK_REST_S: Final = 30.0
 SILENT_S: Final = 0.8
 """A placer or daemon that an exec waits for speaks every BEAT_S.  After this silence it counts as hung."""
+_CREDENTIALS: Final = struct.Struct("=3i")
 _DECODER: Final = msgspec.msgpack.Decoder(FromPlacer)
 
 
@@ -33,6 +35,9 @@ class PlacerEnd:
         self.nodes: frozenset[int] = frozenset()
         self.is_late = False
         self.heard_at = 0.0
+        self.pid: int = _CREDENTIALS.unpack(
+            connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        )[0]
         self.channel: PacketChannel[FromPlacer] = PacketChannel(
             connection, _DECODER, lambda message: placers.heard(self, message), lambda: placers.lost(self)
         )

@@ -23,6 +23,7 @@ from migrated.catch.messages import (
 )
 from migrated.catch.waiting import find_waiting, release_waiting
 from migrated.core.reasons.placing import NotPlaced
+from migrated.probe.status import state_of
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import CatchReport, StartEvent
 from omdiscd.placement.placers import PlacerEnd
@@ -96,8 +97,8 @@ class Starts:
 
     async def _expire(self, attempt: ProgramAttempt, caught: Caught) -> None:
         assert attempt.placer is not None
-        placer, last_ns = attempt.placer, caught.deadline_ns + caught.extra_ns + STARVED_NS
-        while self._is_waiting(attempt) and not placer.is_silent() and time.monotonic_ns() < last_ns:
+        placer = attempt.placer
+        while self._is_waiting(attempt) and _may_yet_commit(placer, caught):
             await asyncio.sleep(_POLL_S)
         placer.is_late = placer.is_silent()
         while self._is_waiting(attempt):
@@ -206,6 +207,14 @@ class Starts:
         report, self._report, self._is_report_due = self._report, CatchReport([], []), False
         if report.events or report.runs:
             self._send(report)
+
+
+def _may_yet_commit(placer: PlacerEnd, caught: Caught) -> bool:
+    """Under a quota, a silent placer that is runnable is more likely to lack CPU time than to hang."""
+    overdue_ns = time.monotonic_ns() - caught.deadline_ns - caught.extra_ns
+    if placer.is_silent():
+        return overdue_ns < 0 and state_of(placer.pid) == "R"
+    return overdue_ns < STARVED_NS
 
 
 async def _release(pid: int, deadline_ns: int) -> bool:
