@@ -7,11 +7,12 @@ import contextlib
 import os
 import shutil
 import subprocess
+import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from bench.daemon_overhead import wait_for_fingerprints, wait_for_map
-from bench.spread_jobs import SPEED
+from bench.spread_jobs import SPEED, give_precedence
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
@@ -19,6 +20,14 @@ from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 GIGABIT_MBIT, GIGABIT_DELAY_MS = 1000, 0.3
 TIMEOUT_S = 1800.0
 _CONFIG = "/etc/openmosix/openmosix.toml"
+
+
+@contextlib.contextmanager
+def nodes_on(cores: list[str], *, different_usr: bool = False) -> Iterator[Cluster]:
+    """A cluster without daemons, with one node for each list of cores."""
+    with Cluster(len(cores), start_daemon=False, cores=cores, different_usr=different_usr) as cluster:
+        give_precedence(cluster)
+        yield cluster
 
 
 def shell(node: Node, command: str, data: bytes = b"") -> str:
@@ -31,6 +40,7 @@ def shell(node: Node, command: str, data: bytes = b"") -> str:
 def daemons(cluster: Cluster, config: Path | None) -> Iterator[None]:
     """Run a daemon on each node, with `config` as its openmosix.toml.  Blocks until all have finished starting."""
     nodes = cluster.nodes.values()
+    settings = tomllib.loads(config.read_text()) if config is not None else {}
     for node in nodes:
         if config is not None:
             node.path_of(_CONFIG).write_bytes(config.read_bytes())
@@ -38,7 +48,8 @@ def daemons(cluster: Cluster, config: Path | None) -> Iterator[None]:
     for node in nodes:
         node.wait_for_daemon(TIMEOUT_S)
     for node in nodes:
-        wait_for_fingerprints(node)
+        if settings.get("mfs", {}).get("identical") != []:
+            wait_for_fingerprints(node)
         node.run(["mosctl", "setspeed", SPEED])  # the nodes share the processors, whatever speed each has measured
     wait_for_map(cluster.nodes[1], len(nodes))
     yield

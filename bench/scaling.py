@@ -51,7 +51,7 @@ class Round:
         """Raises if a build fails."""
         cores, differs = one_core_each(self._count), not self._options.same_usr
         runs = {}
-        with Cluster(self._count, start_daemon=False, cores=cores, different_usr=differs) as cluster:
+        with rig.nodes_on(cores, different_usr=differs) as cluster:
             self._furnish(cluster)
             if self._options.gigabit:
                 rig.use_gigabit_links(cluster)
@@ -74,7 +74,7 @@ class Round:
                 return self._build(cluster, peers.with_icecream(self._make), self.quota_percent)
         if method == ALONE:
             return self._build(cluster, self._make, self.quota_percent)
-        with Cluster(1, start_daemon=False) as single:
+        with rig.nodes_on([",".join(one_core_each(2))]) as single:
             self._furnish(single)
             return self._build(single, self._make, self._count * self.quota_percent)
 

@@ -23,7 +23,6 @@ from bench.own_work import Timed, start_accounting, timed
 from bench.speedup_report import ALONE, LIMIT, OURS, Result, load, plot, save, table
 from bench.speedup_workloads import FILES, Workload, workloads
 from bench.spread_jobs import one_core_each
-from omlab.cluster import Cluster
 from omlab.node import Node
 
 _SETTLE_S = 0.5
@@ -83,8 +82,8 @@ def _benchmark(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
 
     cores = one_core_each(2)
     with (
-        Cluster(2, start_daemon=False, cores=cores, different_usr=not options.same_usr) as pair,
-        Cluster(3, start_daemon=False, cores=[*cores, ",".join(cores)]) as without,
+        rig.nodes_on(cores, different_usr=not options.same_usr) as pair,
+        rig.nodes_on([*cores, ",".join(cores)]) as without,
     ):
         ours, plain = list(pair.nodes.values()), list(without.nodes.values())
         _furnish([ours[0], plain[0], plain[2]], [ours[1], plain[1]], chosen)

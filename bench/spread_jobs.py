@@ -244,12 +244,17 @@ def one_core_each(nodes: int) -> list[str]:
     return [str(there[node % len(there)]) for node in range(nodes)]
 
 
-def _set_shares(cluster: Cluster, shares: list[int], quota_percent: int) -> None:
-    """Set each node's CPU quota. Also raise the cluster's CPU weight, so that other load does not limit the nodes."""
+def give_precedence(cluster: Cluster) -> None:
+    """Raise the cluster's CPU weight, so that other load does not limit the nodes."""
     for group in cgroups.lab_groups(cluster.name):
         for name, weight in (("cpu.shares", 1024 * PRECEDENCE), ("cpu.weight", 100 * PRECEDENCE)):
             if (group / name).exists():
                 (group / name).write_text(str(weight))
+
+
+def _set_shares(cluster: Cluster, shares: list[int], quota_percent: int) -> None:
+    give_precedence(cluster)
+    for group in cgroups.lab_groups(cluster.name):
         for number, share in enumerate(shares, 1):
             cgroups.set_quota(group / f"node{number}", share * quota_percent)
 

@@ -41,6 +41,8 @@ _PROGRAM, _ERRORS = "/tmp/start_cost_job.py", "/tmp/start_cost_job.errors"
 _SOURCES = f"{ORDINARY_HOME}/lua/1"
 _ORDERING = ("omdiscd", Path(sys.executable).name)
 _GOSSIP_S = 3.0
+_LEAST_PLACED = 0.9
+"""The share of the jobs without which the figures say little.  A process that is caught late runs at home."""
 
 
 class Starts:
@@ -68,17 +70,21 @@ class Starts:
         asking_ms = 1e3 * self._order("run", commands)
         at_home, at_host = map(_grown, before, map(_cpu_ms_by_process, (self._home, self._host)))
         at_home["deputies"] = meter.finish()[0] - asking_ms - sum(at_home.values())
-        if (placed := ended_programs(self._host).count(name) - ended) < count or "move.done" in self._home.log():
+        placed = ended_programs(self._host).count(name) - ended
+        if placed < _LEAST_PLACED * count or "move.done" in self._home.log():
             raise RuntimeError(f"only {placed} of {count} runs of {name} were placed:\n{self._home.log()}")
         at_home = {process: ms for process, ms in at_home.items() if process not in _ORDERING}
-        return f"{name}: CPU at home {_per_job(at_home, count)}; on the host {_per_job(at_host, count)}"
+        return (
+            f"{name}, {placed} of {count} placed: CPU at home {_per_job(at_home, placed)}; "
+            f"on the host {_per_job(at_host, placed)}"
+        )
 
     def memory(self) -> str:
         """Memory per job."""
         self._order("run", [["/usr/bin/sleep", "0"]])
         meters = [NodeMeter(node) for node in (self._home, self._host)]
         self._order("hold", [["/usr/bin/sleep", "600"]] * HELD_JOBS)
-        self._host.wait_for(lambda: _commands(self._host).count("sleep") >= HELD_JOBS, f"{HELD_JOBS} placed jobs")
+        self._host.wait_for(lambda: _commands(self._host).count("sleep") >= _LEAST_PLACED * HELD_JOBS, "placed jobs")
         home_mb, host_mb = (meter.finish()[1] / HELD_JOBS for meter in meters)
         return f"memory per job: {home_mb:.2f} MB at home, {host_mb:.2f} MB on the host"
 
@@ -138,7 +144,7 @@ def _busy(node: Node, count: int) -> Iterator[None]:
 @contextlib.contextmanager
 def prepared(config: Path | None, *, different_usr: bool) -> Iterator[Starts]:
     """A new cluster, whose first node has Lua's sources and knows _KNOWN."""
-    with Cluster(2, start_daemon=False, cores=one_core_each(2), different_usr=different_usr) as cluster:
+    with rig.nodes_on(one_core_each(2), different_usr=different_usr) as cluster:
         home, host = cluster.nodes.values()
         start_accounting(host)
         install_lua(home)
