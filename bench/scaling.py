@@ -4,11 +4,11 @@
     python -m bench.scaling --load FILE... --plot FILE
 
 The nodes share two cores, so each gets a CPU quota.  Their /usr differ.  The build compiles copies of Lua, with three
-jobs for each node.  Each round has a new cluster, so openMosix has seen neither the build nor the compiler.  The other
-tools run while no daemon of openMosix does, and icecream has sent its compiler to the hosts beforehand.  The limit is
-one node with the quotas of all.  The methods change their order from round to round, all objects are compared, and the
-table shows medians.  Needs root, two idle cores, and Debian's packages that it names when they are missing.  One round
-of 8 nodes takes about three minutes.
+jobs for each node.  Each round has a new cluster, so openMosix has no link open and no file cached; it knows
+compilers by name.  The other tools run while no daemon of openMosix does, and icecream has sent its compiler to the
+hosts beforehand.  The limit is one node with the quotas of all.  The methods change their order from round to round,
+all objects are compared, and the table shows medians.  Needs root, two idle cores, and Debian's packages that it names
+when they are missing.  One round of 8 nodes takes about three minutes.
 """
 
 from __future__ import annotations
