@@ -96,7 +96,8 @@ def start_sshd(home: Node, host: Node) -> None:
     public_key = shell(home, keys, _SSH_CONFIG.encode())
     options = f"-h $PWD/host_key -p {_SSH_PORT} -oAuthorizedKeysFile=$PWD/keys -oStrictModes=no -oPidFile=none"
     server = f"cat >keys; ssh-keygen -q -t ed25519 -N '' -f host_key; /usr/sbin/sshd -f /dev/null {options}"
-    shell(host, server, public_key.encode())
+    # If it replaced the shell, it would lead a session, take itself for a daemon, and stay in the foreground.
+    shell(host, f"{server}; exit", public_key.encode())
 
 
 def _toolchain() -> Path:
