@@ -104,6 +104,8 @@ def _parser(targets: Mapping[str, Target]) -> argparse.ArgumentParser:
     sub.add_argument("--runs", type=int, default=3000, help="runs of the Amir stream")
     sub.add_argument("--seconds", type=float, default=1000.0)
     sub.add_argument("--seed", type=int, default=1, help="the first seed")
+    sub.add_argument("--mosrun", action="store_true", help="programs are placed by mosrun -l at no cost, not at exec")
+    _add_start_cost(sub)
     sub.add_argument("--jobs", type=int, help="processes to use; as many as there are processors")
     sub.add_argument("--json", action="store_true")
     return parser
@@ -263,7 +265,8 @@ def _replay(file: str, pid: int | None) -> int:
 
 
 def _target(options: argparse.Namespace, targets: Mapping[str, Target]) -> int:
-    effort = Effort(options.seeds, options.runs, options.seconds, options.seed)
+    start_cost = None if options.mosrun else options.start_cost
+    effort = Effort(options.seeds, options.runs, options.seconds, options.seed, start_cost=start_cost)
     if options.jobs == 1:
         return _measure(options, targets, effort)
     with multiprocessing.Pool(options.jobs) as pool:

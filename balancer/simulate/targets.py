@@ -16,6 +16,7 @@ from balancer.simulate.ages import Ages, entry_ages
 from balancer.simulate.figures import Interval, interval, mean, percentile, ratio_interval
 from balancer.simulate.outcome import Outcome, outcome
 from balancer.simulate.scenarios import ScenarioOptions, prepare, simulate
+from balancer.simulate.world import StartCost
 
 ShowProgress = Callable[[str], None]
 T = TypeVar("T")
@@ -51,6 +52,7 @@ class Effort(msgspec.Struct, frozen=True):
     first_seed: int = 1
     progress_every: int = 50
     each: Each = map
+    start_cost: StartCost | None = StartCost()  # None: programs are started with mosrun -l, at no cost
 
 
 def _outcome(task: tuple[str, ScenarioOptions, str, int]) -> Outcome:
@@ -62,6 +64,7 @@ def _outcomes(
     name: str, options: ScenarioOptions, policies: tuple[str, ...], effort: Effort
 ) -> dict[str, list[Outcome]]:
     seeds = range(effort.first_seed, effort.first_seed + effort.seeds)
+    options = msgspec.structs.replace(options, start_cost=effort.start_cost)
     tasks = [(name, options, policy, seed) for seed in seeds for policy in policies]
     found: dict[str, list[Outcome]] = {policy: [] for policy in policies}
     for one in effort.each(_outcome, tasks):
