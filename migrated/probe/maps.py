@@ -172,12 +172,12 @@ def parse_mappings(text: str) -> list[Mapping]:
 def _parsed_mappings(text: str) -> tuple[Mapping, ...]:
     found = []
     for line in filter(None, text.split("\n")):  # not splitlines(): a name may contain other line separators
-        columns = _maps_line(line)
-        start, end = columns.bounds
-        if start < TASK_TOP:
-            name = columns.name.replace("\\012", "\n")
+        addresses, permissions, offset, _, inode, *rest = line.split(None, 5)  # cheaper than a MapsLine
+        low, _, high = addresses.partition("-")
+        if (start := int(low, 16)) < TASK_TOP:
+            name = rest[0].replace("\\012", "\n") if rest else ""
             name = SHARED_ANONYMOUS if name == _AS_RESTORED else name
-            found.append(Mapping(start, end, columns.permissions, int(columns.offset, 16), int(columns.inode), name))
+            found.append(Mapping(start, int(high, 16), permissions, int(offset, 16), int(inode), name))
     return tuple(found)
 
 

@@ -9,6 +9,7 @@ import asyncio
 from typing import Final
 
 from migrated.jail.standing.standing_jail import StandingJail
+from migrated.relay.threaded_syscalls import CallThreads
 from migrated.resources.cputime.placed_side import PlacedCpuTime
 from migrated.resources.files.guest_side import GuestFiles
 from migrated.resources.files.messages import FilePlan
@@ -22,7 +23,6 @@ from migrated.resources.tty.placed_side import PlacedTerminal
 from migrated.resources.unix.placed_side import PlacedUnix
 from migrated.wire.messages import Prepare
 
-_SIDES: Final = (GuestSignals, PlacedTerminal, PlacedPipes, PlacedUnix, GuestFiles, PlacedInet, PlacedCpuTime)
 _RELAYED: Final = frozenset({"tty", "pipe", "unix"})
 
 
@@ -31,6 +31,7 @@ class PlacedKinds:
 
     def __init__(self) -> None:
         self._file_systems: dict[str, str] = {}
+        self._threads = CallThreads()
         self._identity: PlacedIdentity | None = None
         """None if home's file server does not tag devices."""
 
@@ -50,10 +51,17 @@ class PlacedKinds:
         plan = arrival.prepare.section(FilePlan)
         plan.file_systems = self._file_systems
         arrival.prepare.add(plan)
-        kinds: list[GuestSide] = [side(guest, arrival) for side in _SIDES]
-        return kinds if self._identity is None else [*kinds, self._identity.for_job(guest, arrival)]
+        kinds = [
+            GuestSignals(guest, arrival),
+            PlacedTerminal(guest, arrival),
+            PlacedPipes(guest, arrival, self._threads),
+            PlacedUnix(guest, arrival),
+            GuestFiles(guest, arrival),
+            PlacedInet(guest, arrival),
+            PlacedCpuTime(guest, arrival),
+        ]
+        return kinds if self._identity is None else [*kinds, self._identity.for_job(guest, arrival, self._threads)]
 
     def close(self) -> None:
         """The jail is gone: release everything."""
-        if self._identity is not None:
-            self._identity.close()
+        self._threads.close()

@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cached_property, partial
-from typing import Final
 
 from migrated.core.devices import DeviceRow, Identities
 from migrated.jail.interface import TreeJail
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.linux.seccomp_notify import STATS, InterceptedCall
+from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
 from migrated.resources.identity.identities import pair_standing_jail
 from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, hook_new_program
 from migrated.resources.identity.stat_emulation import StatEmulator
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
-
-_THREADS_MAX: Final = 1024
-"""A thread can wait for as long as its job is frozen, and must not hold up the other jobs."""
 
 
 class PlacedIdentity:
@@ -29,11 +23,10 @@ class PlacedIdentity:
     def __init__(self, home: HomeNumbers, jail: StandingJail) -> None:
         self._places = home.places
         self._shared = pair_standing_jail(home, jail.init_pid, jail.spec.mfs)
-        self.threads = ThreadPoolExecutor(_THREADS_MAX, thread_name_prefix="identity")
 
-    def for_job(self, guest: Guest, arrival: Arrival) -> JobIdentity:
+    def for_job(self, guest: Guest, arrival: Arrival, threads: CallThreads) -> JobIdentity:
         """The kind's side for a job that is not forked yet."""
-        return JobIdentity(guest, arrival, self)
+        return JobIdentity(guest, arrival, self, threads)
 
     def identities_of(self, job: PlacedJob) -> Identities:
         """The translation for a job that is ready, with the file systems that it has to itself."""
@@ -44,45 +37,26 @@ class PlacedIdentity:
         )
         return Identities(self._shared.served, (*self._shared.rows, *own))
 
-    def close(self) -> None:
-        """Let the threads end once the jail is gone."""
-        self.threads.shutdown(wait=False)
-
 
 class JobIdentity(GuestSide):
     """Answers the stat calls of one job, and hooks the programs that it starts.
 
-    The calls are answered in threads, because they may wait for home.  The event loop is not woken again.
+    The calls are answered in threads, because they may wait for home.
     """
 
     syscalls = (*STATS, SET_TID_ADDRESS)
 
-    def __init__(self, guest: Guest, arrival: Arrival, shared: PlacedIdentity) -> None:
+    def __init__(self, guest: Guest, arrival: Arrival, shared: PlacedIdentity, threads: CallThreads) -> None:
         super().__init__(guest, arrival)
         arrival.needs.intercepts_stats = True
-        self.emulators.append(self)
         self._shared = shared
-        self._unanswered: set[int] = set()
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether a call is still unanswered, or a process still traced."""
-        return bool(self._unanswered)
+        self._calls = ThreadedSyscalls(threads)
+        self.emulators.append(self._calls)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         work = self._emulator.answer if call.number in STATS else partial(hook_new_program, identities=self._identities)
-        own = os.dup(listener)  # the original may be closed, and its number reused, meanwhile
-        self._unanswered.add(call.id)
-        answering = self._shared.threads.submit(self._answer, work, own, call)
-        answering.add_done_callback(Future.result)  # an exception in a callback is logged
+        self._calls.take(listener, call, work)
         return True
-
-    def _answer(self, work: Callable[[int, InterceptedCall], None], listener: int, call: InterceptedCall) -> None:
-        try:
-            work(listener, call)
-        finally:
-            os.close(listener)
-            self._unanswered.discard(call.id)
 
     @property
     def _job(self) -> PlacedJob:

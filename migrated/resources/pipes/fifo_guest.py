@@ -34,7 +34,7 @@ from migrated.resources.pipes.fifo_open_waiters import (
 )
 from migrated.resources.pipes.messages import FifoFound, FifoOpened, FifoWaitEnded, FifoWanted
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
-from omprotocol.rhythm import next_beat_s
+from omprotocol.rhythm import BEAT_S, next_beat_s
 from omprotocol.timeouts import scaled
 
 _FULL_SCAN_BEATS = 10
@@ -103,18 +103,22 @@ class GuestFifos(PendingSyscalls):
         self._post: Post | None = None
         self._is_at_home = False
 
-    async def run(self, jail: TreeJail, post: Post, first_scan_s: float = 0.0) -> None:
-        """Poll for processes that wait at a FIFO and report them to home, until cancelled."""
+    async def run(self, jail: TreeJail, post: Post, *, are_opens_intercepted: bool = False) -> None:
+        """Poll for processes that wait at a FIFO and report them to home, until cancelled.
+
+        `are_opens_intercepted`: the tree gets no FIFO open unnoticed, so only full scans look at its descriptors.
+        """
         self._post, self._is_at_home = post, jail.spec.root == "local"
         activity, loop = Activity(), asyncio.get_running_loop()
-        await asyncio.sleep(first_scan_s)
+        await asyncio.sleep(BEAT_S if are_opens_intercepted else 0)  # most placed jobs have ended by then
         try:
-            for beat in itertools.count():
+            for beat in itertools.count(int(are_opens_intercepted)):
                 pids, is_full_scan = jail.pids(), beat % _FULL_SCAN_BEATS == 0
                 is_urgent = self._is_ready.is_set() or any(call for _, call in self._waiting)
                 self._is_ready.clear()
                 if self._found is None and (activity.may_have_blocked(pids) or is_urgent or is_full_scan):
-                    await self._scan(pids, post, asks_again=is_full_scan)
+                    holders = pids if is_full_scan or not are_opens_intercepted else []
+                    await self._scan(pids, holders, post, asks_again=is_full_scan)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout_at(next_beat_s(loop.time())):
                         await self._is_ready.wait()
@@ -185,10 +189,10 @@ class GuestFifos(PendingSyscalls):
             del self._relays[number]
         self._found = None
 
-    async def _scan(self, pids: list[int], post: Post, *, asks_again: bool) -> None:
+    async def _scan(self, pids: list[int], holders: list[int], post: Post, *, asks_again: bool) -> None:
         carried = {one.inode for one in self._relays.values() if _is_relayed(one)}
         relayed = {one.inode for one in self._relays.values()}
-        held, found = await asyncio.to_thread(self._waits, pids, carried, relayed, set(self._waiting))
+        held, found = await asyncio.to_thread(self._waits, pids, holders, carried, relayed, set(self._waiting))
         for wait in set(self._waiting) - set(found):
             self._forget(wait, post)
         for wait, opening in found.items():
@@ -206,13 +210,13 @@ class GuestFifos(PendingSyscalls):
                 post(FifoWanted(waiting.relay, waiting.opening.path, waiting.opening.inode, waiting.opening.flags))
 
     def _waits(
-        self, pids: list[int], carried: set[int], relayed: set[int], known: set[_Wait]
+        self, pids: list[int], holders: list[int], carried: set[int], relayed: set[int], known: set[_Wait]
     ) -> tuple[dict[int, HeldFifo], dict[_Wait, FifoOpening | None]]:
-        """Return the open FIFOs and the current waits, with None for waits in `known`.  Blocks.
+        """Return the FIFOs that `holders` have open and the current waits, with None for waits in `known`.  Blocks.
 
         A local guest opens home's FIFOs directly, so its open(2) calls are ignored.
         """
-        held = held_fifos(pids, _DESCRIPTORS_MAX)
+        held = held_fifos(holders, _DESCRIPTORS_MAX)
         found = {} if self._is_at_home else fifo_openings(pids, known)
         for inode, fifo in held.items():
             is_homes = inode in relayed or fifo.is_below_root or self._is_at_home

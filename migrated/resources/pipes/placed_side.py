@@ -7,56 +7,58 @@ filter intercepts each open that could succeed on that pipe.  A reader that bloc
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from functools import partial
 
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import InterceptedCall, answer
-from migrated.relay.pending_syscalls import PendingSyscalls
+from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
 from migrated.resources.interface.guest_side import Arrival, Guest
 from migrated.resources.pipes.fifo_open_waiters import any_opening_in
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.messages import FifoWaitEnded, FifoWanted
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallWanted
-from omprotocol.rhythm import BEAT_S
-
-_ACTION = "use the FIFO {path}"
 
 
-class PlacedPipes(GuestPipes, PendingSyscalls):
-    def __init__(self, guest: Guest, arrival: Arrival) -> None:
-        GuestPipes.__init__(self, guest, arrival)
-        PendingSyscalls.__init__(self)
-        self.emulators.append(self)
+class PlacedPipes(GuestPipes):
+    def __init__(self, guest: Guest, arrival: Arrival, threads: CallThreads) -> None:
+        super().__init__(guest, arrival)
+        self._opens = ThreadedSyscalls(threads)
+        self.emulators.append(self._opens)
         self._recalled_for: set[int] = set()
 
     async def run(self) -> None:
-        await self._fifos.run(self.guest.jail, self._post, first_scan_s=BEAT_S)  # most jobs have ended by then
+        await self._fifos.run(self.guest.jail, self._post, are_opens_intercepted=True)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        self._begin(listener, partial(self._open, call), "open")
+        self._opens.take(listener, call, partial(self._open, asyncio.get_running_loop()))
         return True
 
-    async def _open(self, call: InterceptedCall, listener: int) -> None:
-        path = await asyncio.to_thread(_fifo_of, call)
-        try:
-            if path is not None:
-                self.guest.recall(listener, call, Cause.SYSTEM_CALL, _ACTION.format(path=path))
-                return
-        except ProcessGone:
-            return
-        answer(listener, call, None)
+    def _open(self, loop: asyncio.AbstractEventLoop, listener: int, call: InterceptedCall) -> None:
+        """In a thread, because the lookup may wait for home."""
+        if (path := _fifo_of(call)) is None:
+            answer(listener, call, None)
+        else:
+            asyncio.run_coroutine_threadsafe(self._recall(listener, call, path), loop).result()
+
+    async def _recall(self, listener: int, call: InterceptedCall, path: str) -> None:
+        with contextlib.suppress(ProcessGone):
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, _action(path))
 
     def _post(self, message: Message) -> None:
         if isinstance(message, FifoWanted):
             if message.inode not in self._recalled_for:
                 self._recalled_for.add(message.inode)
-                name = _ACTION.format(path=os.fsencode(message.path).decode(errors="replace"))
-                self.guest.link.post(RecallWanted(Cause.SYSTEM_CALL, self.guest.spec.pid, name=name))
+                self.guest.link.post(RecallWanted(Cause.SYSTEM_CALL, self.guest.spec.pid, name=_action(message.path)))
         elif not isinstance(message, FifoWaitEnded):
             self.guest.link.post(message)
+
+
+def _action(path: str) -> str:
+    return f"use the FIFO {os.fsencode(path).decode(errors='replace')}"
 
 
 def _fifo_of(call: InterceptedCall) -> str | None:

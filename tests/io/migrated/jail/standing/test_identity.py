@@ -14,6 +14,7 @@ from migrated.jail.standing.terminal import JobTerminal
 from migrated.linux.seccomp_notify import STATS
 from migrated.mfs.server.session import ServerOptions
 from migrated.probe.maps import read_layout
+from migrated.relay.threaded_syscalls import CallThreads
 from migrated.resources.identity import call_hooks
 from migrated.resources.identity.call_sites import find_sites, library_code
 from migrated.resources.identity.identities import describe_home
@@ -34,6 +35,7 @@ def test_each_job_sees_the_numbers_of_home(standing: Standing) -> None:
     script = "stat -c '%n %d %i' / /etc/passwd /dev/shm /dev/null /proc /sys /dev/pts" + " /" * 50
     at_home = subprocess.check_output(script, shell=True, text=True)
     identity, terminal = PlacedIdentity(describe_home(standing.directory), standing.jail), JobTerminal(0, OWNER.uid)
+    threads = CallThreads()
     with open(terminal.master, "rb"), open(terminal.slave, "rb"):
         jobs = [
             standing.start(standing.describe("/bin/sh", "-c", script), True, terminal=one) for one in (None, terminal)
@@ -42,10 +44,10 @@ def test_each_job_sees_the_numbers_of_home(standing: Standing) -> None:
         for job in jobs:
             guest: Any = SimpleNamespace(jail=job.placed)
             arrival: Any = SimpleNamespace(needs=JailNeeds())
-            job.intercept = identity.for_job(guest, arrival).intercept
+            job.intercept = identity.for_job(guest, arrival, threads).intercept
             assert job.go().output() == at_home
             assert sum(call.number in STATS for call in job.calls) < 20  # those of the two loaders
-    identity.threads.shutdown()
+    threads.close()
 
 
 @pytest.mark.parametrize("starts", [(-0x1E_0000, -0x3_0000), (-0x4000_0000, 0x5000), (0x3000, 0x7000_0000)])
