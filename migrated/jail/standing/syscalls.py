@@ -22,6 +22,8 @@ from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, RECALL, STA
 _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER, _TIOCSCTTY = 0x21, 1, 36, 0x540E
 _F_SETLK, _F_SETLKW = 6, 7
+_CLONE_FS_OR_FILES, _CLONE_PIDFD = 0x600, 0x1000
+_SOCK_DGRAM, _SOCK_RAW, _SOCK_TYPE = 2, 3, 0xF
 _O_NEW: Final = os.O_CREAT | os.O_EXCL
 
 
@@ -34,6 +36,11 @@ def _except(name: str, cases: Mapping[tuple[int, ...], Rule]) -> Rule:
     rule = _RULES[name]
     assert isinstance(rule, ByArgument)
     return dataclasses.replace(rule, cases={**cases, **rule.cases})
+
+
+def _unless_flagged(name: str, flags: int, recall: Recall) -> Rule:
+    """The rule of a call, unless its first argument has one of `flags`."""
+    return ByArgument(0, {(0,): _RULES[name]}, recall, mask=flags)
 
 
 def _open(flags: int) -> Rule:
@@ -52,6 +59,8 @@ _SYSTEM_V: Final = _recall("create or look up a System V object")
 _SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _recall("create shared memory"))
 _SERVER: Final = _recall("give a socket a name")
 _SOCKET: Final = ByArgument(0, {(_AF_UNIX,): ANYWHERE}, _recall("use the network"))
+_PAIR: Final = ByArgument(1, {(_SOCK_DGRAM, _SOCK_RAW): _recall("create datagram sockets")}, _SOCKET, mask=_SOCK_TYPE)
+_PIDFD: Final = _recall("open a pidfd")
 _CHANGED: Final[dict[str, Rule]] = {
     "open": _open(1),
     "openat": _open(2),
@@ -65,11 +74,14 @@ _CHANGED: Final[dict[str, Rule]] = {
     "flock": _LOCK,
     "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK}),
     "chroot": _recall("change its root directory"),
+    "pidfd_open": _PIDFD,
+    "clone": _unless_flagged("clone", _CLONE_PIDFD, _PIDFD),
+    "unshare": _unless_flagged("unshare", _CLONE_FS_OR_FILES, _recall("unshare its directory or descriptors")),
     "timer_create": _recall("create a POSIX timer"),
     "prctl": _except("prctl", {(_PR_SET_CHILD_SUBREAPER,): _recall("become a subreaper")}),
     "ioctl": _except("ioctl", {(_TIOCSCTTY,): _recall("take a controlling terminal")}),
     "socket": _SOCKET,
-    "socketpair": _SOCKET,
+    "socketpair": _PAIR,
     "bind": _SERVER,
     "listen": _SERVER,
     "connect": EMULATED,

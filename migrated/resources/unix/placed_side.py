@@ -1,7 +1,8 @@
 """Unix sockets of a placed process.  Inherited connections are relayed, and pairs within the tree just work.
 
-Reaching any other socket of home, or passing a descriptor, causes a recall.  An address that does not exist at home
-does not: the C library tries the socket of nscd in most programs that look up a user.
+Reaching for any other socket, or passing a descriptor, causes a recall.  That holds for a missing socket too: its
+client may start the server next, as an orphan that could not come home.  The exception is a missing socket of a name
+service, which the C library tries in most programs that look up a user.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _ADDRESS_ARGUMENT: Final = {CONNECT: 1, SENDTO: 4}
 """The length follows it."""
 _ADDRESS_BYTES: Final = 110
 _FAMILY: Final = int(socket.AF_UNIX).to_bytes(2, "little")
-_JAILS_OWN: Final = ("/dev/", "/proc/", "/sys/")
+_NAME_SERVICES: Final = ("/run/nscd/", "/var/run/nscd/", "/run/systemd/userdb/", "/var/lib/sss/")
 
 
 class PlacedUnix(GuestSide, PendingSyscalls):
@@ -113,7 +114,7 @@ class PlacedUnix(GuestSide, PendingSyscalls):
 
 
 def _socket_at_home(call: InterceptedCall) -> str | None:
-    """The call's unix address, unless the kernel here will give the same error as at home.  Blocks."""
+    """The call's unix address, unless it is invalid or that of a name service which home lacks.  Blocks."""
     at = _ADDRESS_ARGUMENT[call.number]
     address = read_memory(call.tid, call.words[at], max(0, min(call.integer(at + 1), _ADDRESS_BYTES)))
     family, name = address[:2], address[2:]
@@ -122,7 +123,7 @@ def _socket_at_home(call: InterceptedCall) -> str | None:
     if name.startswith(b"\0"):
         return "@" + os.fsdecode(name[1:].rstrip(b"\0"))
     path = os.fsdecode(name.partition(b"\0")[0])
-    if path.startswith(_JAILS_OWN):
+    if not path.startswith(_NAME_SERVICES):
         return path
     try:
         os.close(open_as_seen_by(call.tid, AT_FDCWD, path))

@@ -11,7 +11,6 @@ import os
 import resource
 import secrets
 import signal
-import socket
 import sys
 import tempfile
 from collections.abc import AsyncIterator
@@ -239,14 +238,12 @@ async def test_a_job_has_its_terminal_and_gets_signals(home: Home) -> None:
     assert msgspec.structs.astuple(await job.expect(BodyEnded))[:2] == ("signal", signal.SIGINT)
 
 
-async def test_only_a_socket_that_exists_at_home_causes_a_recall(home: Home) -> None:
-    script = """use Socket; $| = 1; for (qw(absent present)) {
+async def test_any_socket_but_a_missing_name_service_causes_a_recall(home: Home) -> None:
+    script = """use Socket; $| = 1; for (qw(/run/nscd/absent absent)) {
         socket(S, AF_UNIX, SOCK_STREAM, 0); connect(S, sockaddr_un($_)); print $! + 0, " " }"""
-    with socket.socket(socket.AF_UNIX) as server:
-        server.bind(str(home.directory / "present"))
-        job = await home.start("/usr/bin/perl", "-e", script).go()
-        wanted = await job.expect(RecallWanted)
-    assert (wanted.name, job.output[4:]) == ("reach the socket present", b"2 ")
+    job = await home.start("/usr/bin/perl", "-e", script).go()
+    wanted = await job.expect(RecallWanted)
+    assert (wanted.name, job.output[4:]) == ("reach the socket absent", b"2 ")
     job.link.post(Capture())
     assert (await job.expect(Captured)).section(UsedTime).used.keys() == {5003}
     job.link.post(Resume())

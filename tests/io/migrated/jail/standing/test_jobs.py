@@ -319,9 +319,11 @@ def test_a_compiler_is_not_recalled(standing: Standing) -> None:
 def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
     job = python(
         standing,
-        "import _socket, fcntl, mmap, os\n"
+        "import _socket, ctypes, fcntl, mmap, os\n"
         "a, b = _socket.socketpair(); a.send(b'x'); mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)\n"
         "mmap.mmap(-1, 4096); fd = os.memfd_create('x'); fcntl.flock(fd, 1); fcntl.lockf(fd, 1); _socket.socket()\n"
+        "os.pidfd_open(os.getpid()); _socket.socketpair(1, 2); libc = ctypes.CDLL(None); libc.unshare(0x200)\n"
+        "libc.syscall(56, 0x1800, 0, 0, 0, 0)  # clone with CLONE_PIDFD, and invalid\n"
         "_socket.socket(1).connect_ex('/missing')",
         environment=[b"LC_ALL=C"],  # any other locale maps glibc's gconv cache
     )
@@ -329,6 +331,7 @@ def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
     entries = [(*placed_entry_for(call.number), call.words) for call in job.calls]
     assert [(name, isinstance(decide(rule, words, ()), Recall)) for name, rule, words in entries] == [
         *((name, True) for name in ("mmap", "memfd_create", "flock", "fcntl", "socket")),
+        *((name, True) for name in ("pidfd_open", "socketpair", "unshare", "clone")),
         ("connect", False),
     ]
 
