@@ -27,13 +27,13 @@ WORKLOADS = (
     Workload(
         "builds",
         ("make", "gcc", "libc6-dev"),
-        "for round in 1 2 3; do for n in $(seq 16); do sed s/NUMBER/$((round * n))/g part.c.in"
-        " | sed s/part$((round * n))/part$n/ > part$n.c; done; make -j6 > log 2>&1; sort log; cat said; done",
+        "for n in $(seq 16); do sed s/NUMBER/$n/g part.c.in > part$n.c; done; make -j6 > log 2>&1; cat said;"
+        " sed -i 's/x + /x - /' part1?.c; rm part1?.o; make -j6 >> log 2>&1; cat said; sort log",
     ),
     Workload(
         "xargs",
         (),
-        "for n in $(seq 40); do seq $n 150000 > in$n; done; ls in* | xargs -P6 -n1 gzip -9v 2> log; sort log;"
+        "for n in $(seq 40); do seq $n 150000 > in$n; done; ls in* | xargs -P6 -n1 gzip -9;"
         " ls in* | xargs -P6 -n1 awk 'BEGIN { for (; n < 2e6; n++) s += n % 7; print s, ARGV[1] >> \"once\"; exit }';"
         " sort once; cat in* | gunzip | sha256sum",
     ),
