@@ -210,10 +210,10 @@ class Starts:
 
 
 def _may_yet_commit(placer: PlacerEnd, caught: Caught) -> bool:
-    """Under a quota, a silent placer that is runnable is more likely to lack CPU time than to hang."""
+    """Under a quota, a silent placer that is neither stopped nor dead is more likely to lack CPU time than to hang."""
     overdue_ns = time.monotonic_ns() - caught.deadline_ns - caught.extra_ns
     if placer.is_silent():
-        return overdue_ns < 0 and state_of(placer.pid) == "R"
+        return overdue_ns < 0 and state_of(placer.pid) in "RS"
     return overdue_ns < STARVED_NS
 
 
