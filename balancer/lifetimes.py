@@ -2,10 +2,14 @@
 
 A program is tried once several of its runs compete for home's processors and have used some CPU time.  Its placed runs
 then tell whether it deserves that: one that is too short, is slow away or cannot stay away rests for a while.
+
+Children can make a recall fail, and a placed job has nothing to fall back on.  So unless all programs are allowed, one
+that has been seen with a child is not placed.  Compilers are the exception: they wait for theirs.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final, Literal, TypeVar
@@ -14,13 +18,18 @@ import msgspec
 
 PROGRAMS_MAX: Final = 64
 RESTS_MAX: Final = 256
+PARENTS_MAX: Final = 4096
 SHORTEST_S: Final = 0.02
 """The mean CPU time, children included, below which a start elsewhere costs home about as much as it saves."""
 SLOWEST: Final = 0.5
 """A program rests if its runs get less than this part of the CPU time per second that they would get at home."""
 FIRST_REST_S, LONGEST_REST_S = 60.0, 3600.0
+CRAWLING, CRAWLING_LOSS_S = 0.2, 0.5
+"""Two runs are enough for that if they get less than this part, and have lost this much CPU time together."""
+_COMPILER: Final = re.compile(r".*/([^/]+-)?(cc|c\+\+|gcc|g\+\+|gfortran|clang|clang\+\+|rustc)(-[\d.]+)?")
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
+_SLOW: Final = "its runs wait more on another node than at home"
 _MEASURED_S: Final = 0.2
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -32,11 +41,17 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
     path: str
     script: int = 0
 
+    @property
+    def is_compiler(self) -> bool:
+        """Whether it is a compiler's driver, by its name, which may have a target before it and a version after it."""
+        return _COMPILER.fullmatch(self.path) is not None
+
 
 class BusyJob(msgspec.Struct, frozen=True):
     """A process that wants a processor.
 
     `driver`: the program of its parent, if that may do nothing but wait for it, as gcc does for cc1.
+    `parents`: its own program if it has or had a child, and its parent's.
     """
 
     uid: int
@@ -44,6 +59,7 @@ class BusyJob(msgspec.Struct, frozen=True):
     cpu_s: float
     parent: int
     driver: Executable | None = None
+    parents: tuple[Executable, ...] = ()
 
 
 class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -55,6 +71,7 @@ class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
     why: str = ""
     cpu_s: float = 0.0
     home_cpu_s: float = 0.0
+    had_children: bool = False
 
 
 class ProgramRest(msgspec.Struct, frozen=True):
@@ -68,7 +85,9 @@ class ProgramRest(msgspec.Struct, frozen=True):
 class Lifetimes:
     """The programs that are worth placing, and the rests of some.  `now` is in seconds on a monotonic clock."""
 
-    def __init__(self, known: Iterable[Executable] = ()) -> None:
+    def __init__(self, known: Iterable[Executable] = (), *, allows_all: bool = True) -> None:
+        self._allows_all = allows_all
+        self._parents: dict[Executable, None] = {}
         self._programs: dict[Executable, None] = {}
         self._rests: dict[tuple[int, Executable], ProgramRest] = {}
         self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
@@ -80,6 +99,17 @@ class Lifetimes:
     def programs(self) -> list[Executable]:
         """Those that are worth placing; the one used last comes last."""
         return list(self._programs)
+
+    def is_barred(self, program: Executable) -> bool:
+        """Whether it is not placed because it has been seen with a child."""
+        return program in self._parents
+
+    def _note_parent(self, program: Executable) -> None:
+        if not self._allows_all and not program.is_compiler:
+            self._programs.pop(program, None)
+            self._parents.pop(program, None)
+            self._parents[program] = None
+            _trim(self._parents, PARENTS_MAX)
 
     def rest_of(self, uid: int, program: Executable, now: float) -> ProgramRest | None:
         """The rest that is in force, if any."""
@@ -93,14 +123,17 @@ class Lifetimes:
     def observe(self, jobs: Iterable[BusyJob], now: float) -> list[Executable]:
         """Take the jobs of an overloaded node at one moment.  Returns the programs that are new."""
         jobs = list(jobs)
+        for parent in {one for job in jobs for one in (*job.parents, job.driver) if one is not None}:
+            self._note_parent(parent)
         children = Counter(job.parent for job in jobs)
         used: dict[tuple[int, Executable], list[float]] = defaultdict(list)
         for job in jobs:
             program, driver = job.program, job.driver
             is_driven = driver in self._programs or children[job.parent] == 1
-            if driver is not None and is_driven and self.rest_of(job.uid, driver, now) is None:
+            if driver and is_driven and not self.is_barred(driver) and not self.rest_of(job.uid, driver, now):
                 program = driver
-            used[job.uid, program].append(job.cpu_s)
+            if not self.is_barred(program):
+                used[job.uid, program].append(job.cpu_s)
         new = []
         for (_, program), times in used.items():
             if program not in self._programs and len(times) > 1 and sum(times) >= 2 * SHORTEST_S:
@@ -119,6 +152,8 @@ class Lifetimes:
     def note(self, run: PlacedRun, now: float) -> ProgramRest | None:
         """Take the result of a run.  Returns the rest that it begins, if any."""
         key = run.uid, run.program
+        if run.had_children:
+            self._note_parent(run.program)
         if run.program not in self._programs or self.rest_of(*key, now) is not None:
             return None
         self._use(run.program)
@@ -148,12 +183,13 @@ def _verdict(runs: list[PlacedRun]) -> str:
         return f"a run was brought home because {last.why}"
     if last.end == "refused" and ends["refused"] >= max(_JUDGED_AFTER, 3 * ends["ended"]):
         return f"its runs could not be placed because {last.why}"
-    if ends["ended"] < _JUDGED_AFTER:
-        return ""
     cpu_s, home_cpu_s = sum(run.cpu_s for run in runs), sum(run.home_cpu_s for run in runs)
+    if ends["ended"] < _JUDGED_AFTER:
+        is_crawling = ends["ended"] > 1 and cpu_s < min(CRAWLING * home_cpu_s, home_cpu_s - CRAWLING_LOSS_S)
+        return _SLOW if is_crawling and not last.program.is_compiler else ""  # its first runs fill the hosts' caches
     if cpu_s < SHORTEST_S * ends["ended"]:
         return f"its runs use only {1000 * cpu_s / ends['ended']:.0f} ms of CPU time"
-    return "its runs wait more on another node than at home" if cpu_s < SLOWEST * home_cpu_s else ""
+    return _SLOW if cpu_s < SLOWEST * home_cpu_s else ""
 
 
 def _trim(table: dict[_Key, _Value], limit: int) -> None:

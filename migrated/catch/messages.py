@@ -74,6 +74,7 @@ class RanAway(msgspec.Struct, tag="RanAway"):
 
     pid: int
     cpu_s: float | None
+    had_children: bool = False
 
 
 FromPlacer = OpenHosts | WasPlaced | StillStarting | RunsAtHome | RanAway

@@ -30,7 +30,7 @@ class BalancingForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lend: bool = False
     owner_load: Annotated[float, msgspec.Meta(gt=0, le=4096)] = 0.3
     owner_quiet_s: Annotated[float, msgspec.Meta(ge=1, le=86400)] = 60.0
-    place_at_exec: bool = False
+    place_at_exec: bool | Literal["all"] = True
 
 
 class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

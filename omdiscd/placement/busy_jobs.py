@@ -7,13 +7,15 @@ import os
 from typing import Final
 
 from balancer.lifetimes import BusyJob, Executable
-from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.probe.status import ProcessVanished, children_or_empty, stat_fields
 from omdiscd.io.program_keys import arguments_of, is_interpreter, script_checksum
 
 PATH_BYTES_MAX: Final = 255
 """So that all programs and rests fit into one message to the catcher."""
+SYSTEM_SHARE: Final = 0.3
+"""Beyond this part of its CPU time in the kernel, a process probably works with files, which is slow away."""
 _FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC
-_FLAGS, _CHILDREN_TIMES = 6, slice(13, 15)
+_FLAGS, _CHILDREN_FAULTS, _USER_TIME, _SYSTEM_TIME, _CHILDREN_TIMES = 6, 8, 11, 12, slice(13, 15)
 _SCHEDULERS: Final = frozenset({"make", "gmake", "ninja", "samu", "xargs", "find", "cargo", "go", "cmake", "ctest"})
 """These may have one child at the moment, but start many."""
 
@@ -25,12 +27,19 @@ def executable_of(pid: int) -> Executable:
 
 
 def busy_job(pid: int, cpu_s: float, known: list[Executable]) -> BusyJob | None:
-    """None for a process that has ended, or that is only a fork: no exec could have placed it."""
+    """None for a process that has ended, works much in the kernel, or is only a fork, which no exec could place."""
     with contextlib.suppress(OSError, ProcessVanished):
         stat = stat_fields(pid)
-        if not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC:
+        user_ticks, system_ticks = int(stat[_USER_TIME]), int(stat[_SYSTEM_TIME])
+        is_computing = system_ticks <= 1 or system_ticks <= SYSTEM_SHARE * (user_ticks + system_ticks)
+        if is_computing and not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC:
             uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[1])
-            job = BusyJob(uid, executable_of(pid), cpu_s, parent, _driver(parent, uid, known))
+            program, parents = executable_of(pid), []
+            if stat[_CHILDREN_FAULTS] != "0" or children_or_empty(pid):
+                parents.append(program)
+            with contextlib.suppress(OSError):
+                parents.append(executable_of(parent))
+            job = BusyJob(uid, program, cpu_s, parent, _driver(parent, uid, known), tuple(parents))
             if all(len(os.fsencode(one.path)) <= PATH_BYTES_MAX for one in (job.program, job.driver) if one):
                 return job
     return None

@@ -81,6 +81,7 @@ class Catcher:
     def __init__(self, run_dir: Path, connection: socket.socket, tasks: asyncio.TaskGroup) -> None:
         self._tasks = tasks
         self._events, self._kill_timer = ExecEvents(), KillTimer()
+        self._is_real_time = os.sched_getparam(0).sched_priority > 0
         self._is_closed = False
         self._daemon: PacketChannel[ToCatcher] = PacketChannel(connection, _DECODER, self._told, self._close)
         self._slots = Slots(int.from_bytes(os.urandom(7)))
@@ -105,7 +106,7 @@ class Catcher:
         while not self._is_closed:
             await self._delays.wait()
             while self._marks[1] or self._queue or self._starts.is_any_waiting:
-                self._kill_timer.set(KILLED_AFTER_S)
+                self._postpone_kill()
                 await asyncio.sleep(BEAT_S)
                 self._retry_soon()  # a job at home may have ended, or the daemon fallen silent
                 self._mark()
@@ -151,6 +152,10 @@ class Catcher:
     def _slowness(self) -> float:
         return 1 / min(1.0, max(SLOWEST_CPUS, self._slots.home.cpus))
 
+    def _postpone_kill(self) -> None:
+        """Without real-time priority the catcher shares its node's quota, and is slow without being hung."""
+        self._kill_timer.set(KILLED_AFTER_S * (1.0 if self._is_real_time else self._slowness))
+
     def _may_place(self, now: float) -> bool:
         return self._loads is not None and bool(self._loads.hosts) and now < self._loads.at + LOADS_VALID_S
 
@@ -165,7 +170,7 @@ class Catcher:
         marks = ([], files + ordered) if now < self._crowded_until else (files, ordered)
         if marks != self._marks:
             if marks[1]:
-                self._kill_timer.set(KILLED_AFTER_S)
+                self._postpone_kill()
                 self._delays.set()
             self._marks, self._paths = marks, {(file.device, file.inode): file.path for file in files + ordered}
             self._events.mark(*marks)
@@ -260,7 +265,7 @@ class Catcher:
         waited_s = attempt.began - delayed.since
 
         def check() -> None:
-            if not attempt.is_ordered:
+            if delayed.order is None or delayed.order.must_be_known:
                 attempt.program = check_after_exec(delayed.caller, delayed.path, self._wanted)
 
         try:
@@ -268,7 +273,7 @@ class Catcher:
         except StaysHome as error:
             self._starts.stays(attempt, error.reason)
         except NotWanted:
-            self._starts.stays(attempt, None)
+            self._starts.stays(attempt, NotPlaced.START_NOT_KNOWN() if attempt.is_ordered else None)
         else:
             is_alike = self._loads is not None and attempt.node in self._loads.alike
             extra_ns = int(DELAY_S * (self._slowness - 1) * 1e9)

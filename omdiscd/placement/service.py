@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
-from balancer.lifetimes import Lifetimes
+from balancer.lifetimes import Executable, Lifetimes
 from balancer.slots import NodeSize
 from balancer.speed import relative_speed
 from migrated.catch.description import JobOwner
@@ -80,7 +80,9 @@ class PlacementService:
         if not form.place_at_exec:
             return
         self._lists = selection_of(form)
-        self._lifetimes = Lifetimes(load_programs(node.paths.state_dir))
+        self._allows_all = form.place_at_exec == "all"
+        known = load_programs(node.paths.state_dir, allows_all=self._allows_all)
+        self._lifetimes = Lifetimes(known, allows_all=self._allows_all)
         self._history = StartHistory(self._lifetimes)
         self._catcher = CatcherProcess(node.paths.run_dir, self._tell_all, self._heard)
         self._orders = OrderedStarts(migration, self._open_link, self._catcher.send)
@@ -125,7 +127,9 @@ class PlacementService:
             self._tell()
             if set(programs) != stored:
                 stored = set(programs)
-                await asyncio.to_thread(save_programs, self._node.paths.state_dir, programs)
+                await asyncio.to_thread(
+                    save_programs, self._node.paths.state_dir, programs, allows_all=self._allows_all
+                )
             await self._files_due.wait()
 
     def _sampled(self, samples: Sequence[ProcessSample], now: float) -> None:
@@ -146,7 +150,7 @@ class PlacementService:
         new = self._lifetimes.observe(filter(None, (busy_job(one.pid, one.cpu_s, known) for one in samples)), now)
         for program in new:
             log.info("placement.learned", extra={"program": program.path})
-        if new or now - self._files_at > FILES_VALID_S:
+        if set(self._lifetimes.programs) != set(known) or now - self._files_at > FILES_VALID_S:
             self._files_due.set()
 
     def _is_placeable(self, pid: int) -> bool:
@@ -214,6 +218,8 @@ class PlacementService:
             if event.is_ordered and not self._orders.settle(event) and event.what != "placed" and event.why:
                 self._spawn(self._orders.send_again(event.pid, event.node))
         for run in report.runs:
+            if run.had_children and not run.program.is_compiler:
+                self._files_due.set()
             if rest := self._lifetimes.note(run, time.monotonic()):
                 log.info("placement.resting", extra={"program": run.program.path, "uid": run.uid, "why": rest.why})
                 self._tell()
@@ -253,10 +259,13 @@ class PlacementService:
         return False
 
     async def _order(self, pid: int, node: int, program: str) -> asyncio.Future[bool] | None:
+        is_safe = self._allows_all or Executable(program).is_compiler
+        if not is_safe and all(known.path != program for known in self._lifetimes.programs):
+            return None
         self._tell()
         if self._catcher.problem or all(host.node != node for host in self._hosts(time.monotonic())):
             return None
-        return await self._orders.order(pid, node, program)
+        return await self._orders.order(pid, node, program, must_be_known=not is_safe)
 
     def _explain(self, pid: int) -> list[str]:
         now = time.monotonic()

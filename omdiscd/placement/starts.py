@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from balancer.lifetimes import Executable, PlacedRun
+from balancer.lifetimes import CRAWLING, Executable, PlacedRun
 from balancer.slots import Slots
 from migrated.catch.messages import (
     STARVED_NS,
@@ -140,7 +140,8 @@ class Starts:
             self._forget(attempt)
             if message.cpu_s is not None:
                 home_cpu_s = (time.monotonic() - attempt.began) * attempt.share_at_home
-                self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", message.cpu_s, home_cpu_s))
+                facts = message.cpu_s, home_cpu_s, message.had_children
+                self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", *facts))
         else:
             self._came_home(attempt, message)
 
@@ -189,7 +190,7 @@ class Starts:
     def _add_run(self, attempt: ProgramAttempt, run: PlacedRun) -> None:
         if not attempt.is_ordered and attempt.uid >= 0:
             self._report.runs.append(run)
-            self._report_soon(is_urgent=run.end == "recalled")
+            self._report_soon(is_urgent=run.end == "recalled" or run.cpu_s < CRAWLING * run.home_cpu_s)
 
     def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: str) -> None:
         path, is_ordered = attempt.program.path, attempt.is_ordered

@@ -14,7 +14,7 @@ from omlab.node import Node
 from omlab.process import PIPE
 from omprotocol.control import request
 from omprotocol.paths import Paths
-from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.clusters import own_cluster, start_daemons, wait_for_map
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 PROGRAMS = "/var/lib/openmosix/programs.json"
@@ -28,7 +28,6 @@ def home(run_label: str) -> Iterator[Node]:
     cores = [str(min(os.sched_getaffinity(0))), str(max(os.sched_getaffinity(0)))]
     with own_cluster(2, f"{run_label}-policy", start_daemon=False, cores=cores) as cluster:
         node = cluster.nodes[1]
-        configure(node, "[balancing]\nplace_at_exec = true\n")
         node.path_of(PROGRAMS).parent.mkdir(parents=True, exist_ok=True)
         node.path_of(PROGRAMS).write_text('{"version": 1, "programs": []}')
         node.run(["cp", "/usr/bin/awk", "/tmp/awk"])
@@ -71,14 +70,12 @@ def test_a_program_is_learned_placed_by_the_rules_and_remembered(home: Node) -> 
     assert home.log().count("placement.learned") == 1
 
 
-def test_mosrun_starts_a_job_on_its_node(home: Node) -> None:
-    def explanation() -> str:
-        code = 'BEGIN { print "ready"; fflush(); for (;;); }'
-        with home.popen(["mosrun", "-F", "-2", "/tmp/awk", code], user="om", stdout=PIPE) as job:
-            try:
-                assert job.stdout.readline() == b"ready\n"
-                return " ".join(ask(home, "explain", pid=job.pid)["text"])
-            finally:
-                job.kill()
-
-    home.wait_for(lambda: "Its program was started on node 2" in explanation(), "a start without a move")
+def test_mosrun_moves_a_program_that_is_not_known(home: Node) -> None:
+    code = 'BEGIN { print "ready"; fflush(); for (;;); }'
+    with home.popen(["mosrun", "-2", "/tmp/awk", code], user="om", stdout=PIPE) as job:
+        try:
+            assert job.stdout.readline() == b"ready\n"
+            home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 2, "the job on node 2")
+            assert "Its program was started on node 2" not in " ".join(ask(home, "explain", pid=job.pid)["text"])
+        finally:
+            job.kill()

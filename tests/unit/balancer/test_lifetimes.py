@@ -18,6 +18,21 @@ def test_the_driver_is_learned_unless_it_has_several_busy_children() -> None:
     assert Lifetimes([GCC]).observe(compilers(10, 10), 0) == []
 
 
+def test_by_default_only_a_compiler_is_placed_with_children() -> None:
+    cross = Executable("/usr/bin/aarch64-linux-gnu-g++-12")
+    assert Lifetimes(allows_all=False).observe(compilers(10, 11, driver=cross), 0) == [cross]
+    lifetimes = Lifetimes([POOL], allows_all=False)
+    assert lifetimes.observe(compilers(10, 11, driver=POOL), 0) == [CC1]
+    assert lifetimes.observe([BusyJob(1000, POOL, 1.0, parent) for parent in (10, 11)], 0) == []
+    lifetimes.note(PlacedRun(1000, CC1, "ended", cpu_s=1.0, had_children=True), 0)
+    assert (lifetimes.programs, lifetimes.is_barred(POOL), lifetimes.is_barred(CC1)) == ([], True, True)
+
+
+def test_two_runs_that_crawl_are_enough() -> None:
+    lifetimes, run = Lifetimes([CC1]), PlacedRun(1000, CC1, "ended", cpu_s=0.05, home_cpu_s=0.5)
+    assert [lifetimes.note(run, 0) is None for _ in range(2)] == [True, False]
+
+
 def test_one_run_or_runs_without_cpu_time_teach_nothing() -> None:
     assert Lifetimes().observe(compilers(10, cpu_s=9), 0) == []
     assert Lifetimes().observe(compilers(10, 11, 12, cpu_s=0), 0) == []
