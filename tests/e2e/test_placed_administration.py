@@ -24,7 +24,7 @@ COUNTER = "import sys\nprint('ready', flush=True)\nfor count, _ in enumerate(sys
 def two_nodes(run_label: str) -> Iterator[Cluster]:
     with Cluster(2, name=f"{run_label}-placed-admin", start_daemon=False) as made:
         for node in made.nodes.values():
-            configure(node, "[balancing]\nplace_at_exec = true\n")
+            configure(node, '[balancing]\nplace_at_exec = "all"\n')
         start_daemons(*made.nodes.values())
         wait_for_map(made)
         for node in made.nodes.values():

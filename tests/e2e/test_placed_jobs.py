@@ -28,7 +28,7 @@ TRIES = 4
 @pytest.fixture(scope="module")
 def lab(run_label: str) -> Iterator[Cluster]:
     with own_cluster(2, f"{run_label}-placed", start_daemon=False) as cluster:
-        configure(cluster.nodes[1], "[balancing]\nplace_at_exec = true\n")
+        configure(cluster.nodes[1], '[balancing]\nplace_at_exec = "all"\n')
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
         yield cluster

@@ -34,7 +34,7 @@ CHANGES = (
 def three_nodes(run_label: str) -> Iterator[Cluster]:
     with own_cluster(3, f"{run_label}-placed-onward", start_daemon=False) as made:
         for node in made.nodes.values():
-            configure(node, '[balancing]\nplace_at_exec = true\npolicy = "none"\n')
+            configure(node, '[balancing]\nplace_at_exec = "all"\npolicy = "none"\n')
         start_daemons(*made.nodes.values())
         wait_for_map(made)
         yield made

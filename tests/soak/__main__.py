@@ -51,7 +51,7 @@ def main() -> int:
     with Cluster(3, name=f"soak{os.getpid()}", start_daemon=False, quota_percent=_QUOTA_PERCENT) as cluster:
         for node in cluster.nodes.values():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as settings:
-                settings.write("[balancing]\nplace_at_exec = true\n")
+                settings.write('[balancing]\nplace_at_exec = "all"\n')
         is_clean = False
         try:
             is_clean = soak(FaultLab(cluster), workloads, options)

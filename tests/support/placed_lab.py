@@ -81,7 +81,7 @@ def placed_lab(name: str, migration_settings: str = "") -> Iterator[PlacedLab]:
     with own_cluster(2, name, start_daemon=False) as cluster:
         lab = PlacedLab(cluster)
         for node in cluster.nodes.values():
-            configure(node, f'[balancing]\nplace_at_exec = true\npolicy = "none"\n[migration]\n{migration_settings}')
+            configure(node, f'[balancing]\nplace_at_exec = "all"\npolicy = "none"\n[migration]\n{migration_settings}')
         try:
             lab.start_daemons()
             yield lab
