@@ -1,4 +1,4 @@
-"""Placed jobs that come home together, or because of a jobserver that is a FIFO."""
+"""Placed jobs that come home together, and jobs of a make that has a FIFO jobserver or collects their output."""
 
 # ruff: noqa: F811 - the fixtures are imported
 
@@ -46,3 +46,11 @@ def test_a_client_of_a_fifo_jobserver_gets_its_tokens_at_home(home: Node) -> Non
 
 def test_a_compiler_below_a_fifo_jobserver_stays_away(home: Node) -> None:
     assert shell(home, f'{JOBSERVER} echo "int a;" > a.c; away "gcc -c a.c; {WHERE}" 9>&-') == "away\n"
+
+
+def test_make_collects_the_output_of_jobs_in_temporary_files(home: Node) -> None:
+    def make(recipe: str) -> str:
+        return f"cat > Makefile <<'END'\nall:\n\t@mosrun -2 sh -c \"{recipe}\"\nEND\nmake -Otarget -j2"
+
+    assert shell(home, make(f"echo first >&2; {WHERE}")) == "first\naway\n"
+    assert run_at_home(home, make("echo first; flock lock echo locked >&2; echo last")) == "first\nlocked\nlast\n"

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import socket
 from collections.abc import Callable
 from typing import NamedTuple
@@ -186,11 +187,16 @@ class StandingJob:
 
 
 def _with_inherited_paths(order: StartJob) -> ProgramStart:
-    """The description, in which each file that home holds open for the job has its path in the jail."""
+    """The description, in which each file that home holds open for the job has its path in the jail.
+
+    A file of tmpfile(3) keeps O_TMPFILE among its flags, with which that path could not be opened.
+    """
     if not order.inherited:
         return order.program
     descriptors = [
-        msgspec.structs.replace(one, kind="file", target=inherited_path(order.inherited[one.fd]))
+        msgspec.structs.replace(
+            one, kind="file", target=inherited_path(order.inherited[one.fd]), flags=one.flags & ~os.O_TMPFILE
+        )
         if one.fd in order.inherited
         else one
         for one in order.program.descriptors
