@@ -13,7 +13,7 @@ from typing import Final
 
 from migrated.core.devices import Identities
 from migrated.core.errors import ProcessGone
-from migrated.linux.procfs import read_proc
+from migrated.linux.procfs import status_field
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, answer, still_waits
 from migrated.probe.maps import read_layout
 from migrated.ptrace.seize import release_all
@@ -23,7 +23,6 @@ from migrated.resources.identity.call_hooks import install_hooks, update_table
 
 _log = logging.getLogger(__name__)
 SET_TID_ADDRESS: Final = 218
-_HOOKABLE: Final = (b"\nThreads:\t1\n", b"\nTracerPid:\t0\n", b"\nSeccomp_filters:\t%d\n" % FILTERS_OF_A_JAIL)
 
 
 class _RunningTracee(Tracee):
@@ -73,5 +72,5 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
 
 def _may_be_hooked(tid: int) -> bool:
     """Whether the process has one thread, no tracer, and no seccomp filter that could kill it for an injected call."""
-    status = read_proc(tid, "status")  # parsing all of it would take a tenth of the hooking
-    return all(line in status for line in _HOOKABLE)
+    threads, tracer, filters = (status_field(tid, name) for name in ("Threads", "TracerPid", "Seccomp_filters"))
+    return (threads, tracer) == ("1", "0") and int(filters) <= FILTERS_OF_A_JAIL
