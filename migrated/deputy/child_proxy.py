@@ -15,7 +15,7 @@ import struct
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
-from migrated.deputy.remote_calls import reap_child, run_in_deputy
+from migrated.deputy.remote_calls import hurried, reap_child, run_in_deputy
 from migrated.images.processes import signal_number
 from migrated.probe.relatives import PROXY_CHILD_NAME
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
@@ -32,7 +32,8 @@ class ProxyChild:
         """Fork the child from the deputy. Raises OSError (process limit reached), ProcessGone, TimeoutError."""
         self._deputy = record
         self._scratch = record.stack + _SCRATCH
-        tracee = run_in_deputy(record.pid, record, lambda deputy: deputy.clone(_CLONE_VM))
+        with hurried(record.pid):
+            tracee = run_in_deputy(record.pid, record, lambda deputy: deputy.clone(_CLONE_VM))
         self._tracee: Tracee | None = tracee
         try:
             tracee.die_with_us()
@@ -40,6 +41,7 @@ class ProxyChild:
             tracee.call(Call.CLOSE_RANGE, 0, 0xFFFF_FFFF, 0)
             tracee.write(self._scratch, PROXY_CHILD_NAME.encode() + b"\0")
             tracee.call(Call.PRCTL, _PR_SET_NAME, self._scratch)
+            os.setpriority(os.PRIO_PROCESS, tracee.tid, os.getpriority(os.PRIO_PROCESS, record.pid))
         except BaseException:
             self.close()
             raise
@@ -63,7 +65,8 @@ class ProxyChild:
         """Kill and reap the child without a signal to the deputy. Idempotent; never raises."""
         tracee, self._tracee = self._tracee, None
         if tracee is not None:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(tracee.tid, signal.SIGKILL)
-            tracee.detach()
+            with hurried(tracee.tid):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(tracee.tid, signal.SIGKILL)
+                tracee.detach()
             reap_child(self._deputy.pid, self._deputy, tracee.tid)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
 from migrated.core.errors import ProcessGone
@@ -66,6 +66,24 @@ def run_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], _Result])
         tracee.detach(stop=bool(tracee.swallowed))
 
 
+@contextlib.contextmanager
+def hurried(pid: int) -> Iterator[None]:
+    """Lend the shim's priority to a deputy, or each injected call waits for a processor on a crowded node.
+
+    A child that is forked meanwhile inherits it.  Does nothing where that is not permitted.
+    """
+    own = before = os.getpriority(os.PRIO_PROCESS, 0)
+    with contextlib.suppress(OSError):
+        if (before := os.getpriority(os.PRIO_PROCESS, pid)) > own:
+            os.setpriority(os.PRIO_PROCESS, pid, own)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(OSError):
+            if before > own == os.getpriority(os.PRIO_PROCESS, pid):
+                os.setpriority(os.PRIO_PROCESS, pid, before)
+
+
 def _try_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], object]) -> None:
-    with contextlib.suppress(OSError, MosixError, TimeoutError):
+    with contextlib.suppress(OSError, MosixError, TimeoutError), hurried(pid):
         run_in_deputy(pid, deputy, action)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from migrated.core.commit_states import State
 from migrated.deputy.channel import DeputyChannel
-from migrated.deputy.create import make_deputies
+from migrated.deputy.create import Deputy, make_deputies
 from migrated.deputy.pending_signals import PendingFilter
 from migrated.home.state import HomeState
 from migrated.home.stopped_tasks import after_deputies_made
@@ -14,12 +14,21 @@ from migrated.wire.fault_points import fault_point_blocking
 
 def become_deputies(home: HomeState, freezer: Freezer) -> None:
     """Turn the originals in `freezer` into deputies.  They can never resume afterwards, even if this fails."""
+    record_deputies(home, make_originals_deputies(home, freezer))
+
+
+def make_originals_deputies(home: HomeState, freezer: Freezer) -> dict[int, Deputy]:
+    """The first half of `become_deputies`, which blocks and may run in any thread."""
     home.lock.effect()  # or crash recovery would thaw them
 
     def fault(step: str) -> None:
         fault_point_blocking(home.spec.run_dir, f"home-deputy-{step}")
 
-    deputies = make_deputies([home.pid, *home.descendants.members], freezer, fault=fault)
+    return make_deputies([home.pid, *home.descendants.members], freezer, fault=fault)
+
+
+def record_deputies(home: HomeState, deputies: dict[int, Deputy]) -> None:
+    """The second half."""
     home.deputy = deputies[home.pid]
     home.descendants.set_deputies(deputies)
 

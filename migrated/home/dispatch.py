@@ -34,6 +34,7 @@ from migrated.wire.recall_messages import RecallWanted
 from omprotocol.errors import MosixError
 
 _QUEUE_LENGTH = 16
+_BODY_EVENTS = get_args(BodyEvent)
 _Answer = TypeVar("_Answer", bound=Message)
 
 
@@ -64,7 +65,7 @@ class HomeDispatcher:
         for kind in home.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(home.relays.handles, home.relays.handle)
-        self._add(get_args(BodyEvent), home.events.put_nowait)
+        self._add(_BODY_EVENTS, home.events.put_nowait)
         self._add((BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
 
     def _steered_pids(self) -> set[int]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -14,14 +14,15 @@ class KindContexts:
     """Like an ExitStack, but leaves its contexts in the order in which it has entered them, which is the table's."""
 
     def __init__(self) -> None:
-        self._entered: list[ExitStack] = []
+        self._entered: list[AbstractContextManager[object]] = []
 
     def enter(self, contexts: Iterable[AbstractContextManager[_Value]]) -> list[_Value]:
         """Enter `contexts` one by one.  If one fails, those before it stay entered."""
         values = []
         for context in contexts:
-            self._entered.append(stack := ExitStack())
-            values.append(stack.enter_context(context))
+            values.append(context.__enter__())
+            if not isinstance(context, nullcontext):
+                self._entered.append(context)
         return values
 
     def close(self) -> None:

@@ -13,7 +13,7 @@ from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.recall import RULES
 from migrated.deputy.process_lock import ProcessLock, ProcessLocked
-from migrated.home.become_deputies import become_deputies, begin_serving
+from migrated.home.become_deputies import begin_serving, make_originals_deputies, record_deputies
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory
@@ -67,14 +67,15 @@ class DeputyPhase:
         self._recalls = _JobRecalls(home, self._moving, self)
 
     async def begin(self, held: HeldProcess, dispatcher: HomeDispatcher) -> None:
-        """Make the deputy.  Blocks for some milliseconds.  Raises MosixError, OSError."""
+        """Make the deputy.  Blocks for a millisecond or two.  Raises MosixError, OSError."""
         home = self._home
         home.lock = await _lock_of(home)
         with contextlib.suppress(OSError):  # if the placer then dies, the deputy stays until it is killed
             home.journal.write(home.record)
         await held.detach()
         await home.at("placer-detached")
-        become_deputies(home, NoFreezer(home.pid))
+        # In a thread, since each injected call waits for a processor.
+        record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, NoFreezer(home.pid)))
         home.remote_children.exist = True
         home.record.state = State.COMMITTED
         begin_serving(home)

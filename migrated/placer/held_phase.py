@@ -94,6 +94,7 @@ class HeldSupervisor:
         self._home, self._session, self._held, self._spare = home, session, held, spare
         self._loop = asyncio.get_running_loop()
         self._began = now()
+        spare.note_start(self._began)
         self._is_killed = self._needs_deputy = self._has_asked = False
         self._left: list[SupervisedEvent] = []
         """The events that the ordinary Supervisor would have to handle."""

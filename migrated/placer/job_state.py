@@ -62,6 +62,7 @@ class PlacerSite:
     def __init__(self, spec: PlacerSpec, records: PlacerRecords, child_pids: ChildPids) -> None:
         self.spec, self.records, self.child_pids = spec, records, child_pids
         self.run_dir = Path(spec.run_dir)
+        self.away_dir = self.run_dir / "away"
         self.journal = _UnsyncedJournal(Paths(run_dir=self.run_dir, state_dir=Path(spec.state_dir)).journal_dir)
         self.boot_id = boot_id()
         self.spare_deputies = SpareDeputies()
@@ -73,7 +74,7 @@ class JobState(HomeState):
     def __init__(self, site: PlacerSite, placement: JobStart, pidfd: int) -> None:
         self.placement, self._run_dir = placement, site.run_dir
         program = placement.order.program
-        self._work_dir = site.run_dir.joinpath("away", str(program.pid))
+        self._work_dir = site.away_dir / str(program.pid)
         spec, record = _home_spec(site.spec, program), _first_record(site, program)
         remote_pids = range(*placement.order.children)
         super().__init__(spec, spec.identity, site.journal, record, _NoLock(), pidfd, remote_pids=remote_pids)

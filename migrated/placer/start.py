@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
 from typing import Final
 
@@ -11,6 +12,7 @@ from migrated.core.compatibility import REVISION
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
 from migrated.jail.parent_cmdline import read_names
+from migrated.linux.clock import now
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState, NoFreezer
 from migrated.probe.status import ProcessStatus, ProcessVanished
@@ -47,7 +49,7 @@ async def take_resources(home: JobState, session: HostSession) -> None:
     for relay in home.relays.relays:
         if not relay.is_terminal:
             order.relayed |= {fd: relay.number for fd in relay.numbers[home.pid] if fd not in order.program.duplicates}
-    order.parents_names = read_names(order.program.ppid, order.program.owner.uid)
+    order.parents_names = _parents_names(order.program.ppid, order.program.owner.uid, int(now()))
     order.prepare = enclose(prepare)
 
 
@@ -70,6 +72,12 @@ def reason_of(failed: Failed, node: int) -> Reason:
     codes = {member.code for member in NotPlaced}
     known = (reason for reason in failed.reasons if reason.code in codes)
     return next(known, NotPlaced.START_HOST_FAILED(node=node, error=failed.why))
+
+
+@functools.lru_cache(maxsize=8)
+def _parents_names(pid: int, uid: int, second: int) -> dict[str, bytes]:
+    """The jobs of a build have one parent, whose names are read once in each `second`."""
+    return read_names(pid, uid)
 
 
 def _facts_of(program: ProgramStart) -> ProcessStatus:

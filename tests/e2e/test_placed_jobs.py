@@ -7,6 +7,7 @@ import shlex
 import signal
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -281,6 +282,12 @@ def test_a_program_that_never_ran_on_the_host_gets_its_input_at_home(lab: Cluste
         if hold.with_suffix(".reached").exists():
             return
     pytest.fail(f"it was not placed:\n{home.run(['mosctl', 'decisions']).stdout}")
+
+
+def test_the_deputy_shows_the_name_of_a_later_program(home: Node) -> None:
+    with placed_shell(home) as process:
+        assert ask(process, "echo going; exec sleep 60") == "going"
+        home.wait_for(lambda: Path(f"/proc/{process.host_pid}/comm").read_text() == "sleep\n", "the new name", 20)
 
 
 def test_renice_reaches_the_body(home: Node) -> None:

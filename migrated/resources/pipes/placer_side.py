@@ -44,10 +44,12 @@ class PlacerPipes(PlacerSide, HomePipes):
         relays = self.home.relays
         for relay in relays.of(*PIPES):
             entry = relay.descriptor
+            if not relay.inward or (relay.has_no_writer and not unread_bytes(relay.fd)):
+                continue
             others = relays.other_ends.get(entry.key, [])
             relay.inspect_pipe([(self.home.tree.facts.ppid, os.O_RDONLY)] if entry.has_tokens else others)
             has_readers = relay.is_fifo or any(flags & os.O_ACCMODE != os.O_WRONLY for _, flags in others)
-            if relay.inward and has_readers and not relay.is_shared:
+            if has_readers and not relay.is_shared:
                 raise refusal_of(entry, "a pipe that others may read too, and it does not block")
         yield
         self._release()
