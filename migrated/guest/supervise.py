@@ -11,8 +11,8 @@ from typing import Any
 from migrated.deputy.renice import apply_settings
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.dispatch import GuestDispatcher
-from migrated.guest.exec_report import report_running
 from migrated.guest.exit_reports import report
+from migrated.guest.standing.exec_report import report_running
 from migrated.guest.state import GuestState
 from migrated.guest.usage import usage_of
 from migrated.jail.signal_delivery import pass_signal

@@ -17,6 +17,7 @@ from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.placed import PlacedIdentity
 from migrated.resources.inet.placed_side import PlacedInet
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.names.placed_side import PlacedNames
 from migrated.resources.pipes.placed_side import PlacedPipes
 from migrated.resources.signals.guest_side import GuestSignals
 from migrated.resources.tty.placed_side import PlacedTerminal
@@ -53,6 +54,7 @@ class PlacedKinds:
         arrival.prepare.add(plan)
         kinds = [
             GuestSignals(guest, arrival),
+            PlacedNames(guest, arrival),
             PlacedTerminal(guest, arrival),
             PlacedPipes(guest, arrival, self._threads),
             PlacedUnix(guest, arrival),

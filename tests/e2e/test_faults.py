@@ -262,18 +262,22 @@ def test_many_move_at_once(lab: FaultLab) -> None:
 
 def test_an_unwritable_journal_stops_the_move_and_not_the_process(lab: FaultLab) -> None:
     journal = lab.home.path_of("/var/lib/openmosix/journal")
+    journal.mkdir(mode=0o700, exist_ok=True)
     with Program(lab, "journal") as program:
-        os.rename(journal, f"{journal}-away")
-        try:
-            journal.write_text("no directory")
-            done = program.move().result()
-        finally:
-            journal.unlink()
-            os.rename(f"{journal}-away", journal)
-        assert done.returncode == 255
-        assert "journal" in done.stderr
-        program.goes_on()
-        assert program.move().result().returncode == 0
+        for node in (2, 3):  # out, and then on
+            os.rename(journal, f"{journal}-away")
+            try:
+                journal.write_text("no directory")
+                done = program.move(node).result()
+            finally:
+                journal.unlink()
+                os.rename(f"{journal}-away", journal)
+            assert done.returncode == 255
+            assert "journal" in done.stderr
+            guests = lab.cluster.nodes[node].path_of("/run/openmosix/guests")
+            lab.home.wait_for(lambda guests=guests: not list(guests.glob("*/")), "the end of the guest shim", 5)
+            program.goes_on()
+            assert program.move(node).result().returncode == 0
         program.ends()
 
 

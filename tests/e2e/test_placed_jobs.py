@@ -125,6 +125,11 @@ def test_jobs_and_home_write_one_log_through_one_offset(home: Node) -> None:
     assert shell(home, script) == "first\nlast\n3\n605\n"
 
 
+def test_make_collects_the_output_of_a_job_that_is_recalled_halfway(home: Node) -> None:
+    rule = "all: a b\\na:\\n\\t@mosrun -2 sh -c 'echo one; flock lock echo two >&2'\\nb:\\n"
+    assert recalled(home, f"printf {shlex.quote(rule)} > Makefile; make -j2 -O", "lock a file") == "one\ntwo\n"
+
+
 def test_a_job_moves_the_offset_of_an_inherited_file(home: Node) -> None:
     assert shell(home, f'seq 3 > in; {{ read a; away "read b; {WHERE}"; cat; }} < in') == "away\n3\n"
     assert shell(home, f'exec 3<> gone; rm gone; away "{WHERE} >&3"; echo end >&3; cat /dev/fd/3') == "away\nend\n"
