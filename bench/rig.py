@@ -48,13 +48,12 @@ def shell(node: Node, command: str, data: bytes = b"") -> str:
 
 
 @contextlib.contextmanager
-def daemons(cluster: Cluster, config: Path | None) -> Iterator[None]:
+def daemons(cluster: Cluster, config: str) -> Iterator[None]:
     """Run a daemon on each node, with `config` as its openmosix.toml.  Blocks until all have finished starting."""
     nodes = cluster.nodes.values()
-    settings = tomllib.loads(config.read_text()) if config is not None else {}
+    settings = tomllib.loads(config)
     for node in nodes:
-        if config is not None:
-            node.path_of(_CONFIG).write_bytes(config.read_bytes())
+        node.path_of(_CONFIG).write_text(config)
         node.start_daemon(wait=False)
     for node in nodes:
         node.wait_for_daemon(TIMEOUT_S)
@@ -80,12 +79,7 @@ def add_cluster_options(parser: argparse.ArgumentParser) -> None:
     """Add --gigabit, --same-usr and --config."""
     parser.add_argument("--gigabit", action="store_true", help="links of 1 Gbit/s with 0.3 ms of delay")
     parser.add_argument("--same-usr", action="store_true", help="give all nodes the same /usr, unlike real machines")
-    add_config_option(parser)
-
-
-def add_config_option(parser: argparse.ArgumentParser) -> None:
-    """Add --config."""
-    parser.add_argument("--config", type=_readable, metavar="FILE", help="every node's openmosix.toml (default: none)")
+    parser.add_argument("--config", type=_settings, metavar="FILE", help="every node's openmosix.toml (default: none)")
 
 
 def writable(text: str) -> Path:
@@ -109,8 +103,10 @@ def _is_installed(package: str) -> bool:
     return subprocess.run(query, capture_output=True, text=True, check=False).stdout == "installed"
 
 
-def _readable(text: str) -> Path:
-    path = Path(text)
-    if not path.is_file():
-        raise argparse.ArgumentTypeError(f"cannot read {path}")
-    return path
+def _settings(path: str) -> str:
+    try:
+        text = Path(path).read_text()
+        tomllib.loads(text)
+    except (OSError, ValueError) as error:
+        raise argparse.ArgumentTypeError(f"cannot read {path}: {error}") from None
+    return text

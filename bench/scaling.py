@@ -64,7 +64,7 @@ class Round:
     def _by(self, method: str, cluster: Cluster) -> Timed:
         home, *hosts = cluster.nodes.values()
         if method == OURS:
-            with rig.daemons(cluster, self._options.config):
+            with rig.daemons(cluster, self._options.config or ""):
                 return self._build(cluster, self._make, self.quota_percent, settle_s=BELIEVED_S + _GOSSIP_S)
         if method == peers.DISTCC:
             peers.start_distcc(home, hosts)

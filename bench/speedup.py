@@ -94,7 +94,7 @@ def _benchmark(parser: argparse.ArgumentParser, options: argparse.Namespace) -> 
             peers.start_distcc(plain[0], [plain[1]])
         if peers.PARALLEL in tools:
             peers.start_sshd(plain[0], plain[1])
-        with rig.daemons(pair, options.config):
+        with rig.daemons(pair, options.config or ""):
             return measure(ours, plain, chosen, options.rounds)
 
 

@@ -28,7 +28,7 @@ from bench.move_cost import NodeMeter
 from bench.own_work import ended_programs, start_accounting
 from bench.projects import LUA_FILES, LUA_FLAGS, install_lua
 from bench.spread_jobs import one_core_each
-from omdiscd.placement.programs_file import load_programs, save_programs
+from omdiscd.placement.programs_file import save_programs
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
@@ -40,6 +40,8 @@ _KNOWN, _UNKNOWN = "/tmp/known", "/tmp/unknown"
 _PROGRAM, _ERRORS = "/tmp/start_cost_job.py", "/tmp/start_cost_job.errors"
 _SOURCES = f"{ORDINARY_HOME}/lua/1"
 _ORDERING = ("omdiscd", Path(sys.executable).name)
+_SETTINGS = '[balancing]\nplace_at_exec = "all"\n[mfs]\nidentical = []\n'
+"""By default `true` and `sleep` would be moved instead.  A standing jail needs no fingerprint of /usr."""
 _GOSSIP_S = 3.0
 _LEAST_PLACED = 0.9
 """The share of the jobs without which the figures say little.  A process that is caught late runs at home."""
@@ -142,7 +144,7 @@ def _busy(node: Node, count: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def prepared(config: Path | None, *, different_usr: bool) -> Iterator[Starts]:
+def prepared(*, different_usr: bool) -> Iterator[Starts]:
     """A new cluster, whose first node has Lua's sources and knows _KNOWN."""
     with rig.nodes_on(one_core_each(2), different_usr=different_usr) as cluster:
         home, host = cluster.nodes.values()
@@ -151,10 +153,13 @@ def prepared(config: Path | None, *, different_usr: bool) -> Iterator[Starts]:
         for copy in (_KNOWN, _UNKNOWN):
             shutil.copy("/usr/bin/true", home.path_of(copy))
         state = home.path_of("/var/lib/openmosix")
-        save_programs(state, [*load_programs(state), Executable(_KNOWN)])
+        save_programs(state, [Executable(_KNOWN)], allows_all=True)
         shutil.copy(start_cost_job.__file__, home.path_of(_PROGRAM))
         streams = {"stdin": PIPE, "stdout": PIPE, "stderr": _ERRORS, "directory": _SOURCES}
-        with rig.daemons(cluster, config), home.popen([sys.executable, _PROGRAM], user=ORDINARY_USER, **streams) as job:
+        with (
+            rig.daemons(cluster, _SETTINGS),
+            home.popen([sys.executable, _PROGRAM], user=ORDINARY_USER, **streams) as job,
+        ):
             home.wait_for(lambda: "om-catcher" in _commands(home), "the catcher")
             yield Starts(cluster, job)
 
@@ -165,13 +170,12 @@ def main() -> int:
     parser.add_argument("--usr", choices=("same", "different"), help="the nodes' /usr (default: both in turn)")
     parser.add_argument("--jobs", type=int, default=LUA_FILES, help="gcc runs; `true` runs ten times as often")
     parser.add_argument("--only", action="append", choices=PARTS, help="repeatable")
-    rig.add_config_option(parser)
     options = parser.parse_args()
     if not 1 <= options.jobs <= LUA_FILES:
         parser.error(f"--jobs must be from 1 to {LUA_FILES}")
     rig.require(parser, ["gcc"])
     for usr in [options.usr] if options.usr else ["same", "different"]:
-        with prepared(options.config, different_usr=usr == "different") as starts:
+        with prepared(different_usr=usr == "different") as starts:
             parts = {
                 "true": partial(starts.true, 10 * options.jobs),
                 "gcc": partial(starts.gcc, options.jobs),
