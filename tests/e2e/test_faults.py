@@ -263,7 +263,7 @@ def test_many_move_at_once(lab: FaultLab) -> None:
 def test_an_unwritable_journal_stops_the_move_and_not_the_process(lab: FaultLab) -> None:
     journal = lab.home.path_of("/var/lib/openmosix/journal")
     journal.mkdir(mode=0o700, exist_ok=True)
-    with Program(lab, "journal") as program:
+    with Program(lab, "journal", user="om") as program:
         for node in (2, 3):  # out, and then on
             os.rename(journal, f"{journal}-away")
             try:
