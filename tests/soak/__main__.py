@@ -43,13 +43,14 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=2, help="jobs at a time (default: 2)")
     parser.add_argument("--only", action="append", choices=[one.name for one in WORKLOADS], help="repeatable")
+    parser.add_argument("--place-all", action="store_true", help='set place_at_exec = "all"')
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
     options = parser.parse_args()
     workloads = [one for one in WORKLOADS if not options.only or one.name in options.only]
     install(sorted({package for one in workloads for package in one.packages}))
     reset_ignored_internal_signals()
     with Cluster(3, name=f"soak{os.getpid()}", start_daemon=False, quota_percent=_QUOTA_PERCENT) as cluster:
-        for node in cluster.nodes.values():
+        for node in cluster.nodes.values() if options.place_all else ():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as settings:
                 settings.write('[balancing]\nplace_at_exec = "all"\n')
         is_clean = False
