@@ -17,6 +17,7 @@ ALLOWED = {
     "math",
     "msgspec",
     "operator",
+    "re",
     "struct",
     "typing",
     "xml",
