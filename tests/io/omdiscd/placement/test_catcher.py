@@ -108,7 +108,7 @@ class Rig:
         """The output of the first job that is placed.  The catcher may lose the race with a few."""
         for _ in range(10):
             self.load(2)
-            if (output := self.run()) != AT_HOME:
+            if (output := self.job().communicate(timeout=20)[0]) != AT_HOME:
                 break
         return output
 
