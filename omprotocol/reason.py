@@ -64,7 +64,7 @@ def as_utf8(text: str) -> str:
 
 
 def as_text(value: object) -> str:
-    """An `enc_hook` for msgspec, which cannot encode a subclass of str.  Raises NotImplementedError for other types."""
+    """An `enc_hook` for msgspec, which cannot encode a subclass of str.  Raises TypeError for other types."""
     if isinstance(value, Reason):
         return as_utf8(value)
-    raise NotImplementedError(f"{type(value).__name__} cannot be encoded")
+    raise TypeError(f"{type(value).__name__} cannot be encoded")
