@@ -9,7 +9,6 @@ that has been seen with a child is not placed.  Compilers are the exception: the
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final, Literal, TypeVar
@@ -26,7 +25,7 @@ SLOWEST: Final = 0.5
 FIRST_REST_S, LONGEST_REST_S = 60.0, 3600.0
 CRAWLING, CRAWLING_LOSS_S = 0.2, 0.5
 """Two runs are enough for that if they get less than this part, and have lost this much CPU time together."""
-_COMPILER: Final = re.compile(r".*/([^/]+-)?(cc|c\+\+|gcc|g\+\+|gfortran|clang|clang\+\+|rustc)(-[\d.]+)?")
+COMPILERS: Final = ("cc", "c++", "gcc", "g++", "gfortran", "clang", "clang++", "rustc")
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
 _SLOW: Final = "its runs wait more on another node than at home"
@@ -44,7 +43,9 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
     @property
     def is_compiler(self) -> bool:
         """Whether it is a compiler's driver, by its name, which may have a target before it and a version after it."""
-        return _COMPILER.fullmatch(self.path) is not None
+        words = self.path.rpartition("/")[2].split("-")
+        has_version = len(words) > 1 and words[-1].replace(".", "").isdigit()
+        return words[-2 if has_version else -1] in COMPILERS
 
 
 class BusyJob(msgspec.Struct, frozen=True):

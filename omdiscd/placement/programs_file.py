@@ -10,14 +10,12 @@ from typing import Final
 
 import msgspec
 
-from balancer.lifetimes import Executable
+from balancer.lifetimes import COMPILERS, Executable
 from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
 
 log = logging.getLogger(__name__)
 
 FILE_NAME: Final = "programs.json"
-COMPILERS: Final = ("cc", "c++", "gcc", "g++", "gfortran", "clang", "clang++", "rustc")
-"""Known from the start.  A build begins with as many runs as it has slots, before anything can be learned of them."""
 _SEARCHED: Final = "/usr/local/bin:/usr/bin"
 
 
@@ -28,7 +26,10 @@ class _Stored(msgspec.Struct):
 
 
 def load_programs(state_dir: Path, *, allows_all: bool) -> list[Executable]:
-    """The stored programs; without any file, this machine's compilers."""
+    """The stored programs; without any file, this machine's compilers.
+
+    A build begins with as many runs as it has slots, before anything can be learned of them.
+    """
     try:
         stored = read_record(state_dir / FILE_NAME, _Stored, FIRST_VERSION)
     except UnreadableRecord as error:
