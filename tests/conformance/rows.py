@@ -54,7 +54,7 @@ GROUPS = {
     "inherited": "sockets shared with a parent at home",
     "plumbing": "pipes shared with a parent at home",
     "rivals": "files used at home and away at the same time",
-    "families": "process trees, fork and exec",
+    "trees": "process trees, fork and exec",
     "kinship": "process groups, subreapers and parent-death signals",
     "stopped": "stopped processes",
     "behind": "processes that run at home as local guests",

@@ -25,7 +25,7 @@ _TOGETHER = (
     streams/mapped_addresses datagrams/refused datagrams/lite options/reuse_port
     """,
     """
-    families/with_child families/shared_memory stopped/child stopped/from_home kinship/back_to_group
+    trees/with_child trees/shared_memory stopped/child stopped/from_home kinship/back_to_group
     kinship/ended_in_group
     """,
     "ipc/own_undo ipc/queue behind/tmpfile behind/locked",  # these come home as local guests

@@ -80,7 +80,7 @@ ROWS = [
     ("rivals/appended", "away"),
     ("rivals/lock_closed", "away"),
     ("rivals/written_in_turns", "away, on, home"),
-    ("rivals/growing_in_the_family", "away"),
+    ("rivals/growing_in_the_tree", "away"),
     ("watches/inotify_begun_away", "away"),
     ("watches/files_in_directory", "away, home"),
     ("rivals/replaced", "away"),
@@ -93,7 +93,7 @@ ROWS = [
     ("sockets/unix_listening_away", "away, on, home"),
     ("memory/memfd", "away, home, away, home"),
     ("files/deleted", "away, home, away, home"),
-    ("families/renumbered", "away, home"),
+    ("trees/renumbered", "away, home"),
     ("rejoined/from_behind", "away, home"),
     ("behind/terminal", "away, home"),
     ("behind/begins_to_listen", "away, home, away, home"),
@@ -125,7 +125,7 @@ ROWS = [
     ("limits/no_writable_code", "away"),
 ]
 IN_PLACE = [
-    ("families/executed_state", "away, home"),
+    ("trees/executed_state", "away, home"),
     ("paths/tmpfile_linked", "away, on, home"),
     ("paths/odd_names", "away, home"),
     ("files/flags_changed", "away, home"),
@@ -188,7 +188,7 @@ def test_an_old_kernel_refuses_guard_regions(cluster: Cluster, rows: dict[str, R
 
 
 def test_a_refused_process_keeps_running_at_home(cluster: Cluster, rows: dict[str, Row]) -> None:
-    refused = Row("families", "traced", (), "")
+    refused = Row("trees", "traced", (), "")
     verdict = Run(cluster, refused, "away").verdict()
     assert verdict.result == "refused"
     assert "traced by process" in verdict.text

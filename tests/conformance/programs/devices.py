@@ -89,7 +89,7 @@ def proc_parent() -> None:
 
 
 @row("/proc of a child that moves with it: names, parent, program, directory")
-def proc_family() -> None:
+def proc_tree() -> None:
     with subprocess.Popen(["/usr/bin/cat"], stdin=subprocess.PIPE, cwd="/tmp") as child:
         for _ in turns():
             eventually(lambda: _names(child.pid) == [b"cat\n", b"/usr/bin/cat\0"], "its names")

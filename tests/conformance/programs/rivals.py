@@ -315,7 +315,7 @@ def growing() -> None:
 
 
 @row("so is one that its own child appends to, whichever opened it first; it can be mapped")
-def growing_in_the_family() -> None:
+def growing_in_the_tree() -> None:
     size = 77 * 10 * ROUNDS
     for turn in turns():
         for order in itertools.permutations((os.O_RDONLY, os.O_WRONLY | os.O_APPEND)):
