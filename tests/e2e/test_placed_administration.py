@@ -38,11 +38,17 @@ def verb(node: Node, name: str, **args: Any) -> dict[str, Any]:
 
 
 def placed(home: Node) -> NodeProcess:
-    job = start(home, "mosrun", "-2", PYTHON, "-c", COUNTER, user="om")
-    assert list(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{job.pid}.*.2")), verb(
-        home, "explain", pid=job.pid
-    )
-    return job
+    """A virtual node's catcher may lack real-time priority.  mosrun moves a process that it has not caught in time."""
+
+    def attempt() -> NodeProcess | None:
+        job = start(home, "mosrun", "-2", PYTHON, "-c", COUNTER, user="om")
+        if any(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{job.pid}.*.2")):
+            return job
+        job.close()
+        return None
+
+    found: NodeProcess = home.wait_for(attempt, "a placed process")
+    return found
 
 
 def where(home: Node, job: NodeProcess) -> tuple[int, int]:

@@ -23,7 +23,7 @@ USER = "om"
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
 ANSWERS = 'echo ready; while read line; do eval "$line"; done'
 SIGNALLED = 128
-TRIES = 4
+TRIES = 8
 
 
 @pytest.fixture(scope="module")
