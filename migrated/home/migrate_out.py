@@ -134,6 +134,7 @@ async def _freeze_and_move(
             helper = local_helper()
         finally:
             await asyncio.wait({entering})
+            entering.exception()  # marks it as seen: if both have failed, the session's error is raised
         try:
             await entering
             await home.at("home-accepted")
