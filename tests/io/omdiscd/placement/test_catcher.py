@@ -45,6 +45,7 @@ class Rig:
         self.directory, self.ends = directory, ends
         self.shell = str(shutil.copy("/bin/dash", directory / "dash"))
         self.file = markable(self.shell)
+        self.hosts = [NodeSize(2, 1.0, 1.0), NodeSize(3, 1.0, 0.9)]
         self.idlers = [self.keep(subprocess.Popen(["sleep", "600"])).pid for _ in range(2)]
         self.start_catcher()
 
@@ -80,8 +81,8 @@ class Rig:
         other = markable(str(shutil.copy("/bin/true", self.directory / "true")))
         self.send(CatchOrder(1 << 30, 2, other))
         self.expect(OrderTaken)  # it has started, so the loads will be fresh
-        hosts = [NodeSize(2, 1.0, 1.0), NodeSize(3, 1.0, 0.9)]
-        self.send(CatchLoads(time.monotonic(), NodeSize(1, cpus, 1.0), hosts, dict.fromkeys(self.idlers[:busy], 1.0)))
+        jobs = dict.fromkeys(self.idlers[:busy], 1.0)
+        self.send(CatchLoads(time.monotonic(), NodeSize(1, cpus, 1.0), self.hosts, jobs))
         self.send(CatchOrder(1 << 30, 2, other))
         self.expect(OrderTaken)
 
@@ -178,6 +179,7 @@ def test_a_waiting_process_runs_once_if_helpers_fail(rig: Rig, victims: list[str
 
 
 def test_a_placer_that_is_slow_but_not_silent_keeps_its_process(rig: Rig) -> None:
+    del rig.hosts[1:]  # with two, the choice depends on when the end of an earlier job is reported
     rig.link("slow")
     assert rig.placed() == PLACED
 
