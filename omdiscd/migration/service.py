@@ -101,6 +101,10 @@ class Migration:
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
         if 0 in offered_uids(offer) and offer.get("root") != "local" and not self._accepts_root:
             return f"Node {self._node.number} takes no processes of root."
+        return self.refusal_of_guests()
+
+    def refusal_of_guests(self) -> str | None:
+        """Why this node takes no guests now, or None."""
         return next(filter(None, (refusal() for refusal in self._refusals)), None)
 
     def refuse_guests_when(self, refusal: Callable[[], str | None]) -> None:
