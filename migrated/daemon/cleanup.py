@@ -15,7 +15,7 @@ from pathlib import Path
 
 from migrated.daemon.recovery import clear_work_dir
 from migrated.deputy.core_dump import CORE_DIR_PREFIX
-from migrated.deputy.process_lock import is_free
+from migrated.deputy.process_lock import LOCK_NAME, is_free
 from migrated.guest.main import NEVER_RAN, RAN
 from migrated.jail.guest_records import read_guest
 from migrated.linux import guest_cgroup
@@ -82,7 +82,7 @@ def sweep_away(run_dir: Path, known: set[int]) -> None:
         if directory.name.isdigit() and int(directory.name) not in known and is_free(directory):
             clear_work_dir(directory)
             with contextlib.suppress(OSError):
-                (directory / "claim").unlink(missing_ok=True)
+                (directory / LOCK_NAME).unlink(missing_ok=True)
                 directory.rmdir()
     for core_dir in run_dir.glob(f"{CORE_DIR_PREFIX}*"):
         if int(core_dir.name.removeprefix(CORE_DIR_PREFIX)) not in known:

@@ -17,7 +17,7 @@ from pathlib import Path
 from migrated.core.commit_states import Recovery, recovery
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
-from migrated.deputy.process_lock import ProcessLock
+from migrated.deputy.process_lock import LOCK_NAME, ProcessLock
 from migrated.home.journal import Ending, Journal, Record
 from migrated.probe.status import ProcessVanished, boot_id, read_facts
 from migrated.ptrace.freezer import Freezer
@@ -52,7 +52,7 @@ def recover(record: Record, journal: Journal, work_dir: Path) -> str:
 
 def clear_work_dir(work_dir: Path) -> None:
     """Remove what a dead shim left in its directory, except the lock file."""
-    for path in [*work_dir.glob("images/*"), *(one for one in work_dir.glob("*") if one.name != "claim")]:
+    for path in [*work_dir.glob("images/*"), *(one for one in work_dir.glob("*") if one.name != LOCK_NAME)]:
         with contextlib.suppress(OSError):
             path.unlink()
     with contextlib.suppress(OSError):

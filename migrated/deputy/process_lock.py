@@ -17,7 +17,7 @@ from pathlib import Path
 
 from omprotocol.errors import MosixError
 
-_NAME = "claim"
+LOCK_NAME = "claim"
 _POLL_S = 0.02
 
 
@@ -43,7 +43,7 @@ class ProcessLock:
 
         Raises ProcessLocked, OSError.
         """
-        path = directory / _NAME
+        path = directory / LOCK_NAME
         deadline = time.monotonic() + timeout_s
         while True:
             with contextlib.suppress(FileExistsError):  # exist_ok would still raise if it is removed concurrently
@@ -94,7 +94,7 @@ class ProcessLock:
 def is_free(directory: Path) -> bool:
     """Whether no process holds the lock in `directory`."""
     try:
-        fd = os.open(directory / _NAME, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+        fd = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
     except FileNotFoundError:
         return True
     try:
