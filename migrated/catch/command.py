@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from migrated.catch.description import FileVersion
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.x86 import PAGE_BYTES
+from migrated.linux.cached_stat import size_and_mtime
 from migrated.probe.status import read_auxv
 
 COMMAND_LIMIT_BYTES: Final = 120 << 10
@@ -84,4 +85,4 @@ def _read_script(path: bytes, directory: bytes, loaded: os.stat_result) -> tuple
 
 
 def _version(path: bytes, status: os.stat_result) -> FileVersion:
-    return FileVersion(path, status.st_size, status.st_mtime_ns)
+    return FileVersion(path, *size_and_mtime(status))

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
-from migrated.linux.cached_stat import stat_cached
+from migrated.linux.cached_stat import size_and_mtime, stat_cached
 from migrated.probe.maps import Mapping
 from migrated.probe.same_files import is_below
 from migrated.ptrace.process_state import BodyState, OpenFile
@@ -30,7 +30,7 @@ def read_dfsa_files(pid: int, state: BodyState, directories: Collection[str]) ->
         if path not in found and is_below(path, directories) and not path.endswith(DELETED):
             status = stat_cached(link)
             if stat.S_ISREG(status.st_mode):
-                found[path] = status.st_size, status.st_mtime_ns
+                found[path] = size_and_mtime(status)
     return found
 
 
@@ -91,6 +91,5 @@ def _map_link(pid: int, mapping: Mapping) -> str:
 def _is_version(path: str, version: Version | None) -> bool:
     if version is not None:
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            status = stat_cached(path)
-            return (status.st_size, status.st_mtime_ns) == version
+            return size_and_mtime(stat_cached(path)) == version
     return False

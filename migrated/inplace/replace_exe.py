@@ -17,7 +17,7 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.create import Deputy
-from migrated.linux.cached_stat import stat_cached
+from migrated.linux.cached_stat import size_and_mtime, stat_cached
 from migrated.probe.maps import Mapping, read_stat
 from migrated.probe.status import read_auxv
 from migrated.ptrace.process_state import BodyState, Program
@@ -41,7 +41,7 @@ def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
     Raises OSError, ProcessGone.
     """
     versions = {
-        one.name: _version(f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}")
+        one.name: size_and_mtime(stat_cached(f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}"))
         for one in mappings
         if one.is_file and one.flags == "r-xp" and not one.name.endswith(DELETED)
     }
@@ -61,7 +61,7 @@ def program_reasons(pid: int, program: Program) -> list[Reason]:
         return [WhyNotBack.OTHER_PROGRAM(path=program.path)]
     for name, version in program.versions.items():
         try:
-            if _version(f"/proc/{pid}/root{name}") != version:
+            if size_and_mtime(stat_cached(f"/proc/{pid}/root{name}")) != version:
                 return [WhyNotBack.OTHER_FILE(path=name)]
         except OSError as error:
             return [WhyNotBack.MISSING_FILE(path=name, error=str(error.strerror))]
@@ -143,8 +143,3 @@ def _distance(present: list[Mapping], wanted: list[Mapping]) -> int:
 def _bounds(pid: int) -> list[int]:
     stat = read_stat(pid)
     return [int(stat[field]) for field in _BOUNDS]
-
-
-def _version(path: str) -> tuple[int, int]:
-    status = stat_cached(path)
-    return status.st_size, status.st_mtime_ns

@@ -42,3 +42,8 @@ def stat_cached(path: str) -> FileStatus:
     links, uid, gid, mode, inode, size, seconds, rest, *devices = _STATX.unpack(buffer.raw)
     special, device = os.makedev(*devices[:2]), os.makedev(*devices[2:])
     return FileStatus(links, uid, gid, mode, inode, special, device, size, seconds * 10**9 + rest)
+
+
+def size_and_mtime(status: FileStatus | os.stat_result) -> tuple[int, int]:
+    """What tells two versions of a regular file apart on any node: its size in bytes and its mtime in nanoseconds."""
+    return status.st_size, status.st_mtime_ns

@@ -18,7 +18,7 @@ import msgspec
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import without_device
 from migrated.core.reasons.staying import Why
-from migrated.linux.cached_stat import stat_cached
+from migrated.linux.cached_stat import size_and_mtime, stat_cached
 from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.paths import read_own_links
 from migrated.probe.status import read_facts
@@ -163,7 +163,7 @@ def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
         status = stat_cached(link)
         is_served = status.st_dev == served_device
         is_hosts = served_device is not None and not is_served
-        version = (status.st_size, status.st_mtime_ns) if stat.S_ISREG(status.st_mode) else None
+        version = size_and_mtime(status) if stat.S_ISREG(status.st_mode) else None
         return OpenedFile(
             path, status.st_ino, status.st_mode, status.st_uid, status.st_gid, is_served, is_hosts, version
         )

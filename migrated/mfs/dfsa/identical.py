@@ -26,6 +26,7 @@ from typing import Final
 
 import msgspec
 
+from migrated.linux.cached_stat import size_and_mtime
 from migrated.linux.syslog import log_to_syslog
 from migrated.mfs.dfsa.tree_changes import TreeChanges
 from migrated.mfs.protocol.content_digests import SYSTEM_TREE
@@ -140,7 +141,7 @@ class Fingerprints:
                 elif stat.S_ISLNK(status.st_mode):
                     fields.append(os.readlink(entry.path))
                 else:
-                    fields += [status.st_size, status.st_mtime_ns]
+                    fields += size_and_mtime(status)
                 digest.update(repr(fields).encode())
                 inodes.update(b"%d " % status.st_ino)
                 devices.add(status.st_dev)
