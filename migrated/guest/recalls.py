@@ -102,8 +102,8 @@ class GuestRecalls:
         else:
             self._hold(recall_request(call.tid, cause, name), partial(self._end_call, call))
 
-    def enter_hpc(self, tid: int, end: Callable[[int], None], cause: Cause = Cause.HPC_TREE) -> None:
-        """Hold a thread that enters the hpc tree, or another mount of GuestHpc."""
+    def enter_mount(self, tid: int, end: Callable[[int], None], cause: Cause = Cause.HPC_TREE) -> None:
+        """Hold a thread that enters a RecallMount."""
         try:
             is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._tree_pids()
             wanted = recall_request(tid, cause) if is_guest else None

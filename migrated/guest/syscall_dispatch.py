@@ -13,7 +13,7 @@ import select
 from pathlib import Path
 
 from migrated.core.errors import ProcessGone
-from migrated.guest.hpc_mount import GuestHpc
+from migrated.guest.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.interface import TreeJail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
@@ -31,7 +31,7 @@ class GuestCalls:
         self._guest = guest
         self._listener = -1
         self.recalls = guest.recalls
-        self._hpc = GuestHpc(self.recalls.enter_hpc)
+        self._hpc = RecallMount(self.recalls.enter_mount)
 
     def listen(self, listener: int, _: TreeJail) -> None:
         """Take ownership of the seccomp listener, and start answering the intercepted calls."""

@@ -19,9 +19,9 @@ from migrated.core.errors import ProcessGone
 from migrated.core.lease import GuestLease, LeaseAction
 from migrated.core.recall import Cause
 from migrated.guest.connections import CONNECT_TIMEOUT_S, until_given_up
-from migrated.guest.hpc_mount import GuestHpc
 from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_in import in_background, until_hung_up
+from migrated.guest.recall_mount import RecallMount
 from migrated.guest.root import GuestRoot
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.jail.guest_records import GuestSpec
@@ -65,8 +65,8 @@ class StandingShim:
         self._pages = pages
         self._links = JobLinks(link)
         self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
-        self._hpc = GuestHpc(partial(self._enter_hpc, Cause.HPC_TREE))
-        self._new_terminals = GuestHpc(partial(self._enter_hpc, Cause.NEW_TERMINAL))
+        self._hpc = RecallMount(partial(self._enter_mount, Cause.HPC_TREE))
+        self._new_terminals = RecallMount(partial(self._enter_mount, Cause.NEW_TERMINAL))
         self._kinds = PlacedKinds()
         self._jail: StandingJail | None = None
 
@@ -159,12 +159,12 @@ class StandingShim:
                 _log.error("standing.job_failed", extra={"pid": job.guest.spec.pid, "why": str(error)})
                 task.cancel()
 
-    def _enter_hpc(self, cause: Cause, tid: int, end: Callable[[int], None]) -> None:
+    def _enter_mount(self, cause: Cause, tid: int, end: Callable[[int], None]) -> None:
         with contextlib.suppress(ProcessGone):
             pid = int(read_status(tid)["Tgid"]) if tid > 0 else 0
             for job in self._jobs:
                 if job.has_process(pid):
-                    job.guest.recalls.enter_hpc(tid, end, cause)
+                    job.guest.recalls.enter_mount(tid, end, cause)
                     return
         end(errno.ENOENT)
 

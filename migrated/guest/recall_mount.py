@@ -1,7 +1,7 @@
-"""A FUSE mount that replaces the hpc tree in a jail: it blocks a thread that enters it until the process is recalled.
+"""A FUSE mount in a jail that blocks a thread that enters it until the process is recalled.
 
-A seccomp filter cannot see paths, so the FUSE request is held instead.  Requests for the mount point itself, as from
-df(1), are answered.
+It covers what works only at home, such as the hpc tree.  A seccomp filter cannot see paths, so the FUSE request is held
+instead.  Requests for the mount point itself, as from df(1), are answered.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ _REQUEST_BYTES: Final = 16384
 _ROOT: Final = pack_attr_out(0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, stat.S_IFDIR | 0o555, 2, 0, 0, 0, 4096, 0)
 
 
-class GuestHpc:
-    """The hpc mount of one jail.  Needs a running loop."""
+class RecallMount:
+    """One such mount.  Needs a running loop."""
 
     def __init__(self, on_enter: Enter) -> None:
         self._on_enter = on_enter
@@ -43,7 +43,7 @@ class GuestHpc:
         self._serving: asyncio.Task[None] | None = None
 
     async def cover(self, init_pid: int, path: Path) -> None:
-        """Mount at `path` in the jail of `init_pid`.  On failure, as when home lacks the directory, it has no tree."""
+        """Mount at `path` in the jail of `init_pid`.  Does nothing if that fails, as when home lacks the directory."""
         try:
             await self._mount(init_pid, path)
         except OSError as error:
