@@ -116,11 +116,12 @@ def make_deputy(pid: int, freezer: Freezer, *, thaw_on_failure: bool = False, fa
 
 
 def make_deputies(
-    pids: Sequence[int], freezer: Freezer, *, thaw_on_failure: bool = False, fault: Fault = _no_fault
+    pids: Sequence[int], freezer: Freezer | None, *, thaw_on_failure: bool = False, fault: Fault = _no_fault
 ) -> dict[int, Deputy]:
     """Like `make_deputy` for a process tree in one freezer, root first: all become deputies, or none does.
 
-    Descendants that have been killed meanwhile are left out; ProcessGone is raised only for the root.
+    Descendants that have been killed meanwhile are left out; ProcessGone is raised only for the root.  Processes that
+    run no code of their own, as a held process, need no freezer.
     """
     try:
         return _convert_tree(pids, freezer, fault)
@@ -133,7 +134,7 @@ def make_deputies(
         raise
 
 
-def _convert_tree(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[int, Deputy]:
+def _convert_tree(pids: Sequence[int], freezer: Freezer | None, fault: Fault) -> dict[int, Deputy]:
     root = pids[0]
     try:
         for pid in pids:
@@ -153,7 +154,8 @@ def _convert_tree(pids: Sequence[int], freezer: Freezer, fault: Fault) -> dict[i
             undo.pop_all()
     except BaseException as error:
         # Freeze before detaching, so that no thread runs an instruction.
-        freezer.refreeze()
+        if freezer is not None:
+            freezer.refreeze()
         release_all(all_threads)
         if isinstance(error, ProcessGone) or not isinstance(error, Exception):
             raise
@@ -194,9 +196,10 @@ def _ignore_dead_descendant(pid: int, root: int) -> Iterator[None]:
             raise
 
 
-def _release_quietly(freezer: Freezer) -> None:
-    with contextlib.suppress(OSError, MosixError):
-        freezer.release()
+def _release_quietly(freezer: Freezer | None) -> None:
+    if freezer is not None:
+        with contextlib.suppress(OSError, MosixError):
+            freezer.release()
 
 
 def _refuse_unsuitable(pid: int, root: int) -> None:

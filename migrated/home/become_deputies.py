@@ -17,7 +17,7 @@ def become_deputies(home: HomeState, freezer: Freezer) -> None:
     record_deputies(home, make_originals_deputies(home, freezer))
 
 
-def make_originals_deputies(home: HomeState, freezer: Freezer) -> dict[int, Deputy]:
+def make_originals_deputies(home: HomeState, freezer: Freezer | None) -> dict[int, Deputy]:
     """The first half of `become_deputies`, which blocks and may run in any thread."""
     home.lock.effect()  # or crash recovery would thaw them
 

@@ -85,6 +85,8 @@ async def migrate_back(
         for side in sides:
             side.fill(restore, groups)
         await _commit(home, back, sides, restore, new_children)
+        if session.file_server is not None:
+            session.file_server.kill()  # it holds open, and may have locked, the process's files
         returning.close()
         sync_attributes([*home.pids, *new_children.deputies], back.captured.attributes, back.captured.processors)
         await home.at("home-finished")
@@ -127,8 +129,6 @@ async def _commit(
         side.requeue()
     restore.finish()
     new_children.close()
-    if back.source.file_server is not None:
-        back.source.file_server.kill()  # it holds open, and may have locked, the process's files
     back.is_home = True
 
 

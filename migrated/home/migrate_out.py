@@ -226,7 +226,9 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
     home.descendants = Descendants.take(home.survey, home.tree_locks)
     home.record.members = home.descendants.start_ticks
     home.relays.take(home.survey)
-    home.holding.enter(kind.holding(freezer) for kind in home.kinds)
+    for kind in home.kinds:
+        home.holding.enter([kind.holding()])
+        kind.inject(freezer)
 
 
 def _movable(pid: int, found: Survey) -> Survey:

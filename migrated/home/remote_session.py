@@ -67,7 +67,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     if session.has_file_server:
         keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
         session.file_server = fork_child("files", keep, partial(_serve_files, home, session, hello, parts))
-        invalidations.server_pid = session.file_server.pid
+        invalidations.server_pid = session.file_server_pid = session.file_server.pid
     for end in for_server:
         end.close()
     os.close(invalidations.tell)
@@ -91,7 +91,7 @@ async def while_served(session: HostSession, waiting: Coroutine[Any, Any, _Answe
 def file_server_of(home: HomeState) -> int | None:
     """The PID of the body's current file server; None if it has none."""
     session = home.session
-    return session.file_server.pid if session is not None and session.file_server is not None else None
+    return None if session is None else session.file_server_pid
 
 
 def close_session(home: HomeState, session: HostSession) -> None:

@@ -36,6 +36,7 @@ from migrated.home.tree_locks import TreeLocks
 from migrated.jail.guest_records import known_guests, read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
+from migrated.linux.fork_child import Child
 from migrated.linux.fork_with_pid import unused_pid_range
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.probe.status import ProcessVanished, descendants, parent_of
@@ -77,7 +78,10 @@ class HomeSpec(msgspec.Struct):
 
 @dataclass(eq=False)
 class HostSession(Session):
-    """A Session with the additional fields that only the moves need."""
+    """A Session with the additional fields that only the moves need.
+
+    `file_server` is None unless the server is this session's own; placed jobs share theirs.
+    """
 
     destination: Destination
     migration_id: str
@@ -88,6 +92,7 @@ class HostSession(Session):
     files_port: int
     streamed: bool = False
     serving: KindContexts = field(default_factory=KindContexts)
+    file_server: Child | None = field(default=None, init=False)
 
     @property
     def is_open(self) -> bool:

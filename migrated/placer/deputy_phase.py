@@ -18,7 +18,7 @@ from migrated.home.dispatch import HomeDispatcher
 from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory
 from migrated.home.requests.moves import HomeMoves
-from migrated.placer.job_state import JobState, NoFreezer
+from migrated.placer.job_state import JobState
 from migrated.wire.link import Link
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
@@ -75,7 +75,7 @@ class DeputyPhase:
         await held.detach()
         await home.at("placer-detached")
         # In a thread, since each injected call waits for a processor.
-        record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, NoFreezer(home.pid)))
+        record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, None))
         home.remote_children.exist = True
         home.record.state = State.COMMITTED
         begin_serving(home)

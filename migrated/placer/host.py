@@ -15,11 +15,12 @@ from typing import Final
 
 from migrated.core.compatibility import REVISION
 from migrated.core.lease import HomeLease
+from migrated.home.dispatch import GuestFailed
 from migrated.home.reconnect import dial_again, restore_link
 from migrated.home.state import HostSession
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.credentials import Credentials
-from migrated.linux.fork_child import Child, fork_child
+from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
@@ -47,16 +48,6 @@ _log = logging.getLogger(__name__)
 IDLE_S: Final = 60.0
 _BUILD_TIMEOUT_S: Final = scaled(30.0)
 _DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
-
-
-class _SharedServer(Child):
-    """The file server as one job sees it.  Neither its return nor its loss ends the server."""
-
-    def ended(self) -> bool:
-        return False
-
-    def kill(self, after_s: float = 0.0) -> None:
-        """The job's files are closed when its body is killed."""
 
 
 class StandingHost:
@@ -115,7 +106,7 @@ class StandingHost:
             text = f"Node {self.node} has not built a standing jail within {_BUILD_TIMEOUT_S:g} s"
             raise MosixError("timeout", f"{text}; no program starts there.", EXIT_TIMEOUT) from None
         if isinstance(answer, Failed):
-            raise MosixError("guest-failed", answer.why)
+            raise GuestFailed(answer)
         if not isinstance(answer, JailBuilt):
             raise BadMessage(f"{type(answer).__name__} out of turn")
         self.lease.answered(now())
@@ -166,7 +157,7 @@ class StandingHost:
             pages_port=reservation.ports.pages,
             files_port=reservation.ports.files,
         )
-        session.file_server = _SharedServer(self._server.pid, self._server.name)
+        session.file_server_pid = self._server.pid
         return number, session
 
     def end_session(self, session: HostSession) -> None:

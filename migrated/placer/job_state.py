@@ -14,7 +14,6 @@ from migrated.home.state import HomeSpec, HomeState
 from migrated.placer.child_pids import ChildPids
 from migrated.placer.spare_deputies import SpareDeputies
 from migrated.probe.status import boot_id
-from migrated.ptrace.freezer import Freezer
 from migrated.registry.placer_table import PLACER_SIDES
 from migrated.resources.interface.home_side import HomeSide
 from migrated.resources.interface.placer_side import JobStart, PlacerSide
@@ -44,16 +43,6 @@ class _NoLock(ProcessLock):
 
     def release(self) -> None:
         """Does nothing."""
-
-
-class NoFreezer(Freezer):
-    """For a held process, which runs no code of its own anyway."""
-
-    def __init__(self, pid: int) -> None:
-        self.pids = [pid]
-
-    def path_exists(self) -> bool:
-        return False
 
 
 class PlacerSite:

@@ -14,7 +14,7 @@ from migrated.home.state import HostSession
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import now
 from migrated.placer.host import StandingHost
-from migrated.placer.job_state import JobState, NoFreezer
+from migrated.placer.job_state import JobState
 from migrated.probe.status import ProcessStatus, ProcessVanished
 from migrated.probe.tree import Survey
 from migrated.resources.interface.home_side import Move
@@ -37,8 +37,7 @@ async def take_resources(home: JobState, session: HostSession) -> None:
         if home.placement.needs_other_ends:
             await home.relays.find_other_ends(home.survey)
         home.relays.take(home.survey)
-        freezer = NoFreezer(home.pid)
-        home.holding.enter(kind.holding(freezer) for kind in home.kinds)
+        home.holding.enter(kind.holding() for kind in home.kinds)
         prepare, move = Prepare({}, home.relays.specs(), revision=REVISION), Move(None, session)
         for kind in home.kinds:
             kind.describe(prepare, move)

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
 from migrated.linux.clock import now
-from migrated.ptrace.freezer import Freezer
 from migrated.resources.cputime.home_side import HomeCpuTime, is_worth_credit
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.cputime.times import NO_TIME, Times
@@ -39,7 +38,7 @@ class PlacerCpuTime(PlacerSide, HomeCpuTime):
     _by_parent: ClassVar[dict[int, _Siblings]] = {}
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         self._by_parent.setdefault(self.placement.order.program.ppid, _Siblings()).running.add(self._pid)
         yield
         if (due := self._leave(NO_TIME)) is not None:  # rare: the last job of a parent has come home, or never ran

@@ -11,7 +11,6 @@ from migrated.images.ghost_files import ghost_directories
 from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
 from migrated.probe.mounts import kinds_of_mounts
-from migrated.ptrace.freezer import Freezer
 from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.kernel_files import KernelFiles
 from migrated.resources.files.messages import FilePlan, OffsetMoved
@@ -43,7 +42,7 @@ class HomeFiles(HomeSide):
             self._names_before = self._names(source)
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         with contextlib.closing(self._kernel), contextlib.closing(self._files):
             self._files.take(self.home.tree, self.home.user)
             self._kernel.take(self.home.tree)
@@ -104,8 +103,8 @@ class HomeFiles(HomeSide):
     def _with_paths_for_target(self, move: Move) -> Images:
         if move.source is None:
             return self._files.rewrite_paths_from_home(move.images)
-        if move.source.file_server is not None:
-            self._files.reselect_deleted(move.source.file_server.pid, self.home.user)
+        if move.source.file_server_pid is not None:
+            self._files.reselect_deleted(move.source.file_server_pid, self.home.user)
         else:
             self._kernel.take_from_local_guest(self.home.local_pids())
         return self._files.rewrite_paths(move.images)
@@ -120,6 +119,6 @@ class HomeFiles(HomeSide):
         """The files that the tree has open or mapped, by the names that they have at home now."""
         if source is None:
             return names_held(one.facts.pid for one in self.home.tree.all_processes)
-        if source.file_server is None:
+        if source.file_server_pid is None:
             return names_held(self.home.local_pids())
-        return names_served(source.file_server.pid)
+        return names_served(source.file_server_pid)

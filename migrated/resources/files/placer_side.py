@@ -19,7 +19,6 @@ from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kinds_of_mounts
-from migrated.ptrace.freezer import Freezer
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.memfd import PREFIX
 from migrated.resources.files.messages import FilePlan
@@ -54,7 +53,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
         return descriptors
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         try:
             files = self._descriptions(self.home.tree.descriptors)
             for entry in files:

@@ -20,7 +20,7 @@ class ReturningFiles(ReturnSide):
         super().__init__(home, back)
         self._shared = shared
         self._kernel = kernel
-        self._server = back.source.file_server.pid if back.source.file_server is not None else None
+        self._server = back.source.file_server_pid
         self._nameless: DeletedFiles | None = None
         self._inodes: dict[tuple[int, int], int] = {}
         if self._server is not None:

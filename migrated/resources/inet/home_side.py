@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.ipv6 import has_ipv6
-from migrated.ptrace.freezer import Freezer
 from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.inherited import take_sockets
@@ -53,7 +52,7 @@ class HomeInet(HomeSide):
             await self._network.settled()
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         with contextlib.closing(self._network):
             if reasons := uncarried_reasons(self.home.pids):
                 raise CannotMove(self.home.pid, reasons)

@@ -15,7 +15,6 @@ from migrated.mfs.server.inotify_backlog import InotifyBacklog, ReplayState
 from migrated.probe.inotify_marks import INOTIFY_LINK, inotify_descriptors
 from migrated.probe.status import descendants
 from migrated.ptrace.fd_state import detail_of, is_same_open_file
-from migrated.ptrace.freezer import Freezer
 from migrated.resources.inotify.guest_side import WATCHES_AS_LOCAL_GUEST
 from migrated.resources.inotify.overflow import queue_overflow
 from migrated.resources.interface.errors import CannotMove, Stays
@@ -41,7 +40,7 @@ class HomeInotify(HomeSide):
         self._recalled_s: list[float] = []
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         pids = [one.facts.pid for one in self.home.tree.all_processes]
         if other := _other_holder(pids):  # the replay would take that process's events
             raise CannotMove(self.home.pid, [Why.SHARED_INOTIFY(other=other)])

@@ -12,7 +12,6 @@ from migrated.core.recall import Cause
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.linux.credentials import Credentials
-from migrated.linux.fork_child import Child
 from migrated.probe.tree import Survey
 from migrated.relay.home_table import HomeRelays
 from migrated.wire.link import Link
@@ -31,7 +30,7 @@ class Session:
     link: Link
     is_local: bool
     has_file_server: bool
-    file_server: Child | None = field(default=None, init=False)
+    file_server_pid: int | None = field(default=None, init=False)
 
 
 class JobControl(Protocol):

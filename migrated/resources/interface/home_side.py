@@ -63,12 +63,15 @@ class HomeSide:
         `is_dumped` is false for a return in place.
         """
 
-    def holding(self, freezer: Freezer) -> AbstractContextManager[None]:
-        """Enter: duplicate what stays at home from the frozen originals.  A hook that thaws them must freeze them too.
+    def holding(self) -> AbstractContextManager[None]:
+        """Enter: duplicate what stays at home from the frozen originals.
 
         Leave: release it, because the move has failed, or the process has returned or ended.  Must not fail then.
         """
         return contextlib.nullcontext()
+
+    def inject(self, freezer: Freezer) -> None:
+        """Follows `holding`: do what needs injected calls.  That thaws the originals, so freeze them again."""
 
     def serving(self, session: Session) -> AbstractContextManager[FileServerPart | None]:
         """Enter: a guest shim is connected.  Yields this kind's part of the file server, if the session has one.

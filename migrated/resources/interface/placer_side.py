@@ -32,7 +32,7 @@ class JobStart:
 
 
 class PlacerSide(HomeSide):
-    """The hooks are `classify`, then those of a move out without `before_freeze`, `serving` and `restoring`.
+    """The hooks are `classify`, then those of a move out without `before_freeze`, `serving`, `inject`, `restoring`.
 
     Until the start they may raise StaysHome.  They run for every job of a build, so they should cost microseconds.
     """

@@ -84,10 +84,10 @@ class HomeFileLocks(HomeSide):
         if move.source is None:
             return images
         locks = [lock for pid in self.home.deputies for lock in read_file_locks(pid)]
-        if move.source.file_server is None:
+        if move.source.file_server_pid is None:
             taken: list[TakenLock] | None = None if has_file_locks(images) else []
         else:
-            taken = self.sessions[move.source].take_from(move.source.file_server.pid, opened_files(images))
+            taken = self.sessions[move.source].take_from(move.source.file_server_pid, opened_files(images))
         target = self.sessions.get(move.target)
         if target is None and taken is not None and self.home.is_recalled and _fit_local_guest(locks, taken, images):
             self._for_local_guest, self._superseded = taken, locks
@@ -187,7 +187,7 @@ class _Returning(ReturnSide):
     def __init__(self, side: HomeFileLocks, back: Return) -> None:
         super().__init__(side.home, back)
         self.taken: list[TakenLock] = []
-        if back.source.file_server is None:
+        if back.source.file_server_pid is None:
             return
         opened = {
             state.pid: [
@@ -197,7 +197,7 @@ class _Returning(ReturnSide):
             ]
             for state in back.states
         }
-        taken = side.sessions[back.source].take_from(back.source.file_server.pid, opened)
+        taken = side.sessions[back.source].take_from(back.source.file_server_pid, opened)
         if taken is None or not (all(lock.fits_process for lock in taken) or can_stop_competitors()):
             close_taken_locks(taken or [])
             raise HoldsLock(side, back.source.node)

@@ -18,7 +18,6 @@ from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.linux.clock import now
 from migrated.probe.file_users import FileKey, has_other_user, is_below_mfs, mapped_files, open_files, opened_by
-from migrated.ptrace.freezer import Freezer
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
@@ -71,7 +70,7 @@ class HomeMappings(HomeSide):
             raise CannotMove(self.home.pid, [Why.MAPPED_BY_OTHER(path=name)])
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         yield
         self.close()
 
@@ -121,8 +120,8 @@ class HomeMappings(HomeSide):
             return
         self._departing, self._session = None, move.target
         self._stop_search()
-        if move.target.file_server is not None:
-            self._search = asyncio.create_task(self._search_writers(move.target.file_server.pid), name="writers")
+        if move.target.file_server_pid is not None:
+            self._search = asyncio.create_task(self._search_writers(move.target.file_server_pid), name="writers")
         if not move.target.has_file_server:
             self.close()
 
@@ -142,8 +141,8 @@ class HomeMappings(HomeSide):
 
     async def allows(self, wanted: RecallWanted) -> bool:
         if wanted.cause is Cause.MAPPING:
-            server = None if self._session is None else self._session.file_server
-            files = {} if server is None else await asyncio.to_thread(opened_by, server.pid, wanted.inode)
+            server = None if self._session is None else self._session.file_server_pid
+            files = {} if server is None else await asyncio.to_thread(opened_by, server, wanted.inode)
             return bool(files) and all([await self._may_map(file, link, wanted) for file, link in files.items()])
         if wanted.tid:  # a host of release 0.2.0 reports the mappings that arrived, which `restoring` has checked
             return True
@@ -259,4 +258,4 @@ def _timed_search(server: int, own: Collection[int]) -> tuple[str, float]:
 
 
 def _opened_in(session: Session) -> Collection[FileKey]:
-    return () if session.file_server is None else open_files(session.file_server.pid)
+    return () if session.file_server_pid is None else open_files(session.file_server_pid)

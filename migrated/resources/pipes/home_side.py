@@ -10,7 +10,6 @@ from functools import partial
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.probe.tree import PIPES
-from migrated.ptrace.freezer import Freezer
 from migrated.relay.messages import Broken, PipeResized
 from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import packet_pipes_at_home, without_packet_mode
@@ -39,7 +38,7 @@ class HomePipes(HomeSide):
         self._return: ReturningPipes | None = None
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         relays = self.home.relays
         for relay in relays.of(*PIPES):
             relay.inspect_pipe(relays.other_ends.get(relay.descriptor.key, []))

@@ -14,7 +14,6 @@ from migrated.linux.queues import unread_bytes
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.probe.tree import PIPES, internal_pipes
-from migrated.ptrace.freezer import Freezer
 from migrated.relay.ends import hung_up
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placer_side import PlacerSide, refusal_of
@@ -40,7 +39,7 @@ class PlacerPipes(PlacerSide, HomePipes):
         return descriptors
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         relays = self.home.relays
         for relay in relays.of(*PIPES):
             entry = relay.descriptor

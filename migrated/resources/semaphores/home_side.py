@@ -70,12 +70,11 @@ class HomeSemaphores(HomeSide):
             self._pause()
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         with contextlib.closing(self):
-            self._take(freezer)
             yield
 
-    def _take(self, freezer: Freezer) -> None:
+    def inject(self, freezer: Freezer) -> None:
         home = self.home
         mapped = {one.facts.pid: semaphores_of(one.facts.pid) for one in home.tree.all_processes}
         files = {file_id(line) for lines in mapped.values() for line in lines}

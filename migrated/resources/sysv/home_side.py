@@ -27,14 +27,12 @@ class HomeSystemV(HomeSide):
         self._objects = PrivateObjects()
         self._undo = SemaphoreUndo()
 
-    @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def inject(self, freezer: Freezer) -> None:
         self._objects = PrivateObjects.of([one.facts for one in self.home.tree.all_processes])
         self._undo = SemaphoreUndo(read_undo(self.home.pids, freezer, self._objects.semaphores.all))
         if self._objects.semaphores.all:
             freezer.freeze(_FREEZE_TIMEOUT_S)
             until_asleep(freezer.tree)
-        yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(self._undo if move.dumped is None else move.dumped.section(SemaphoreUndo))

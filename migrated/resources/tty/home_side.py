@@ -16,7 +16,6 @@ from functools import partial
 from migrated.core.reasons.staying import Why
 from migrated.jail.devpts import INDEX_LIMIT
 from migrated.probe.fds import kernel_device
-from migrated.ptrace.freezer import Freezer
 from migrated.relay.ends import Sink, hung_up
 from migrated.relay.messages import EndOfInput
 from migrated.relay.reopen import reopen_nonblocking
@@ -56,7 +55,7 @@ class HomeTerminal(HomeSide):
             raise CannotMove(self.home.pid, [Why.OTHER_READER(other=reader)])
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         relay, facts = self.home.relays.terminal, self.home.tree.facts
         self._is_foreground = relay is not None and facts.foreground_pgid == facts.pgid
         self._is_controlling = relay is not None and facts.tty_device == kernel_device(relay.descriptor.special_device)

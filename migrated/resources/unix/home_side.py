@@ -12,7 +12,6 @@ from migrated.core.reasons.staying import Why
 from migrated.linux.socket_options import Option, read_options
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import bind_location, unix_sockets
-from migrated.ptrace.freezer import Freezer
 from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.home_end import listens, socket_of
 from migrated.relay.messages import Closed, DescriptorsFollow
@@ -68,7 +67,7 @@ class HomeUnix(HomeSide):
         self._sockets: HomeSockets  # from `holding` on: the user is known only once the tree is frozen
 
     @contextlib.contextmanager
-    def holding(self, freezer: Freezer) -> Iterator[None]:
+    def holding(self) -> Iterator[None]:
         relays, user = self.home.relays, self.home.user
         self._sockets = HomeSockets(relays, (self.home.pid, user.uid, user.gid))
         for relay in relays.of("unix"):

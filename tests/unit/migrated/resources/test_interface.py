@@ -27,10 +27,9 @@ def test_the_file_server_takes_every_argument_that_a_kind_may_give() -> None:
 
 
 def test_the_unix_sockets_of_a_tree_are_one_object() -> None:
-    unused: Any = None
     home: Any = SimpleNamespace(pid=7, user=SimpleNamespace(uid=1000, gid=100), relays=HomeRelays())
     kind = HomeUnix(home)
-    with kind.holding(unused):
+    with kind.holding():
         first = kind._sockets
         assert kind._sockets is first
 
