@@ -137,7 +137,7 @@ class JobAtHome:
                 async with asyncio.timeout(_POLL_S):
                     await self._has_deputy_or_ended.wait()
         if self._phase is None:
-            raise self._at_home()
+            raise at_home_error(self._held.pid)
         report = await self._phase.bring_home(progress)
         self._site.records.remove(self._held.pid)
         return report
@@ -154,7 +154,7 @@ class JobAtHome:
     def status(self) -> ShimStatus:
         """Raises MosixError("at-home") if the job is not on its host."""
         if (home := self._home) is None or home.survey is None or home.state is State.HOME:
-            raise self._at_home()
+            raise at_home_error(self._held.pid)
         return ShimStatus(
             pid=home.pid,
             state=str(home.state),
@@ -173,5 +173,7 @@ class JobAtHome:
             migrations=[home.record.migration_id],
         )
 
-    def _at_home(self) -> MosixError:
-        return MosixError("at-home", f"Process {self._held.pid} is at home already.", 255)
+
+def at_home_error(pid: int) -> MosixError:
+    """The answer to a request about a process that is not on a host."""
+    return MosixError("at-home", f"Process {pid} is at home already.", 255)

@@ -19,7 +19,7 @@ from migrated.catch.intake import Intake
 from migrated.core.reasons.placing import NotPlaced
 from migrated.placer.child_pids import ChildPids
 from migrated.placer.host import StandingHost
-from migrated.placer.job import JobAtHome
+from migrated.placer.job import JobAtHome, at_home_error
 from migrated.placer.job_state import PlacerSite
 from migrated.placer.preconditions import check_can_return
 from migrated.wire.placed_records import PlacerRecords
@@ -120,7 +120,7 @@ class PlacerShim:
 
     def _job(self, pid: int) -> JobAtHome:
         if (job := self._jobs.get(pid)) is None:
-            raise MosixError("at-home", f"Process {pid} is at home already.", 255)
+            raise at_home_error(pid)
         return job
 
     async def _link(self, destination: Destination) -> None:

@@ -105,8 +105,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
         self._handed[number] = entry
         if (offset := server.next_offset(number)) is not None:
             self._logs[number], file.next_offset = file, offset
-        # The host opens an existing file, so the flags that have created it do not apply.
-        there = replace(entry, flags=entry.flags & ~os.O_TMPFILE, position=entry.position if offset is None else offset)
+        there = replace(entry, position=entry.position if offset is None else offset)
         descriptors = [there if one.fd == entry.fd else one for one in order.program.descriptors]
         order.program = replace(order.program, descriptors=descriptors)
 
