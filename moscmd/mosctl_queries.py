@@ -138,17 +138,18 @@ def _print_status(name: str, node: int, as_json: bool) -> int:
         no_response = error
     is_up = bool(status & UP)
     words = [flag for flag, bit in FLAGS if status & bit]
-    # A drained node has no status bit of its own, but sets that of "block".
-    if name == "status" and "block" in words and admin_request("admin.get", node)["settings"]["drain"]:
+    # A node that is drained, or lent and in use, has no status bit of its own, but sets that of "block".
+    why_blocked = admin_request("admin.get", node) if name == "status" and "block" in words else {}
+    if why_blocked and why_blocked["settings"]["drain"]:
         words.append("drain")
+    owner_active = why_blocked.get("owner_active", False)
     problem = problems_of_nodes().get(node, "") if name == "status" and is_up else ""
-    owner_active = name == "status" and node == 0 and _is_owner_active()
     if as_json:
         data: dict[str, Any] = {"node": node, "up": is_up, "answered": no_response is None, "flags": words}
         if name == "status":
-            data["problem"] = problem
+            data |= {"problem": problem, "owner_active": owner_active}
         if name == "status" and node == 0:
-            data |= {"daemon": request("status"), "owner_active": owner_active}
+            data["daemon"] = request("status")
         print_json(name, data)
     elif name == "status":
         unable = f", but cannot take guests: {printable(problem).rstrip('.')}" if problem else ""
@@ -161,16 +162,6 @@ def _print_status(name: str, node: int, as_json: bool) -> int:
         sys.stderr.write("no (it seems)\n")
         return no_response.exit_status
     return EXIT_OK
-
-
-def _is_owner_active() -> bool:
-    """Whether this node is a workstation lent to the cluster (`[balancing] lend`) that its owner is using now."""
-    try:
-        return bool(request("balancing.lending")["owner_active"])
-    except MosixError as error:
-        if error.code != "unknown-verb":
-            raise
-        return False
 
 
 def _guess(speed: int, node: int) -> str:

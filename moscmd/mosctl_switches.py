@@ -74,10 +74,19 @@ def switch(name: str, node: int, as_json: bool) -> int:
     chosen = SWITCHES[name]
     answer = admin_request("admin.set", node, name=chosen.setting, value=chosen.value)
     text = chosen.already if answer["already"] else chosen.changed
-    if name == "noblock" and admin_request("admin.get", node)["settings"]["drain"]:
-        text = "This node is drained: remote processes are not allowed in until mosctl undrain."
+    if name == "noblock":
+        text = _why_still_blocked(node) or text
     _print_result(name, node, answer, text, as_json)
     return 0
+
+
+def _why_still_blocked(node: int) -> str:
+    state = admin_request("admin.get", node)
+    if state["settings"]["drain"]:
+        return "This node is drained: remote processes are not allowed in until mosctl undrain."
+    if state.get("owner_active"):
+        return "This node is lent: remote processes are not allowed in while its owner is using it."
+    return ""
 
 
 def evacuate(name: str, node: int, as_json: bool) -> int:

@@ -30,7 +30,8 @@ class ProcessRow:
     """One process. `node` 0 is here; CPU is in per cent of one processor, times in seconds, sizes in bytes.
 
     `home` is the node that lists it, 0 for this one. For a guest, `guest` is its real home node and `home_pid` its PID
-    there. `why_not` says why the requesting user may not control it, and is empty if they may.
+    there. `why_not` says why the requesting user may not control it, and is empty if they may. `waiting`: it is
+    frozen because its host cannot be reached.
     """
 
     pid: int
@@ -52,6 +53,7 @@ class ProcessRow:
     guest: int = 0
     why_not: str = ""
     home_pid: int = 0
+    waiting: bool = False
 
 
 class ProcessLook:
@@ -117,6 +119,7 @@ class ProcessLook:
             command=command_line(pid) or name,
             guest=int(place.get("guest", 0)),
             home_pid=int(place.get("home_pid", 0)),
+            waiting=place.get("waiting") is True,
         )
 
 

@@ -69,6 +69,10 @@ class HomeLease:
         """True when no renewal was answered for a whole lease, so that the guest is waiting."""
         return now - self.answered_at_s > self.lease_s
 
+    def kept_for_s(self, now: float) -> float:
+        """For how much longer the host keeps the body at most, unless a renewal is answered."""
+        return max(0.0, self.answered_at_s + self.lease_s + self.grace_s - now)
+
     def certainly_stopped(self, now: float) -> bool:
         """True when the guest cannot be executing any more, whatever the network did."""
         return now - self.answered_at_s > certain_after_s(self.lease_s)

@@ -21,6 +21,7 @@ from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory, close_session
 from migrated.home.requests.moves import HomeMoves
 from migrated.home.state import HomeState
+from migrated.linux.clock import now
 from migrated.wire.request_socket import decode_request, encode_line
 from migrated.wire.requests import (
     AnswerLine,
@@ -195,6 +196,7 @@ class HomeShim:
             shim_pid=os.getpid(),
             protocol=PROTOCOL,
             waiting=home.is_waiting,
+            kept_for_s=home.lease.kept_for_s(now()),
             migrations=[session.migration_id for session in home.sessions if session.is_open],
         )
 

@@ -170,6 +170,7 @@ class JobAtHome:
             shim_pid=os.getpid(),
             protocol=PROTOCOL,
             waiting=home.is_waiting,
+            kept_for_s=home.lease.kept_for_s(now()),
             migrations=[home.record.migration_id],
         )
 

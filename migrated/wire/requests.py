@@ -96,6 +96,7 @@ class ShimStatus(msgspec.Struct):
 
     `node` is 0 before the first commit.  `members`: as in MoveReport.  `member_uses`: the CPU seconds and resident
     bytes of each.  `waiting`: the body is frozen by an outage.  `migrations`: the ids of the guests that home serves.
+    `kept_for_s`: see HomeLease; None from a shim of an earlier release.
     """
 
     state: str
@@ -114,6 +115,7 @@ class ShimStatus(msgspec.Struct):
     member_uses: dict[int, tuple[float, int]] = {}
     waiting: bool = False
     migrations: list[str] = []
+    kept_for_s: float | None = None
 
 
 class NoResult(msgspec.Struct, frozen=True):

@@ -63,6 +63,8 @@ class Usage:
     run_delay_s: float = 0.0
     is_waiting: bool = False
     """True while its host is unreachable, so that the process is paused there."""
+    kept_for_s: float | None = None
+    """For how much longer it can wait before its host kills it; None if that is not known."""
 
 
 class MigrationControl(Protocol):
@@ -133,6 +135,18 @@ class ClusterView(Protocol):
 
     async def call(self, node: int, verb: str, args: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
         """Call a verb on another node. Raises MosixError (PeerUnreachable, PeerRefused) within `timeout_s`."""
+
+
+class LendingState(Protocol):
+    """The part of lending that administration uses."""
+
+    @property
+    def is_on(self) -> bool:
+        """Whether this node is a lent machine."""
+
+    @property
+    def is_owner_active(self) -> bool:
+        """Whether it takes no guests now because its owner is using it."""
 
 
 class LoadSource(Protocol):

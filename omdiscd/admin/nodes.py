@@ -12,11 +12,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Protocol
 
-from omdiscd.admin.interfaces import ClusterView, LoadSource
+from omdiscd.admin.interfaces import ClusterView, LendingState, LoadSource
 from omdiscd.admin.machine import cpu_count, memory_bytes
 from omdiscd.core.admin import AdminSettings, shown_speed
 from omdiscd.core.admin_load import shown_load
-from omdiscd.core.admin_status import CONFIGURED, UP, own_status
+from omdiscd.core.admin_status import BLOCK, CONFIGURED, UP, own_status
 from omprotocol.errors import EXIT_TIMEOUT, EXIT_USAGE, MosixError, unknown_node
 from omprotocol.static_map import MAX_NODE
 from omprotocol.timeouts import scaled
@@ -109,6 +109,7 @@ class NodeQueries:
         self._slots = asyncio.Semaphore(ASKED_AT_ONCE)
         self._heard: Callable[[int], HeardFacts | None] = lambda _node: None
         self._changed_at: dict[int, float] = {}
+        self.lending: LendingState | None = None
 
     def use_load(self, load: LoadSource) -> None:
         """Replace the source of this node's load."""
@@ -122,6 +123,7 @@ class NodeQueries:
         """Facts of this node now."""
         settings = self._settings()
         mem, rmem, tmem = memory_bytes()
+        in_use = BLOCK if self.lending is not None and self.lending.is_owner_active else 0  # as in its gossip
         return NodeFacts(
             load=self._load.local,
             speed=shown_speed(settings, self.measured_speed),
@@ -130,7 +132,7 @@ class NodeQueries:
             mem=mem,
             rmem=rmem,
             tmem=tmem,
-            status=own_status(settings) if self._cluster.own_node else 0,
+            status=own_status(settings) | in_use if self._cluster.own_node else 0,
         )
 
     def own_plain(self) -> dict[str, Any]:

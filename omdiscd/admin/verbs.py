@@ -84,11 +84,13 @@ class AdminVerbs:
         return handler
 
     async def _get(self, _args: dict[str, Any], _progress: Progress) -> dict[str, Any]:
-        service = self._service
+        service, lending = self._service, self._service.nodes.lending
         return {
             "node": service.cluster.own_node,
             "settings": to_plain(service.settings) | {"speed": service.speed},
             "measured_speed": service.measured_speed,
+            "lent": lending is not None and lending.is_on,
+            "owner_active": lending is not None and lending.is_owner_active,
         }
 
     async def _set(self, args: dict[str, Any], _progress: Progress) -> dict[str, Any]:

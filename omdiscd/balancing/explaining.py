@@ -18,6 +18,7 @@ from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
+from omprotocol.durations import rough_duration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.timeouts import scaled
 
@@ -80,6 +81,8 @@ class Explaining:
             here.text.extend(self.explain_start(pid))
             return _plain(here)
         host = away.node
+        if (usage := await self._migration.usage(away.pid)) is not None and usage.is_waiting:
+            return _plain(_waiting(pid, host, usage.kept_for_s))
         if away.pid != pid:
             reason = f"it moves together with its ancestor, process {away.pid}"
             return _plain(Explained(pid, [f"It runs on node {host}: {reason}."], [], reason))
@@ -117,6 +120,15 @@ class Explaining:
         first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary
         lines = [first, *filter(None, [cure]), *explanation.lines]
         return Explained(pid, lines, msgspec.to_builtins(explanation.terms), reason or explanation.reason)
+
+
+def _waiting(pid: int, host: int, kept_for_s: float | None) -> Explained:
+    when = "when grace_s is over" if kept_for_s is None else f"in {rough_duration(kept_for_s)}"
+    text = [
+        f"Process {pid} is waiting for node {host}, which cannot be reached.",
+        f"It goes on by itself when node {host} answers again. Otherwise it is killed there {when}.",
+    ]
+    return Explained(pid, text, [], f"it is waiting for node {host}")
 
 
 def _plain(explained: Explained) -> dict[str, Any]:

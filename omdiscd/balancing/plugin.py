@@ -89,6 +89,7 @@ class Balancing:
         self._facts = ProcessFactsOfHere(administration.service, migration, selection_of(form), migration.recalls)
         self._lending = Lending(node.number, form, migration, node.paths.run_dir)
         migration.refuse_guests_when(self._lending.refusal_of_guests)
+        self._admin.nodes.lending = self._lending
         self._delivery = CpuDelivery()
         self._capacity = Capacity()
         self._budget = Budget()

@@ -195,7 +195,7 @@ class Migration:
         except (MosixError, OSError, ValueError, msgspec.ValidationError):
             return None
         if root == pid:
-            return Usage(status.cpu_s, status.rss_bytes, status.run_delay_s, status.waiting)
+            return Usage(status.cpu_s, status.rss_bytes, status.run_delay_s, status.waiting, status.kept_for_s)
         return Usage(*status.member_uses[pid], is_waiting=status.waiting) if pid in status.member_uses else None
 
     async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
 from balancer.events import ProcessSample
@@ -76,6 +76,7 @@ class PlacementService:
         self._node, self._admin, self._migration, self._form = node, administration.service, migration, form
         self._core = balancing.core
         self._model = processor_model()
+        self._start_listeners: list[Callable[[str, int], None]] = []
         balancing.start_programs_while(migration.can_start_programs, self._model)
         if not form.place_at_exec:
             return
@@ -102,6 +103,10 @@ class PlacementService:
         self._admin.on_change(lambda _settings: self._tell())
         self._admin.processes.on_change(self._tell)
         self._admin.placement.order_start = self._order
+
+    def on_start(self, listener: Callable[[str, int], None]) -> None:
+        """Call `listener` with the program's path and the host whenever a process has been placed."""
+        self._start_listeners.append(listener)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """It has no verbs of its own."""
@@ -215,6 +220,9 @@ class PlacementService:
     def _note(self, report: CatchReport) -> None:
         for event in report.events:
             self._history.add(event)
+            if event.what == "placed":
+                for listener in self._start_listeners:
+                    listener(event.path, event.node)
             if event.is_ordered and not self._orders.settle(event) and event.what != "placed" and event.why:
                 self._spawn(self._orders.send_again(event.pid, event.node))
         for run in report.runs:

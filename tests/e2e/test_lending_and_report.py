@@ -67,6 +67,7 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
         owner = spin(lent)
         home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 0, "the guest at home")
         assert "its owner is using" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
+        assert home.run(["mosctl", "status", "2"]).stdout.startswith("up,stay,block.\nTakes no guests now: its owner")
 
         owner.kill()
         lent.wait_for(lambda: not ask(lent, "balancing.lending")["owner_active"], "the end of the owner's load")

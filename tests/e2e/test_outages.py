@@ -95,6 +95,9 @@ def test_no_byte_of_heavy_traffic_is_lost_or_repeated(lab: FaultLab) -> None:
         host.link("down")
         home.wait_for(lambda: is_waiting(home, process.pid), "the mark in mps")
         assert f"process {process.pid} is waiting: its host, node 2," in home.run(["mps", "-e"]).stderr
+        explained = home.run(["mosctl", "explain", str(process.pid)]).stdout
+        assert "is waiting for node 2, which cannot be reached" in explained
+        assert "killed there in 23 h 59 min" in explained
         assert "cannot be reached" in home.run(["migrate", str(process.pid), "home"], check=False).stderr
         host.link("up")
         flows()

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -191,14 +192,13 @@ async def test_status_says_why_no_guests_are_taken(bench: CommandBench) -> None:
     async def problems(_caller: object, _args: object) -> dict[str, object]:
         return {"node": 1, "problems": {"2": ["/dev/fuse is missing"]}}
 
-    async def lending(_caller: object, _args: object) -> dict[str, object]:
-        return {"lent": True, "owner_active": True}
-
     bench.registry.add("node.problems", problems, "anyone")
-    bench.registry.add("balancing.lending", lending, "anyone")
+    bench.service.nodes.lending = SimpleNamespace(is_on=True, is_owner_active=True)
     said = await bench.say(mosctl.main, "status", "2")
     assert said.out == "up,lstay, but cannot take guests: /dev/fuse is missing.\n"
-    assert (await bench.say(mosctl.main, "status")).out.startswith("up.\nTakes no guests now: its owner is using it")
+    said = await bench.say(mosctl.main, "status")
+    assert said.out.startswith("up,block.\nTakes no guests now: its owner is using it")
+    assert (await bench.say(mosctl.main, "noblock")).out.startswith("This node is lent: remote processes are not")
 
 
 async def test_json(bench: CommandBench) -> None:
