@@ -6,7 +6,6 @@ This module provides the tick and the verbs; the core makes all decisions.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 import os
 import time
@@ -143,12 +142,14 @@ class Balancing:
                 self._exits.watch(())
 
     async def _tick_forever(self, bursts: Bursts) -> None:
-        for poll in itertools.cycle(range(LOOKS_PER_TICK)):
+        due = 0.0  # by the clock: on a saturated node, beats are missed
+        while True:
             started = bursts.started()
             is_burst = started >= BURST and not self.core.are_all_brief
-            if poll == 0:
+            if (now := time.monotonic()) >= due:
+                due = now + TICK_S * (1 - 0.5 / LOOKS_PER_TICK)
                 self._try_tick()
-            elif is_burst or self.core.wants_tick(started, time.monotonic()):
+            elif is_burst or self.core.wants_tick(started, now):
                 self._extra_tick()
             await next_beat(TICK_S / LOOKS_PER_TICK)
 

@@ -157,7 +157,8 @@ class Catcher:
         self._kill_timer.set(KILLED_AFTER_S * (1.0 if self._is_real_time else self._slowness))
 
     def _may_place(self, now: float) -> bool:
-        return self._loads is not None and bool(self._loads.hosts) and now < self._loads.at + LOADS_VALID_S
+        loads = self._loads
+        return loads is not None and bool(loads.hosts) and now < loads.at + LOADS_VALID_S * self._slowness
 
     def _mark(self) -> None:
         now = time.monotonic()
