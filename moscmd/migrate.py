@@ -115,6 +115,8 @@ def _as_original(error: MosixError, pid: int) -> MosixError:
     message = error.message
     if error.code == "no-such-process":
         message = f"No such process ({pid})."
+    elif error.code == "permission" and "ermission" not in message:  # older nodes word some refusals without it
+        message = f"Permission denied. {message}"
     refusal = MosixError(error.code, message, EXIT_REFUSED_MOVE)
     refusal.reasons = error.reasons
     return refusal

@@ -195,7 +195,7 @@ class Moves:
         if args["pid"] == 6:
             raise MosixError("unmovable", "Process #6 is unmovable: mem_lock.", 1)
         if args["pid"] == 7:
-            raise MosixError("permission", "Permission denied: process 7 belongs to another user.", 3)
+            raise MosixError("permission", "process 7 belongs to another user.", 3)
         return {"pid": args["pid"], "from": 1, "to": 2, "frozen_ms": 12.5, "bytes": 4096, "total_ms": 40.0}
 
 
@@ -229,7 +229,7 @@ async def test_migrate_refusals_are_255(bench: CommandBench) -> None:
     for pid, text in (
         ("5", "migrate: No such process (5).\n"),
         ("6", "migrate: Process #6 is unmovable: mem_lock.\n"),
-        ("7", "migrate: Permission denied: process 7 belongs to another user.\n"),
+        ("7", "migrate: Permission denied. process 7 belongs to another user.\n"),
     ):
         said = await bench.say(migrate.main, pid, "2")
         assert (said.status, said.out, said.err) == (255, "", text)
