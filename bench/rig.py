@@ -13,32 +13,21 @@ from pathlib import Path
 
 from bench.daemon_overhead import wait_for_fingerprints, wait_for_map
 from bench.spread_jobs import SPEED, give_precedence
-from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 
 GIGABIT_MBIT, GIGABIT_DELAY_MS = 1000, 0.3
 TIMEOUT_S = 1800.0
-_REAL_TIME, _REAL_TIME_US = "cpu.rt_runtime_us", 100_000
 _CONFIG = "/etc/openmosix/openmosix.toml"
 
 
 @contextlib.contextmanager
 def nodes_on(cores: list[str], *, different_usr: bool = False) -> Iterator[Cluster]:
     """A cluster without daemons, with one node for each list of cores."""
-    with Cluster(len(cores), start_daemon=False, cores=cores, different_usr=different_usr) as cluster:
+    with Cluster(len(cores), start_daemon=False, cores=cores, different_usr=different_usr, real_time=True) as cluster:
         give_precedence(cluster)
-        _allow_real_time(cluster)
         yield cluster
-
-
-def _allow_real_time(cluster: Cluster) -> None:
-    """Let node 1's catcher have its priority, as on a real machine.  A new cgroup of version 1 allows none."""
-    for group in cgroups.lab_groups(cluster.name):
-        if (group / _REAL_TIME).exists() and int((group.parent / _REAL_TIME).read_text()) != 0:
-            for allowed in (group, group / "node1", group / "node1/init"):
-                (allowed / _REAL_TIME).write_text(str(_REAL_TIME_US))
 
 
 def shell(node: Node, command: str, data: bytes = b"") -> str:

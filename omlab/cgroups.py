@@ -13,6 +13,7 @@ from pathlib import Path
 
 _V2_CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
 _QUOTA_PERIOD_US = 100_000  # the kernel's default; with a tenth of it, a cluster balanced no faster
+_REAL_TIME, _REAL_TIME_US = "cpu.rt_runtime_us", 100_000
 
 
 @dataclass(frozen=True)
@@ -105,6 +106,17 @@ def set_quota(group: Path, percent: int) -> bool:
     if (group / "cpu.max").exists():
         return _write(group / "cpu.max", f"{quota_us} {_QUOTA_PERIOD_US}")
     return _write(group / "cpu.cfs_quota_us", str(quota_us))
+
+
+def allow_real_time(lab: str, node: int) -> None:
+    """Let a node's processes have real-time priority, which a new v1 group denies.  Raises OSError.
+
+    The machine's allowance is enough for nine nodes.
+    """
+    for group in lab_groups(lab):
+        if (group / _REAL_TIME).exists():
+            for allowed in (group, group / f"node{node}", group / f"node{node}/init"):
+                (allowed / _REAL_TIME).write_text(str(_REAL_TIME_US))
 
 
 def _limit(group: Path, quota_percent: int | None, cores: str | None) -> set[str]:

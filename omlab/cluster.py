@@ -37,6 +37,7 @@ class Cluster:
     same_key: give all nodes the same cluster key; otherwise each daemon generates its own.
     detached: let the cluster outlive this process, as `omlab up` does.
     different_usr: give every node but the first a /usr that differs from all others (see own_usr.py).
+    real_time: let node 1's catcher have real-time priority, as on a real machine, if this machine has any to give.
 
     The constructor blocks until the cluster is up. On failure it cleans up and raises OSError or RuntimeError.
     """
@@ -52,6 +53,7 @@ class Cluster:
         same_key: bool = True,
         detached: bool = False,
         different_usr: bool = False,
+        real_time: bool = False,
     ) -> None:
         if not 1 <= count <= network.NODES_MAX:
             raise ValueError(f"a cluster has 1 to {network.NODES_MAX} nodes, not {count}")
@@ -83,6 +85,9 @@ class Cluster:
         )
         try:
             self.nodes = self._make(request)
+            if real_time:
+                with contextlib.suppress(OSError):  # more programs are then caught too late, and run at home
+                    cgroups.allow_real_time(self.name, 1)
             if start_daemon:
                 for node in self.nodes.values():
                     node.start_daemon(wait=False)

@@ -256,7 +256,7 @@ def main() -> int:
     began = time.monotonic()
     cluster = None
     try:
-        with Cluster(NODES, quota_percent=QUOTA_PERCENT) as cluster:
+        with Cluster(NODES, quota_percent=QUOTA_PERCENT, real_time=True) as cluster:
             demo = Demo(cluster, DemoView(NODES))
             try:
                 demo.run()

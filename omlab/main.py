@@ -108,6 +108,7 @@ def _up(arguments: argparse.Namespace) -> int:
         cores=cores,
         detached=True,
         different_usr=arguments.different_usr,
+        real_time=True,
     )
     last = network.address(arguments.nodes)
     print(f"{arguments.nodes} nodes, {network.address(1)} to {last}: omlab shell 1, omlab exec 1 showmap, omlab down")

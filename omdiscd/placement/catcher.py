@@ -46,9 +46,10 @@ from omdiscd.placement.messages import (
 )
 from omdiscd.placement.placers import SILENT_S, PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
+from omprotocol.timeouts import scaled
 
-# These are not scaled: together they keep the promise that an exec goes on within a second.  Only a node with a part of
-# a processor waits longer, in proportion, and only for a daemon or placer that shows signs of life.
+# Together these keep the promise that an exec goes on within a second.  A node with a part of a processor, or with
+# scaled timeouts, waits longer in proportion, but only for a daemon or placer that shows signs of life.
 LINK_WAIT_S: Final = 0.35
 """For how long an exec may wait for a link that is being opened.  Home's processors are busy meanwhile."""
 DELAY_S: Final = 0.95
@@ -150,11 +151,11 @@ class Catcher:
 
     @property
     def _slowness(self) -> float:
-        return 1 / min(1.0, max(SLOWEST_CPUS, self._slots.home.cpus))
+        return scaled(1 / min(1.0, max(SLOWEST_CPUS, self._slots.home.cpus)))
 
     def _postpone_kill(self) -> None:
         """Without real-time priority the catcher shares its node's quota, and is slow without being hung."""
-        self._kill_timer.set(KILLED_AFTER_S * (1.0 if self._is_real_time else self._slowness))
+        self._kill_timer.set(KILLED_AFTER_S * (scaled(1.0) if self._is_real_time else self._slowness))
 
     def _may_place(self, now: float) -> bool:
         loads = self._loads

@@ -14,23 +14,17 @@ from tests.support.placed_lab import PlacedLab
 
 _PROGRAMS = f"{HOME_DIRECTORY}/programs"
 _PLACES = {"placed": AWAY, "came home": RECALLED, "stayed": NOT_PLACED}
-_ATTEMPTS, _BY_CHANCE = 6, ("in time", "not open yet")
 
 
 def run_placed(lab: PlacedLab, row: Row) -> Verdict:
-    """Run a row; again if a busy machine has made it start at home.  Blocks."""
-    for attempt in range(_ATTEMPTS):
-        verdict = _PlacedRow(lab, row, attempt).verdict()
-        if verdict.result != "pass" or not any(words in verdict.text for words in _BY_CHANCE):
-            break
-    return verdict
+    """Run a row.  Blocks."""
+    return _PlacedRow(lab, row).verdict()
 
 
 class _PlacedRow(Run):
-    def __init__(self, lab: PlacedLab, row: Row, attempt: int) -> None:
+    def __init__(self, lab: PlacedLab, row: Row) -> None:
         super().__init__(lab.cluster, row, "never moved")
         self._lab = lab
-        self.directory += str(attempt)
         self._pid_file = f"{self.directory}.pid".replace(HOME_DIRECTORY, "/tmp")
 
     @property

@@ -45,7 +45,6 @@ _FATAL = frozenset({"cable", *(f"kill {whom}" for whom in _HELPERS if whom != "c
 _LASTS_S = {"outage": LEASE_S + 0.5, "cable": LEASE_S + GRACE_S + 2}
 _BRIEF_S, _ANSWER_S = 1.2, 40.0
 _SCRIPT = 'n=0; while n=$((n + 1)); echo $n >> {log}; echo $n; read line; do [ "$line" ] && exit 7; done'
-_ATTEMPTS = 5
 _numbers = itertools.count()
 
 
@@ -124,17 +123,6 @@ class _Counter:
 
 def run(lab: PlacedLab, case: PlacedCase) -> PlacedOutcome:
     """Inject the fault.  Raises AssertionError if the program is duplicated, wrongly killed or leaves traces."""
-    for _ in range(_ATTEMPTS - 1):
-        with contextlib.suppress(_StartedAtHome):
-            return _attempt(lab, case)
-    return _attempt(lab, case)
-
-
-class _StartedAtHome(AssertionError):
-    """A busy machine has made the start late, so the step was not reached."""
-
-
-def _attempt(lab: PlacedLab, case: PlacedCase) -> PlacedOutcome:
     lab.start_daemons()
     counter = _Counter(lab)
     with counter.process as process, ThreadPoolExecutor(1) as recalling:
@@ -173,8 +161,7 @@ def _inject_at_step(
     if case.step not in STARTING:
         counter.ask()
         assert counter.answers()
-        if not lab.is_placed(counter.process.pid):
-            raise _StartedAtHome
+        assert lab.is_placed(counter.process.pid), "it has started at home"
     if case.step == RUNNING:
         fault.enter_context(injected)
         counter.ask()
@@ -184,8 +171,7 @@ def _inject_at_step(
             counter.ask()
         else:
             recalling.submit(_recall, lab, counter.process.pid)
-        if not reached(counter.has_output):
-            raise _StartedAtHome
+        assert reached(counter.has_output), "it has started at home"
         fault.enter_context(injected)
 
 
@@ -255,7 +241,7 @@ def main() -> int:
     chosen = [case for case in cases() if not words or any(word in case.name for word in words)]
     left, wrong = list(chosen), 0
     while left:
-        with placed_lab(f"placed-faults{os.getpid()}-{wrong}", SETTINGS) as lab:
+        with placed_lab(f"placed-faults{os.getpid()}-{wrong}", SETTINGS, is_scaled=False) as lab:
             while left:
                 if not _judged(lab, left.pop(0)):
                     wrong += 1

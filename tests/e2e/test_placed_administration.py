@@ -15,6 +15,7 @@ from omprotocol.control import request
 from omprotocol.paths import Paths
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.clusters import configure, start_daemons, wait_for_map
+from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 COUNTER = "import sys\nprint('ready', flush=True)\nfor count, _ in enumerate(sys.stdin, 1): print(count, flush=True)"
@@ -22,9 +23,9 @@ COUNTER = "import sys\nprint('ready', flush=True)\nfor count, _ in enumerate(sys
 
 @pytest.fixture(scope="module")
 def two_nodes(run_label: str) -> Iterator[Cluster]:
-    with Cluster(2, name=f"{run_label}-placed-admin", start_daemon=False) as made:
+    with Cluster(2, name=f"{run_label}-placed-admin", start_daemon=False, real_time=True) as made:
         for node in made.nodes.values():
-            configure(node, '[balancing]\nplace_at_exec = "all"\n')
+            configure(node, PLACING)
         start_daemons(*made.nodes.values())
         wait_for_map(made)
         for node in made.nodes.values():
@@ -38,17 +39,9 @@ def verb(node: Node, name: str, **args: Any) -> dict[str, Any]:
 
 
 def placed(home: Node) -> NodeProcess:
-    """A virtual node's catcher may lack real-time priority.  mosrun moves a process that it has not caught in time."""
-
-    def attempt() -> NodeProcess | None:
-        job = start(home, "mosrun", "-2", PYTHON, "-c", COUNTER, user="om")
-        if any(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{job.pid}.*.2")):
-            return job
-        job.close()
-        return None
-
-    found: NodeProcess = home.wait_for(attempt, "a placed process")
-    return found
+    job = start(home, "mosrun", "-2", PYTHON, "-c", COUNTER, user="om")
+    assert is_placed(home, job.pid), home.run(["mosctl", "decisions"]).stdout
+    return job
 
 
 def where(home: Node, job: NodeProcess) -> tuple[int, int]:
@@ -62,6 +55,7 @@ def guests(host: Node) -> list[int]:
 
 def test_new_daemons_list_a_placed_process_and_move_it(two_nodes: Cluster) -> None:
     home, host = pair = tuple(two_nodes.nodes.values())
+    wait_until_placing(home)
     with placed(home) as job:
         for node in pair:
             node.kill_daemon()
@@ -89,6 +83,7 @@ def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, 
     def total() -> dict[str, Any]:
         return dict(json.loads(home.run(["mosctl", "report", "--json"]).stdout)["data"]["total"])
 
+    wait_until_placing(home)
     before = total()
     with placed(home) as first, placed(home) as second:
         pair[node].run(command)

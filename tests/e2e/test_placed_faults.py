@@ -58,4 +58,4 @@ def test_the_row_passes_when_it_is_placed(lab: PlacedLab, rows: dict[str, Row], 
 
 @pytest.mark.parametrize(("step", "fault", "end"), CASES)
 def test_the_program_runs_at_most_once(lab: PlacedLab, step: str, fault: str, end: str) -> None:
-    assert placed_faults.run(lab, PlacedCase(step, fault)).end in {end, HOME}  # a busy machine makes a start late
+    assert placed_faults.run(lab, PlacedCase(step, fault)).end == end

@@ -17,19 +17,19 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PYTHON, ask, read_line
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.placed_lab import PLACING, wait_until_placing
 from tests.support.shell_screen import PROMPT, Screen
 
 USER = "om"
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
 ANSWERS = 'echo ready; while read line; do eval "$line"; done'
 SIGNALLED = 128
-TRIES = 8
 
 
 @pytest.fixture(scope="module")
 def lab(run_label: str) -> Iterator[Cluster]:
-    with own_cluster(2, f"{run_label}-placed", start_daemon=False) as cluster:
-        configure(cluster.nodes[1], '[balancing]\nplace_at_exec = "all"\n')
+    with own_cluster(2, f"{run_label}-placed", start_daemon=False, real_time=True) as cluster:
+        configure(cluster.nodes[1], PLACING)
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
         yield cluster
@@ -40,16 +40,11 @@ def home(lab: Cluster) -> Iterator[Node]:
     """Home, once it places programs.  No test may leave a job or an error behind."""
     node = lab.nodes[1]
     logged = [len(one.log()) for one in lab.nodes.values()]
-    node.wait_for(lambda: places(lab), "a placed program", 20)
+    wait_until_placing(node)
     yield node
     node.wait_for(lambda: not jobs(node) and not list(node.path_of("/run/openmosix").glob("away/*")), "no jobs", 10)
     logs = "".join(one.log()[start:] for one, start in zip(lab.nodes.values(), logged, strict=True))
     assert "Traceback" not in logs, logs
-
-
-def places(lab: Cluster) -> bool:
-    with lab.nodes[1].popen(["mosrun", "-2", "sh", "-c", ANSWERS], user=USER, stdin=PIPE, stdout=PIPE) as process:
-        return read_line(process) == "ready" and process.pid in jobs(lab.nodes[1])
 
 
 def jobs(node: Node) -> list[int]:
@@ -67,35 +62,28 @@ def run_at_home(home: Node, script: str) -> str:
 
 
 def shell(home: Node, script: str) -> str:
-    """Like `run_at_home`, with every program placed.  mosrun moves one that was not caught, as on a busy machine."""
-    for _ in range(TRIES):
-        logged = len(home.log())
-        output = run_at_home(home, script)
-        if "move." not in home.log()[logged:]:
-            return output
-    pytest.fail(f"a program was not placed:\n{home.run(['mosctl', 'decisions']).stdout}")
+    """Like `run_at_home`, with every program placed.  mosrun would move one that was not."""
+    logged = len(home.log())
+    output = run_at_home(home, script)
+    assert "move." not in home.log()[logged:], home.run(["mosctl", "decisions"]).stdout
+    return output
 
 
 def recalled(home: Node, script: str, cause: str) -> str:
     """Like `shell`, for a job that is recalled because it is about to do `cause`."""
-    for _ in range(TRIES):
-        logged = len(home.log())
-        output = run_at_home(home, script)
-        with contextlib.suppress(TimeoutError):
-            home.wait_for(lambda start=logged: f"about to {cause}" in home.log()[start:], "the recall", 2)
-            return output
-    pytest.fail(f"no job was recalled:\n{home.log()}")
+    logged = len(home.log())
+    output = run_at_home(home, script)
+    home.wait_for(lambda: f"about to {cause}" in home.log()[logged:], "the recall")
+    return output
 
 
 @contextlib.contextmanager
 def placed_shell(home: Node) -> Iterator[NodeProcess]:
     """A placed shell that runs each line of its input."""
-    for _ in range(TRIES):
-        with home.popen(["mosrun", "-2", "sh", "-c", ANSWERS], user=USER, stdin=PIPE, stdout=PIPE) as process:
-            if read_line(process) == "ready" and process.pid in jobs(home):
-                yield process
-                return
-    pytest.fail(f"no shell was placed:\n{home.run(['mosctl', 'decisions']).stdout}")
+    with home.popen(["mosrun", "-2", "sh", "-c", ANSWERS], user=USER, stdin=PIPE, stdout=PIPE) as process:
+        assert read_line(process) == "ready"
+        assert process.pid in jobs(home), home.run(["mosctl", "decisions"]).stdout
+        yield process
 
 
 def signal_helper(node: Node, name: str, signo: int) -> None:
@@ -273,20 +261,15 @@ def test_a_program_that_never_ran_on_the_host_gets_its_input_at_home(lab: Cluste
     hold = lab.nodes[2].path_of("/run/openmosix/fault-points/placed-go")
     hold.parent.mkdir(exist_ok=True)
     home.run(["cp", "/bin/cat", "/tmp/placed-cat"], user=USER)
-    for _ in range(TRIES):
-        hold.touch()
-        with home.popen(["mosrun", "-2", "/tmp/placed-cat"], user=USER, stdin=PIPE, stdout=PIPE) as process:
-            assert process.stdin is not None
-            process.stdin.write(b"input\n")
-            with contextlib.suppress(TimeoutError):
-                lab.wait_for(hold.with_suffix(".reached").exists, "Go on the host", 5)
-                home.run(["chmod", "-x", "/tmp/placed-cat"])
-                time.sleep(0.5)  # until the host has heard of it
-            hold.unlink()
-            assert (process.communicate()[0], process.wait()) == (b"input\n", 0)
-        if hold.with_suffix(".reached").exists():
-            return
-    pytest.fail(f"it was not placed:\n{home.run(['mosctl', 'decisions']).stdout}")
+    hold.touch()
+    with home.popen(["mosrun", "-2", "/tmp/placed-cat"], user=USER, stdin=PIPE, stdout=PIPE) as process:
+        assert process.stdin is not None
+        process.stdin.write(b"input\n")
+        lab.wait_for(hold.with_suffix(".reached").exists, "Go on the host")
+        home.run(["chmod", "-x", "/tmp/placed-cat"])
+        time.sleep(0.5)  # until the host has heard of it
+        hold.unlink()
+        assert (process.communicate()[0], process.wait()) == (b"input\n", 0)
 
 
 def test_the_deputy_shows_the_name_of_a_later_program(home: Node) -> None:

@@ -11,6 +11,7 @@ from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import ask, migrate, start
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -32,24 +33,19 @@ CHANGES = (
 
 @pytest.fixture(scope="module")
 def three_nodes(run_label: str) -> Iterator[Cluster]:
-    with own_cluster(3, f"{run_label}-placed-onward", start_daemon=False) as made:
+    with own_cluster(3, f"{run_label}-placed-onward", start_daemon=False, real_time=True) as made:
         for node in made.nodes.values():
-            configure(node, '[balancing]\nplace_at_exec = "all"\npolicy = "none"\n')
+            configure(node, f'{PLACING}policy = "none"\n')
         start_daemons(*made.nodes.values())
         wait_for_map(made)
+        wait_until_placing(made.nodes[1])
         yield made
 
 
 def placed_counter(home: Node) -> NodeProcess:
-    def attempt() -> NodeProcess | None:
-        process = start(home, "mosrun", "-2", "sh", "-c", COUNTER, user="om")
-        if any(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{process.pid}.*")):
-            return process
-        process.close()
-        return None
-
-    found: NodeProcess = home.wait_for(attempt, "a placed process")
-    return found
+    process = start(home, "mosrun", "-2", "sh", "-c", COUNTER, user="om")
+    assert is_placed(home, process.pid), home.run(["mosctl", "decisions"]).stdout
+    return process
 
 
 def node_of(home: Node, process: NodeProcess) -> str:
@@ -59,7 +55,6 @@ def node_of(home: Node, process: NodeProcess) -> str:
 @pytest.mark.parametrize("changer", ["", "mosrun -2"], ids=["home changes", "the job changes"])
 def test_each_change_of_files_is_seen_by_the_next_process(three_nodes: Cluster, changer: str) -> None:
     home = three_nodes.nodes[1]
-    placed_counter(home).close()
     for_each = f'{changer} sh -c "$change"; sh -c "$0" > ../here; mosrun -2 sh -c "$0" | diff ../here -'
     script = f"cd $(mktemp -d); mkdir top; cd top; for change; do {for_each}; done; ls"
     assert home.run(["bash", "-ec", script, SHOW, *CHANGES], user="om").stdout == "last\n"

@@ -49,7 +49,8 @@ def main() -> int:
     workloads = [one for one in WORKLOADS if not options.only or one.name in options.only]
     install(sorted({package for one in workloads for package in one.packages}))
     reset_ignored_internal_signals()
-    with Cluster(3, name=f"soak{os.getpid()}", start_daemon=False, quota_percent=_QUOTA_PERCENT) as cluster:
+    name = f"soak{os.getpid()}"
+    with Cluster(3, name=name, start_daemon=False, quota_percent=_QUOTA_PERCENT, real_time=True) as cluster:
         for node in cluster.nodes.values() if options.place_all else ():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as settings:
                 settings.write('[balancing]\nplace_at_exec = "all"\n')

@@ -18,6 +18,9 @@ from omprotocol.paths import Paths
 from tests.support.clusters import configure, own_cluster, wait_for_map
 
 SHELL = os.path.realpath("/bin/sh")
+_PATIENT, _ALL = "[timeouts]\nscale = 4\n", '[balancing]\nplace_at_exec = "all"\n'
+PLACING = _PATIENT + _ALL
+"""Settings for a home that places every program, and waits for its host although other tests take the processors."""
 _DAEMON = Path(__file__).with_name("placing_daemon.py")
 
 
@@ -72,16 +75,31 @@ class PlacedLab:
 
     def is_placed(self, pid: int) -> bool:
         """Whether a placer lists the process."""
-        return any(self.home.path_of("/run/openmosix/placers").glob(f"*/jobs/{pid}.*"))
+        return is_placed(self.home, pid)
+
+
+def is_placed(home: Node, pid: int) -> bool:
+    """Whether a placer of `home` lists the process."""
+    return any(home.path_of("/run/openmosix/placers").glob(f"*/jobs/{pid}.*"))
+
+
+def wait_until_placing(home: Node) -> None:
+    """Wait until `mosrun -2` places a program: home has a catcher, and has heard that node 2 takes jobs."""
+
+    def places() -> bool:
+        with home.popen(["mosrun", "-2", SHELL, "-c", "echo; read line"], user="om", stdin=PIPE, stdout=PIPE) as shell:
+            return bool(shell.stdout.read(1)) and is_placed(home, shell.pid)
+
+    home.wait_for(places, "a placed program")
 
 
 @contextlib.contextmanager
-def placed_lab(name: str, migration_settings: str = "") -> Iterator[PlacedLab]:
+def placed_lab(name: str, migration_settings: str = "", *, is_scaled: bool = True) -> Iterator[PlacedLab]:
     """A lab that is ready to place.  `migration_settings`: lines for the section `migration` of both nodes."""
-    with own_cluster(2, name, start_daemon=False) as cluster:
+    with own_cluster(2, name, start_daemon=False, real_time=True) as cluster:
         lab = PlacedLab(cluster)
         for node in cluster.nodes.values():
-            configure(node, f'[balancing]\nplace_at_exec = "all"\npolicy = "none"\n[migration]\n{migration_settings}')
+            configure(node, f'{PLACING if is_scaled else _ALL}policy = "none"\n[migration]\n{migration_settings}')
         try:
             lab.start_daemons()
             yield lab
