@@ -80,6 +80,14 @@ def as_text(totals: Mapping[str, Any]) -> list[str]:
         ("NODE", "PROGRAMS STARTED AWAY", "STARTED FOR OTHERS"),
         [(node, str(away), str(here)) for node, away, here in hosts if away or here],
     )
+    lines += _table(
+        ("LOST NODE", "JOBS RECOVERED", "JOBS KILLED"),
+        [
+            (str(node["node"]), str(host["recovered"]), str(host["lost"]))
+            for node in totals["nodes"]
+            if (host := node["as_host"]).get("recovered") or host.get("lost")
+        ],
+    )
     causes = Counter(totals["total"]["failures"]).most_common()
     if causes:
         lines += ["", "FAILED  CAUSE"]
@@ -102,8 +110,8 @@ def _sum(rows: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     for row in rows:
         failures.update(row["failures"])
     cpu_s = round(sum(row["cpu_s"] for row in rows), 2)
-    placed = sum(row.get("placed", 0) for row in rows)  # release 0.2.0 has no such count
-    return {"moves": sum(row["moves"] for row in rows), "failures": dict(failures), "cpu_s": cpu_s, "placed": placed}
+    newer = {name: sum(row.get(name, 0) for row in rows) for name in ("placed", "recovered", "lost")}  # than 0.2.0
+    return {"moves": sum(row["moves"] for row in rows), "failures": dict(failures), "cpu_s": cpu_s, **newer}
 
 
 def _cells(counts: Mapping[str, Any]) -> tuple[str, str, str]:

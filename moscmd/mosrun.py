@@ -23,7 +23,7 @@ from moscmd.placement_watch import warn, watch_placement
 from omprotocol.at_home import NotAtHome, require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
-from omprotocol.job_mark import JOB_VARIABLE
+from omprotocol.job_mark import JOB_VARIABLE, NO_RECOVERY_VARIABLE
 from omprotocol.timeouts import scaled
 
 EXIT_CANNOT_EXECUTE = 126
@@ -63,7 +63,7 @@ def parser() -> CommandParser:
     )
     arg_parser.usage = (
         "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
-        "PROGRAM [ARG ...]"
+        "[--no-recovery] PROGRAM [ARG ...]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -92,6 +92,7 @@ def parser() -> CommandParser:
     other.add_argument(
         "--no-io-uring", action="store_true", help="let Node.js and Julia migrate; implies -l unless a node is given"
     )
+    other.add_argument("--no-recovery", action="store_true", help="take no recovery points, and never hold its output")
     return arg_parser
 
 
@@ -104,6 +105,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
         os.environ.update(MPI_ENVIRONMENT | os.environ)
     if not options.has_io_uring:
         preload()
+    if not options.has_recovery:
+        os.environ[NO_RECOVERY_VARIABLE] = "1"
     try:
         require_home()
         _prepare(options)

@@ -40,6 +40,7 @@ class Wishes:
     hosts: list[str] = field(default_factory=list)
     is_mpi: bool = False
     has_io_uring: bool = True
+    has_recovery: bool = True
 
     @property
     def names_a_node(self) -> bool:
@@ -63,6 +64,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             result.is_mpi = True
         elif word == "--no-io-uring":
             result.has_io_uring = False
+        elif word == "--no-recovery":
+            result.has_recovery = False
         elif word == "--node":
             if position >= len(arguments):
                 raise usage("--node needs a node")

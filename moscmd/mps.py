@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from moscmd.command import VERSION, print_json, run
+from moscmd.command import VERSION, print_json, printable, run
 from moscmd.process_places import Places, ProcessPlace, ask_places
 from moscmd.process_use import use_of, with_true_use
 from omprotocol.at_home import require_home
@@ -35,11 +35,12 @@ Examples:
   mps --ominfo -e       node, migrations, lock, and why a process cannot move
   mps --ominfo -e --sort=node
 
-usage: mps [ps options] [--ominfo|--ominfol] [--sort=node|nmigs|lock|cantmove] [--json]
+usage: mps [ps options] [--ominfo|--ominfol] [--recovery] [--sort=node|nmigs|lock|cantmove] [--json]
 
 options of mps:
   --ominfo    USER COMMAND PID NODE NMIGS LOCK CANTMOVE
   --ominfol   the same with PPID, priority, CPU, memory and times
+  --recovery  add REPEAT and WHY_LOST: what the loss of its host would mean; implies --ominfo
   --sort=KEY  the keys of ps, and node (where), nmigs, lock, cantmove (cant); -KEY reverses
   --json      facts of --ominfol as one JSON object
   --version   show the version
@@ -60,10 +61,11 @@ def _mps(arguments: Sequence[str]) -> int:
         print(f"mps (openMosix) {VERSION}")
         return 0
     require_home()
-    own = [word for word in arguments if word in ("--ominfo", "--ominfol", "--json")]
+    own = [word for word in arguments if word in ("--ominfo", "--ominfol", "--recovery", "--json")]
     rest = [word for word in arguments if word not in own]
     if own:
-        return _ominfo(rest, "--ominfo" not in own, "--json" in own)
+        is_long = "--ominfo" not in own and set(own) != {"--recovery"}
+        return _ominfo(rest, is_long, "--json" in own, with_recovery="--recovery" in own)
     order, rest = _own_sort(rest)
     listed = _ps(rest)
     places = ask_places(with_cantmove="cant" in order)
@@ -132,7 +134,7 @@ def _insert(line: str, column: int, index: int, text: str) -> str:
     return f"{line[:column]} {text:>{COLUMN_WIDTH}}{line[column:]}"
 
 
-def _ominfo(arguments: list[str], is_long: bool, as_json: bool) -> int:
+def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery: bool) -> int:
     own_sort, rest = _own_sort(arguments)
     names = OMINFOL if is_long else OMINFO
     formats = [
@@ -149,7 +151,7 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool) -> int:
     if as_json:
         print_json("processes", rows)
     else:
-        print(_table(rows, names))
+        print(_table(rows, names, with_recovery=with_recovery))
     return listed.returncode
 
 
@@ -194,6 +196,8 @@ def _row(line: str, names: tuple[str, ...], places: Places) -> dict[str, Any]:
         "nmigs": place.nmigs,
         "lock": int(place.lock),
         "waiting": place.is_waiting,
+        "repeat_s": place.repeat_s,
+        "why_lost": place.why_lost,
         "cantmove": "unknown" if places.failure else place.movability,
     }
 
@@ -202,16 +206,19 @@ def _sort_value(row: dict[str, Any], key: str) -> Any:
     return row[{"where": "node", "cant": "cantmove"}.get(key, key)]
 
 
-def _table(rows: list[dict[str, Any]], names: tuple[str, ...]) -> str:
-    titles = {"start_time": "START", "comm": "COMMAND", "pcpu": "%CPU", "pmem": "%MEM"}
-    columns = [*names, "node", "nmigs", "lock", "cantmove"]
+def _table(rows: list[dict[str, Any]], names: tuple[str, ...], *, with_recovery: bool) -> str:
+    titles = {"start_time": "START", "comm": "COMMAND", "pcpu": "%CPU", "pmem": "%MEM", "repeat_s": "REPEAT"}
+    columns = [*names, "node", "nmigs", "lock", "cantmove", *(("repeat_s", "why_lost") if with_recovery else ())]
     shown = [[titles.get(name, name.upper()) for name in columns]]
     for row in rows:
         cells = [str(row[name]) for name in columns]
         cells[columns.index("node")] = "HOME" if row["node"] == 0 else str(row["node"])
+        if with_recovery:
+            repeat = "-" if row["repeat_s"] is None else f"{row['repeat_s']:.0f}s"
+            cells[-2:] = repeat, printable(row["why_lost"])
         shown.append(cells)
     widths = [max(len(line[index]) for line in shown) for index in range(len(columns))]
-    left = {"user", "comm", "stat", "cantmove"}
+    left = {"user", "comm", "stat", "cantmove", "why_lost"}
     return "\n".join(
         " ".join(
             cell.ljust(width) if name in left else cell.rjust(width)

@@ -22,7 +22,8 @@ class ProcessPlace:
     """The migration state of one process: its node (0: here), move count, lock, and the reasons it cannot move.
 
     For a migrated process, `cpu_s` and `rss_bytes` are its usage on the host, if known. `is_waiting` means that its
-    host is unreachable.
+    host is unreachable. `repeat_s` is the work that the loss of its host would repeat, or else `why_lost` says why it
+    would be lost.
     """
 
     where: int = 0
@@ -32,6 +33,8 @@ class ProcessPlace:
     cpu_s: float | None = None
     rss_bytes: int | None = None
     is_waiting: bool = False
+    repeat_s: float | None = None
+    why_lost: str = ""
 
     @property
     def movability(self) -> str:
@@ -80,6 +83,8 @@ def ask_places(with_cantmove: bool = False) -> Places:
                 row.get("cpu_s"),
                 row.get("rss_bytes"),
                 row.get("waiting", False),
+                row.get("repeat_s"),
+                row.get("why_lost", ""),
             )
             for row in rows
         },

@@ -1,7 +1,9 @@
-"""The environment variable that `mosrun` sets for a job, by which the daemon recognises the job's descendants.
+"""The environment variables that `mosrun` sets for a job, by which the daemon and its shims know its descendants.
 
 If a job forks and exits at once, as daemons do, its children are reparented, but they keep its environment.
 """
 
 JOB_VARIABLE = "OPENMOSIX_JOB"
 """Its value is the PID of the job, in decimal."""
+NO_RECOVERY_VARIABLE = "OPENMOSIX_NO_RECOVERY"
+"""Set to 1 by `mosrun --no-recovery`.  A process that has it gets no recovery points, and its output is never held."""

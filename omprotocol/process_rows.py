@@ -31,7 +31,8 @@ class ProcessRow:
 
     `home` is the node that lists it, 0 for this one. For a guest, `guest` is its real home node and `home_pid` its PID
     there. `why_not` says why the requesting user may not control it, and is empty if they may. `waiting`: it is
-    frozen because its host cannot be reached.
+    frozen because its host cannot be reached. For a process that is away, `repeat_s` is the work that the loss of its
+    host would repeat; if that is null, `why_lost` and `why_lost_code` say why it would be lost.
     """
 
     pid: int
@@ -54,6 +55,9 @@ class ProcessRow:
     why_not: str = ""
     home_pid: int = 0
     waiting: bool = False
+    repeat_s: float | None = None
+    why_lost: str = ""
+    why_lost_code: str = ""
 
 
 class ProcessLook:
@@ -120,6 +124,9 @@ class ProcessLook:
             guest=int(place.get("guest", 0)),
             home_pid=int(place.get("home_pid", 0)),
             waiting=place.get("waiting") is True,
+            repeat_s=place.get("repeat_s"),
+            why_lost=place.get("why_lost", ""),
+            why_lost_code=place.get("why_lost_code", ""),
         )
 
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
+
 LEASE_S = 10.0
 GRACE_S = 24 * 3600.0
 RENEW_S = 2.0
@@ -18,11 +20,12 @@ RENEW_S = 2.0
 
 @dataclass(frozen=True)
 class LeaseTerms:
-    """Home's settings for both sides: the lease time, the grace time, and whether CPU time is carried along."""
+    """Home's settings for both sides: lease time, grace time, whether CPU time is carried along, and recovery."""
 
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
     carry_cpu_time: bool = True
+    recovery: RecoveryTerms = NO_RECOVERY
 
 
 class LeaseAction(StrEnum):

@@ -66,6 +66,7 @@ def home_spec(node: LocalNode, terms: LeaseTerms, facts: ProcessStatus) -> HomeS
         carry_cpu_time=terms.carry_cpu_time,
         profile=node.profile,
         waived=node.waived,
+        recovery=terms.recovery,
     )
 
 

@@ -21,6 +21,7 @@ from migrated.core.compatibility import Profile
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.recall import Cause
+from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
 from migrated.deputy.create import Deputy
@@ -74,6 +75,7 @@ class HomeSpec(msgspec.Struct):
     carry_cpu_time: bool = True
     profile: Profile = Profile()
     waived: tuple[str, ...] = ()
+    recovery: RecoveryTerms = NO_RECOVERY
 
 
 @dataclass(eq=False)

@@ -13,6 +13,7 @@ import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import NO_HINTS, Hints
+from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import MosixError
 
 _Result = TypeVar("_Result")
@@ -96,7 +97,7 @@ class ShimStatus(msgspec.Struct):
 
     `node` is 0 before the first commit.  `members`: as in MoveReport.  `member_uses`: the CPU seconds and resident
     bytes of each.  `waiting`: the body is frozen by an outage.  `migrations`: the ids of the guests that home serves.
-    `kept_for_s`: see HomeLease; None from a shim of an earlier release.
+    `kept_for_s`: see HomeLease; None from a shim of an earlier release.  `outlook`: if its host were lost.
     """
 
     state: str
@@ -116,6 +117,7 @@ class ShimStatus(msgspec.Struct):
     waiting: bool = False
     migrations: list[str] = []
     kept_for_s: float | None = None
+    outlook: LossOutlook = LossOutlook()
 
 
 class NoResult(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
 """The counters of one node. Pure.
 
-A move is counted by the home node of the process, CPU time and placed processes by the node that they ran on.
+A move or a loss is counted by the home node of the process, CPU time and placed processes by the node that they ran on.
 Nothing is counted twice, so the rows of all nodes can simply be added up.
 """
 
@@ -27,7 +27,10 @@ OTHERS = CounterKey(-1, 0, 0)
 
 
 class CounterRow(msgspec.Struct):
-    """The counts for the processes of user `uid` from node `home` on `node`. `failures` is by error code."""
+    """The counts for the processes of user `uid` from node `home` on `node`. `failures` is by error code.
+
+    `recovered`, `lost`: the jobs that went on at home after the loss of `node`, and those that were killed.
+    """
 
     uid: int
     home: int
@@ -36,6 +39,8 @@ class CounterRow(msgspec.Struct):
     failures: dict[str, int] = {}
     cpu_s: float = 0.0
     placed: int = 0
+    recovered: int = 0
+    lost: int = 0
 
 
 class Snapshot(msgspec.Struct):
@@ -65,6 +70,14 @@ class Counters:
             row.failures[failure] = row.failures.get(failure, 0) + 1
         else:
             row.moves += 1
+
+    def count_loss(self, key: CounterKey, *, is_recovered: bool) -> None:
+        """Count one job whose host was lost."""
+        row = self._row(key)
+        if is_recovered:
+            row.recovered += 1
+        else:
+            row.lost += 1
 
     def charge(self, guests: Mapping[str, tuple[CounterKey, float]]) -> None:
         """Count new CPU time. `guests`: all guests by migration id, with their CPU seconds since they arrived."""

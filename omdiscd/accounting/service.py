@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from migrated.jail.placed_processes import PlacedGuest
+from migrated.wire.loss_records import take_losses
 from omdiscd.accounting import store
 from omdiscd.accounting.counters import CounterKey, CounterRow, Counters
 from omdiscd.balancing.guest_groups import guest_cpu_s
@@ -61,6 +62,7 @@ class Accounting:
         try:
             for sample in itertools.count():
                 self._sample_guests()
+                self._count_losses()
                 if sample % SAMPLES_PER_SAVE == 0:
                     self._save()
                 await next_beat(SAMPLE_S)
@@ -79,6 +81,11 @@ class Accounting:
         # A user can request any node number, so only real nodes get a row.
         is_known = attempt.target == own or self._node.member(attempt.target) is not None
         self._counters.count_move(CounterKey(attempt.uid, own, attempt.target if is_known else 0), attempt.cause)
+
+    def _count_losses(self) -> None:
+        for loss in take_losses(self._node.paths.run_dir):
+            key = CounterKey(loss.uid, self._node.number, loss.node)
+            self._counters.count_loss(key, is_recovered=loss.is_recovered)
 
     def _sample_guests(self) -> None:
         own = self._node.number
@@ -102,6 +109,7 @@ class Accounting:
             store.save(self._node.paths.state_dir, self._counters.snapshot())
 
     def _own_counts(self) -> dict[str, Any]:
+        self._count_losses()
         snapshot = self._counters.snapshot()
         plain: dict[str, Any] = msgspec.to_builtins(NodeCounts(snapshot.since, snapshot.rows))
         return plain

@@ -6,10 +6,11 @@ They let each part be tested alone. The only implementation here is `NoMigration
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
 from migrated.core.hints import NO_HINTS, Hints
+from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import EXIT_FAILED, MosixError
 
 MoveTarget = int | Literal["home", "balance"]
@@ -65,6 +66,7 @@ class Usage:
     """True while its host is unreachable, so that the process is paused there."""
     kept_for_s: float | None = None
     """For how much longer it can wait before its host kills it; None if that is not known."""
+    outlook: LossOutlook = field(default_factory=LossOutlook)
 
 
 class MigrationControl(Protocol):

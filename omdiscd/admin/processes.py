@@ -138,6 +138,7 @@ class ProcessSettings:
         for row, usage in zip(asked, uses, strict=True):
             if usage is not None:
                 row |= {"cpu_s": usage.cpu_s, "rss_bytes": usage.rss_bytes, "waiting": usage.is_waiting}
+                row |= usage.outlook.as_fields()
         if with_cantmove:
             async with self._survey_lock:
                 await asyncio.to_thread(self._add_reasons, rows)

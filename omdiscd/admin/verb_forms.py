@@ -88,6 +88,9 @@ class ProcessListRow(TypedDict):
     cpu_s: NotRequired[Annotated[float, "of a process that is away: its CPU time"]]
     rss_bytes: NotRequired[Annotated[int, "of a process that is away: its resident memory"]]
     waiting: NotRequired[Annotated[bool, "of a process that is away: its host is unreachable"]]
+    repeat_s: NotRequired[Annotated[float | None, "of a process that is away: the work that a recovery would repeat"]]
+    why_lost: NotRequired[Annotated[str, "if `repeat_s` is null: why it would be lost with its host"]]
+    why_lost_code: NotRequired[Annotated[str, "the stable code of that reason"]]
     cantmove: NotRequired[Annotated[list[str], "if asked for"]]
 
 

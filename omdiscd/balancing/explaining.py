@@ -13,6 +13,7 @@ import msgspec
 
 from balancer.node import BalancerCore
 from omdiscd.admin import process_facts
+from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.cluster.node import ThisNode
 from omdiscd.control.registry import Caller, Registry
@@ -82,10 +83,11 @@ class Explaining:
             return _plain(here)
         host = away.node
         if (usage := await self._migration.usage(away.pid)) is not None and usage.is_waiting:
-            return _plain(_waiting(pid, host, usage.kept_for_s))
+            return _plain(_waiting(pid, host, usage))
+        outlook = [] if usage is None else [usage.outlook.as_sentence(host)]
         if away.pid != pid:
             reason = f"it moves together with its ancestor, process {away.pid}"
-            return _plain(Explained(pid, [f"It runs on node {host}: {reason}."], [], reason))
+            return _plain(Explained(pid, [f"It runs on node {host}: {reason}.", *outlook], [], reason))
         answer = await self._node.call_peer(host, PEER_VERB, {"pid": pid, "node": node}, ANSWER_S)
         try:
             remote = msgspec.convert(answer, Explained)
@@ -94,7 +96,7 @@ class Explaining:
         where = f"It runs on node {host}, as process {remote.pid} there"
         first = f"{where}, and stays: {remote.reason}." if remote.reason else " ".join([f"{where}.", *remote.text[:1]])
         why = self.explain_start(pid) if away.is_placed else self._why_it_left(pid)
-        return _plain(Explained(pid, [first, *why, *remote.text[1:]], remote.terms, remote.reason))
+        return _plain(Explained(pid, [first, *why, *outlook, *remote.text[1:]], remote.terms, remote.reason))
 
     def _why_it_left(self, pid: int) -> list[str]:
         last = self._core.ring.last_about(pid)
@@ -122,11 +124,14 @@ class Explaining:
         return Explained(pid, lines, msgspec.to_builtins(explanation.terms), reason or explanation.reason)
 
 
-def _waiting(pid: int, host: int, kept_for_s: float | None) -> Explained:
-    when = "when grace_s is over" if kept_for_s is None else f"in {rough_duration(kept_for_s)}"
+def _waiting(pid: int, host: int, usage: Usage) -> Explained:
+    when = "when grace_s is over" if usage.kept_for_s is None else f"in {rough_duration(usage.kept_for_s)}"
+    killed, recovered = f"it is killed there {when}", "it is recovered at home when recover_after_s is over"
+    otherwise = killed if usage.outlook.repeat_s is None else recovered
     text = [
         f"Process {pid} is waiting for node {host}, which cannot be reached.",
-        f"It goes on by itself when node {host} answers again. Otherwise it is killed there {when}.",
+        f"It goes on by itself when node {host} answers again. Otherwise {otherwise}.",
+        usage.outlook.as_sentence(host),
     ]
     return Explained(pid, text, [], f"it is waiting for node {host}")
 

@@ -7,12 +7,15 @@ from typing import Annotated, Literal
 import msgspec
 
 from migrated.core.lease import GRACE_S, LEASE_S
+from migrated.core.recovery.terms import RecoveryTerms
 from migrated.daemon.hosting import GUEST_PORTS
 from omdiscd.configuration.config import PeriodSeconds
 from omprotocol.timeouts import scaled
 
 GRACE_MAX_S = 20 * GRACE_S
 """The limit of poll(2)'s timeout."""
+_RECOVERY = RecoveryTerms()
+LongSeconds = Annotated[float, msgspec.Meta(gt=0, le=GRACE_MAX_S)]
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 Users = Annotated[tuple[str | int, ...], msgspec.Meta(max_length=1024)]
 Programs = Annotated[tuple[str, ...], msgspec.Meta(max_length=1024)]
@@ -40,15 +43,35 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     frozen after that before they are killed. `first_port`, `last_port`: the TCP ports for incoming guests.
     `accept_root`: whether root's processes are accepted as guests. `carry_cpu_time`: whether our processes see the CPU
     time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
+    For the other keys, see RecoveryTerms.
     """
 
     lease_s: PeriodSeconds = scaled(LEASE_S)
-    grace_s: Annotated[float, msgspec.Meta(gt=0, le=GRACE_MAX_S)] = GRACE_S
+    grace_s: LongSeconds = GRACE_S
     first_port: Port = GUEST_PORTS[0]
     last_port: Port = GUEST_PORTS[1]
     accept_root: bool = True
     carry_cpu_time: bool = True
     waive_cpu_features: tuple[str, ...] = ()
+    recover: bool = _RECOVERY.is_on
+    recover_after_s: LongSeconds = _RECOVERY.after_s
+    point_interval_s: LongSeconds = _RECOVERY.interval_s
+    point_share: Annotated[float, msgspec.Meta(ge=0.001, le=1)] = _RECOVERY.share
+    point_max_mib: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)] = _RECOVERY.max_bytes >> 20
+    incremental_points: bool = _RECOVERY.is_incremental
+    hold_output_s: Annotated[float, msgspec.Meta(ge=0, le=3600)] = _RECOVERY.hold_s
+
+    @property
+    def recovery(self) -> RecoveryTerms:
+        return RecoveryTerms(
+            is_on=self.recover,
+            after_s=self.recover_after_s,
+            interval_s=self.point_interval_s,
+            share=self.point_share,
+            hold_s=self.hold_output_s,
+            max_bytes=self.point_max_mib << 20,
+            is_incremental=self.incremental_points,
+        )
 
 
 class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

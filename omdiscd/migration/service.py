@@ -91,10 +91,10 @@ class Migration:
         self.recalls = Recalls()
         self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
-        terms, ports = LeaseTerms(form.lease_s, form.grace_s, form.carry_cpu_time), (form.first_port, form.last_port)
+        terms = LeaseTerms(form.lease_s, form.grace_s, form.carry_cpu_time, form.recovery)
         self._accepts_root = form.accept_root
         self._facts = _Facts(node, form.waive_cpu_features)
-        self.service = MigrationService(self._facts, self._veto, terms, ports)
+        self.service = MigrationService(self._facts, self._veto, terms, (form.first_port, form.last_port))
         self.guest_ports = range(form.first_port, form.last_port + 1)
         self.holds = Suspensions(node.paths.run_dir, self.service.shims)
 
@@ -195,8 +195,12 @@ class Migration:
         except (MosixError, OSError, ValueError, msgspec.ValidationError):
             return None
         if root == pid:
-            return Usage(status.cpu_s, status.rss_bytes, status.run_delay_s, status.waiting, status.kept_for_s)
-        return Usage(*status.member_uses[pid], is_waiting=status.waiting) if pid in status.member_uses else None
+            used = status.cpu_s, status.rss_bytes, status.run_delay_s
+        elif pid in status.member_uses:
+            used = *status.member_uses[pid], 0.0
+        else:
+            return None
+        return Usage(*used, status.waiting, status.kept_for_s, status.outlook)
 
     async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.

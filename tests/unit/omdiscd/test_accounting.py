@@ -67,7 +67,7 @@ def test_the_report_per_user_node_and_cause() -> None:
     totals = add_up(two_nodes())
     assert (totals["since"], totals["total"]) == (
         50.0,
-        {"moves": 2, "failures": {"blocked": 1}, "cpu_s": 5400.0, "placed": 0},
+        {"moves": 2, "failures": {"blocked": 1}, "cpu_s": 5400.0, "placed": 0, "recovered": 0, "lost": 0},
     )
     first, *rest = (" ".join(line.split()) for line in as_text(totals) if line)
     assert first.endswith(": 2 moves, 1 failed, 1.5000 CPU hours run away from home.")
