@@ -25,6 +25,7 @@ from cryptography.x509.oid import NameOID
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_inner_root
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -33,6 +34,7 @@ from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.mfs.server.undo.control import UndoControl
 from tests.support.mfs_processes import fork_pump, fork_server
 
 HOME = Path("/mnt/home")
@@ -70,6 +72,8 @@ class Lab:
         locks: Locks | None = None,
         socket_files: socket.socket | None = None,
         host_root: Path | None = None,
+        undo: UndoControl | None = None,
+        jobs: JobNumbers | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
@@ -79,7 +83,9 @@ class Lab:
         self.news = InvalidationOrder(DEADLINE_S) if is_standing else None
         self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
-        self.server_pid = fork_server(at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited)
+        self.server_pid = fork_server(
+            at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo
+        )
         at_home.close()
         fuse_fd = open_device()
         away.mkdir(exist_ok=True)
@@ -91,7 +97,7 @@ class Lab:
             max_read=(options or ServerOptions()).max_write,
         )
         self.order = RequestOrder() if is_standing else Order() if options is not None and options.ahead else None
-        self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order, host_root=host_root)
+        self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order, host_root=host_root, jobs=jobs)
         os.close(fuse_fd)
         at_guest.close()
         show_inner_root(away)

@@ -17,6 +17,7 @@ from typing import Final
 
 from migrated.mfs.client.connection import ProxyEndReason, Stream
 from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.proxy import STALL_S, run_proxy
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
@@ -27,6 +28,7 @@ from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.mfs.server.undo.control import UndoControl
 
 _STATUS: Final = {
     ProxyEndReason.UNMOUNTED: 0,
@@ -46,6 +48,7 @@ def fork_server(
     news: InvalidationOrder | None = None,
     run_dir: Path | None = None,
     inherited: InheritedFiles | None = None,
+    undo: UndoControl | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
 
@@ -64,11 +67,13 @@ def fork_server(
             news=news,
             digests=digests,
             inherited=inherited,
+            undo=undo,
         )
         return 0
 
     keep = [stream.fileno(), *([] if socket_files is None else [socket_files.fileno()])]
     keep += () if inherited is None else inherited.for_server
+    keep += () if undo is None else undo.for_server
     return _fork(keep + ([] if news is None else [news.asked, news.tell]), work)
 
 
@@ -80,6 +85,7 @@ def fork_pump(
     stall_s: float | None = STALL_S,
     order: Order | None = None,
     host_root: Path | None = None,
+    jobs: JobNumbers | None = None,
 ) -> int:
     """Run the FUSE proxy in a child and return its PID. pump_reason() decodes its exit status.
 
@@ -91,7 +97,8 @@ def fork_pump(
 
     def work() -> int:
         copies = None if host_root is None else HostCopies(DigestTable(host_root / "run"), str(host_root).rstrip("/"))
-        return _STATUS[run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order, copies=copies).reason]
+        end = run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order, copies=copies, jobs=jobs)
+        return _STATUS[end.reason]
 
     return _fork(keep, work)
 

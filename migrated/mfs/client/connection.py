@@ -21,6 +21,7 @@ from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
 from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
@@ -85,6 +86,7 @@ class ProxyConnection:
     `order` enables write-behind; a RequestOrder also counts the RELEASEs that others can notice. `slowly` is given the
     messages whose write to /dev/fuse can block. `for_everybody` marks a mount for all users, where LISTXATTR goes to
     home because root sees more names than others. `copies` enables reading equal files from the host's disk.
+    `jobs` is given for a standing connection.
     """
 
     def __init__(
@@ -96,6 +98,7 @@ class ProxyConnection:
         *,
         for_everybody: bool = False,
         copies: HostCopies | None = None,
+        jobs: JobNumbers | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -117,7 +120,7 @@ class ProxyConnection:
         self._dir_leases = DirLeaseCache()
         self._local_close = LocalClose()
         self._open_leases = OpenLeaseCache()
-        self._copies = copies
+        self._copies, self._jobs = copies, jobs
         self._new_files: NewFiles | None = None
         """Set if writes and closes may be late."""
         self._late_until_s = 0.0
@@ -185,6 +188,8 @@ class ProxyConnection:
             return True
         if self.silent_s() is None:
             self._received_at = now
+        if self._jobs is not None:
+            self._jobs.number(opcode, request)
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
             self._queue_acknowledged(write_behind, node_id, request, now)

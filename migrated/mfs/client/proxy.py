@@ -17,6 +17,7 @@ from migrated.linux.resumable_stream import pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
 from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import SOON_S
@@ -49,6 +50,7 @@ def run_proxy(
     stall_s: float | None = STALL_S,
     order: Order | None = None,
     copies: HostCopies | None = None,
+    jobs: JobNumbers | None = None,
 ) -> ProxyResult:
     """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
@@ -60,6 +62,7 @@ def run_proxy(
     * `order` enables write-behind. Its creator keeps other messages from overtaking the writes, and with a
       RequestOrder the closes too.
     * `copies` lets it read system files from the host's disk if they are equal to home's.
+    * `jobs` tells the server of a standing connection which job has made a request.
 
     Network errors are reported in the result, not raised.
     """
@@ -69,7 +72,7 @@ def run_proxy(
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
         notifier = BlockingNotifier(fuse_fd)
-        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies)
+        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies, jobs=jobs)
         flushes = order if isinstance(order, RequestOrder) else None
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes)

@@ -51,6 +51,7 @@ from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
 from migrated.mfs.server.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
+from migrated.mfs.server.undo.recorder import UndoRecorder
 
 FLAGS: Final = (
     InitFlag.ASYNC_READ
@@ -92,7 +93,10 @@ _OPERATIONS: Final[dict[int, FuseOperation]] = {
 class ServedConnection:
     """Turns the requests of one session into replies. The caller does the network I/O."""
 
-    def __init__(self, session: ServerSession, before_change: Callable[[], None] | None = None) -> None:
+    def __init__(
+        self, session: ServerSession, before_change: Callable[[], None] | None = None, undo: UndoRecorder | None = None
+    ) -> None:
+        self._undo = undo
         self.session = session
         self.before_change = before_change
         self.ended = False
@@ -144,7 +148,7 @@ class ServedConnection:
         if end < HEADER_BYTES:
             raise WireError("extensions longer than the message")
         body = message[HEADER_BYTES:end]
-        watch = session.watch
+        watch, undo = session.watch, self._undo
         if opcode == Opcode.NOTIFY_REPLY:
             if watch is not None and watch.order is not None:
                 watch.order.echoed(header.unique)
@@ -158,12 +162,11 @@ class ServedConnection:
         is_logged = session.inotify_log.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
         if is_logged:
             session.inotify_log.collect()
-        if opcode != Opcode.WRITE or not ops_files.write_answered(session, header, body):
-            session.nodes.trim(len(session.files) + len(session.directories))
-            self._carry_out(header, body)
-            self._has_revealed |= opcode not in _REVEALING_NOTHING
-            if session.after_reply:
-                self._add_messages(session.after_reply)
+        session.nodes.trim(len(session.files) + len(session.directories) + (undo.descriptors if undo else 0))
+        if undo is None:
+            self._perform(header, body)
+        elif not undo.carry_out(header, body, self._perform, changes=changes):
+            self._refuse(header, body)
         if is_logged:
             self._skip_own_events(header, body)
         if watch is None:
@@ -175,6 +178,22 @@ class ServedConnection:
             self._has_revealed = False
             if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
                 watch.record(node)
+
+    def _perform(self, header: Header, body: memoryview) -> bool:
+        """Returns False if the request has failed."""
+        session = self.session
+        if header.opcode == Opcode.WRITE and ops_files.write_answered(session, header, body):
+            return True
+        is_done = self._carry_out(header, body)
+        self._has_revealed |= header.opcode not in _REVEALING_NOTHING
+        if session.after_reply:
+            self._add_messages(session.after_reply)
+        return is_done
+
+    def _refuse(self, header: Header, body: memoryview) -> None:
+        """Fail a request of a job that has been recovered. After any other error, a lookup would unmount its name."""
+        if header.opcode != Opcode.WRITE or not ops_files.write_refused(self.session, body):
+            self._fail(header, errno.EINTR if header.opcode == Opcode.LOOKUP else errno.EIO)
 
     def _skip_own_events(self, header: Header, body: memoryview) -> None:
         """Update the inotify log after a request, leaving out the events that the request itself caused."""
@@ -198,6 +217,8 @@ class ServedConnection:
     def late(self) -> bytes:
         """Messages outside the request cycle: invalidations and deferred replies. Send them after those of `take`."""
         watch, locks = self.session.watch, self.session.locks
+        if self._undo is not None:
+            self._undo.poll()
         if watch is not None:
             watch.poll_leases()
         late = bytearray(self.session.attr_leases.poll(time.monotonic()) if watch is None else watch.take())
@@ -216,7 +237,7 @@ class ServedConnection:
             late += watch.take() if watch is not None else b""
         return self._dir_lease_messages() + late
 
-    def _carry_out(self, header: Header, body: memoryview) -> None:
+    def _carry_out(self, header: Header, body: memoryview) -> bool:
         session, opcode = self.session, header.opcode
         try:
             if session.impersonator is not None and opcode not in _USERLESS:
@@ -224,7 +245,7 @@ class ServedConnection:
             if opcode == Opcode.READ:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
                 self._reply(header, ops_files.read_into(session, body, room), 0)
-                return
+                return True
             operation = (_OPERATIONS if header.uid != REPLAY_UID else self._replay_operations).get(opcode)
             if operation is not None:
                 answer = operation(session, header, body)
@@ -236,7 +257,7 @@ class ServedConnection:
             else:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED or header.unique == NO_ANSWER:
-                return
+                return True
             if session.directory_prefetch_budget and opcode in MAKES_OR_REMOVES_NAMES and header.uid != REPLAY_UID:
                 prefetch_directory(session, header.nodeid)
             if session.ahead:
@@ -248,12 +269,15 @@ class ServedConnection:
             self._view[start : start + size] = answer
             self._reply(header, size, 0)
         except AnsweredLater:
-            return
+            return True
         except OSError as error:
             self._fail(header, error.errno or errno.EIO)
+            return False
         except (ValueError, OverflowError):
             self.refused += 1
             self._fail(header, errno.EINVAL)
+            return False
+        return True
 
     def _fail(self, header: Header, error: int) -> None:
         if header.opcode not in UNANSWERED and header.unique != NO_ANSWER:

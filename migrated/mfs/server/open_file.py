@@ -25,12 +25,16 @@ class ServedFile:
         self.late_error = 0
         self.log: SharedOffset | None = None
 
+    def continues_log(self, offset: int) -> bool:
+        """Whether a write at `offset` goes to the shared offset instead. Raises OSError."""
+        return self.log is not None and offset == self.log.next_offset and self.log.is_at_end()
+
     def write(self, data: memoryview, offset: int, how: int) -> int:
         """Write `data` at `offset` with the os.RWF_* flags `how`, and return the byte count. Raises OSError.
 
         A sequential write to a shared log goes to the shared offset instead.
         """
-        if self.log is None or offset != self.log.next_offset or not self.log.is_at_end():
+        if self.log is None or not self.continues_log(offset):
             return os.pwritev(self.fd, [data], offset, how)
         count = os.pwritev(self.log.fd, [data], -1, how)
         self.log.next_offset = offset + count

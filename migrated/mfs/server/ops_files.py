@@ -311,6 +311,14 @@ def write_answered(session: ServerSession, header: Header, body: memoryview) -> 
     return True
 
 
+def write_refused(session: ServerSession, body: memoryview) -> bool:
+    """Drop a WRITE, and return whether the proxy has already acknowledged it. Raises WireError."""
+    args = WRITE_IN.unpack(body)
+    if is_answered := bool(args.write_flags & ANSWERED):
+        session.write_behind_done += args.size
+    return is_answered
+
+
 def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = WRITE_IN.unpack(body)
     data, file = _data_of(args, body), session.file(args.fh)

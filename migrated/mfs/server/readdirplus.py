@@ -41,7 +41,7 @@ def look_up_all(
             parts.append(dirent_plus(None, ino, position, kind, name))
             continue
         node, status = found
-        is_uncached = node.kind == stat.S_IFSOCK  # see Session.entry
+        is_uncached = node.kind == stat.S_IFSOCK or node.key in session.uncached_names  # see Session.entry
         if lease(node, status, slot if may_promise and not is_uncached else None, now):
             times = _LEASED
         else:

@@ -39,6 +39,8 @@ from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
 from migrated.mfs.server.standing.leases import RESTING_S
+from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.recorder import UndoRecorder
 
 _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
@@ -71,6 +73,7 @@ def serve(
     kernel_files: Sequence[int] = (),
     digests: DigestTable | None = None,
     inherited: InheritedFiles | None = None,
+    undo: UndoControl | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -83,6 +86,7 @@ def serve(
     * `locks` holds the guest's locks; None leaves locking to the host's kernel.
     * `kernel_files` are open files of sysfs or a cgroup, to be served in KERNEL_DIRECTORY.
     * `digests` lets the host read equal system files from its own disk (see content_offers).
+    * `undo` lets the shim take back the guest's changes (see undo/recorder).
     * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
       invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
     """
@@ -120,9 +124,10 @@ def serve(
         session.socket_files = SocketFiles(socket_files, session.nodes)
     if news is not None and session.watch is not None:
         session.watch.keep(news)
+    recorder = None if undo is None else UndoRecorder(undo, session)
     try:
         with Heartbeat(stream, options.heartbeat_s) as heartbeat:
-            return _loop(stream, ServedConnection(session, before_change), heartbeat)
+            return _loop(stream, ServedConnection(session, before_change, recorder), heartbeat)
     finally:
         session.close()
 

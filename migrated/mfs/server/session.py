@@ -159,6 +159,8 @@ class ServerSession:
         self.socket_files: SocketFiles | None = None
         self.inherited: ServedInheritance | None = None
         self.common: dict[tuple[int, int], SharedDescription] = {}
+        self.uncached_names: set[tuple[int, int]] = set()
+        """The directories that the kernel must look up at each use (see undo/recorder)."""
         self.kernel_directory: Inode | None = None
         self.kernel_files: list[Inode] = []
         self.files: dict[int, ServedFile] = {}
@@ -317,7 +319,8 @@ class ServerSession:
         Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
         kernel to cache the name, so that it looks the name up again at the next use.
         """
-        if is_passing or node.kind == SOCKET:  # every lookup must check whether a socket is bound
+        # Every lookup must check whether a socket is bound.
+        if is_passing or node.kind == SOCKET or node.key in self.uncached_names:
             entry, attr, slot = (0, 0), self._attr, None
         elif node.is_inherited:
             entry = attr = 0, 0

@@ -16,6 +16,12 @@ ROOM_BYTES: Final = 1 << 30
 """Free space required for a credit: more than can be filled in twice the credit's lifetime."""
 
 
+def has_room(fd: int) -> bool:
+    """Whether the disk of this file has ROOM_BYTES free, and its user can have no quota there. Raises OSError."""
+    disk = os.fstatvfs(fd)
+    return disk.f_bavail * disk.f_frsize >= ROOM_BYTES and not fs_syscalls.may_have_quotas(fd)
+
+
 class Credits:
     """Grants write-behind credit, and caches which disks have room. `now` is in monotonic seconds."""
 
@@ -41,11 +47,10 @@ class Credits:
     def of(self, handle: int, file: ServedFile, now: float) -> bytes:
         """Build the credit message for `file`. Empty if its disk is nearly full or its user may have a quota."""
         device = file.node.key[0]
-        looked_s, has_room = self._disks.get(device, (-CREDIT_LIFETIME_S, False))
+        looked_s, is_roomy = self._disks.get(device, (-CREDIT_LIFETIME_S, False))
         if now - looked_s >= CREDIT_LIFETIME_S:
-            disk = os.fstatvfs(file.fd)
-            has_room = disk.f_bavail * disk.f_frsize >= ROOM_BYTES and not fs_syscalls.may_have_quotas(file.fd)
-            self._disks[device] = now, has_room
+            is_roomy = has_room(file.fd)
+            self._disks[device] = now, is_roomy
         if file.node.is_inherited:
             self._inherited.setdefault(file.node.key, set()).add(handle)
-        return notification(CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if has_room else b""
+        return notification(CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if is_roomy else b""

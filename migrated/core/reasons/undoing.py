@@ -1,0 +1,33 @@
+"""Why home cannot take back what a job has done to files since its recovery point."""
+
+from __future__ import annotations
+
+import enum
+
+from migrated.core.reasons.catalog import Catalog
+
+
+@enum.unique
+class NotUndone(Catalog):
+    """The reasons of the undo log.  They have no details, since they pass through one word of shared memory."""
+
+    UNDO_LOCK = "it has locked a file"
+    UNDO_CLUSTER_FILES = "it has used /mfs"
+    UNDO_UNSUPPORTED = "it has changed a file or directory in a way that cannot be undone"
+    UNDO_NOT_OWNER = "it has changed or removed a file of another user"
+    UNDO_FILE_SYSTEM = "it has changed a file on a file system that may have users on other machines"
+    UNDO_OPEN_FILE_REMOVED = "it has removed a file that it had open at its recovery point"
+    UNDO_USED_BY_OTHERS = "another process has used a file that it has changed"
+    UNDO_UNATTRIBUTED = "a file was changed from its host, and it is not known by which job"
+    UNDO_TOO_LARGE = "it has changed too many files, or overwritten or removed too much"
+    UNDO_DISK_FULL = "a disk at home is nearly full or has quotas, so that the old contents of files cannot be kept"
+    UNDO_UNREADABLE = "a file that it has changed could not be read or watched"
+    UNDO_SERVER_ENDED = "its file server has ended"
+
+
+class CannotUndo(Exception):
+    """The recovery point of a job is void."""
+
+    def __init__(self, why: NotUndone) -> None:
+        super().__init__(why.sentence)
+        self.why = why

@@ -1,0 +1,81 @@
+"""Tells the server of a standing connection which job has made a request, so that it can keep an undo log for each.
+
+The kernel names the calling thread by its ID in the standing jail.  Each job has its own PID namespace below that one.
+The proxy looks the namespace up while the thread waits for its reply, and puts the job's number in place of the ID.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import struct
+from typing import Final
+
+from migrated.linux.syscalls import copy_descriptor
+from migrated.mfs.protocol.fuse_constants import Opcode
+from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, changes_something
+
+_THREAD: Final = struct.Struct("=I")
+_THREAD_AT: Final = 32
+_SLOTS: Final = 1 << 16
+"""The kernel gives a namespace the lowest free inode number, so two rarely share a slot."""
+_ALSO_NUMBERED: Final = frozenset({Opcode.OPEN, Opcode.SETLK, Opcode.SETLKW})
+_UNKNOWN: Final = 0
+
+
+class JobNumbers:
+    """A table in shared memory.  The standing shim creates it before it forks the proxy.
+
+    `mount_point`: where this node has /mfs, if anywhere.
+    """
+
+    def __init__(self, mount_point: str | None) -> None:
+        words = memoryview(mmap.mmap(-1, 8 * (_SLOTS + 1))).cast("Q")
+        self._entries, self._shims_proc_fd = words[:_SLOTS], words[_SLOTS:]
+        self._mount_name = os.fsencode(os.path.basename(mount_point or "/mfs")) + b"\0"
+        self._shim_pid = os.getpid()
+        self._proc_fd = -1
+        self._last_write = b"", _UNKNOWN
+
+    def set_jail(self, proc_fd: int) -> None:
+        """In the shim: `proc_fd` is a /proc that shows the standing jail, and stays open."""
+        self._shims_proc_fd[0] = proc_fd
+
+    def add(self, job: int, pid: int) -> int:
+        """In the shim, before the job runs: `pid` is its process.  Returns its namespace.  Raises OSError."""
+        namespace = os.stat(f"/proc/{pid}/ns/pid").st_ino
+        self._entries[namespace % _SLOTS] = namespace << 32 | job
+        return namespace
+
+    def remove(self, job: int, namespace: int) -> None:
+        """In the shim: the job has been killed, and its namespace's number may be used again."""
+        if self._entries[namespace % _SLOTS] == namespace << 32 | job:
+            self._entries[namespace % _SLOTS] = 0
+
+    def number(self, opcode: int, request: memoryview) -> None:
+        """In the proxy: put the job's number into a request, if the server needs it; 0 if it is not known."""
+        body = request[HEADER_BYTES:]
+        if opcode == Opcode.WRITE:
+            if (handle := bytes(body[:8])) != self._last_write[0]:  # jobs share no files that are open for writing
+                self._last_write = handle, self._job_of(request)
+            job = self._last_write[1]
+        elif opcode == Opcode.LOOKUP:
+            job = self._job_of(request) if body == self._mount_name else _UNKNOWN
+        elif opcode in _ALSO_NUMBERED or changes_something(opcode, body):
+            job = self._job_of(request)
+        else:
+            return
+        _THREAD.pack_into(request, _THREAD_AT, job)
+
+    def _job_of(self, request: memoryview) -> int:
+        if not self._shims_proc_fd[0]:
+            return _UNKNOWN
+        try:
+            if self._proc_fd < 0:
+                self._proc_fd = copy_descriptor(self._shim_pid, self._shims_proc_fd[0])
+            link = os.readlink(f"{_THREAD.unpack_from(request, _THREAD_AT)[0]}/ns/pid", dir_fd=self._proc_fd)
+        except OSError:  # the thread has been killed, or is outside the jail
+            return _UNKNOWN
+        namespace = int(link.removeprefix("pid:[").removesuffix("]"))
+        known, job = divmod(self._entries[namespace % _SLOTS], 1 << 32)
+        return job if known == namespace else _UNKNOWN

@@ -1,0 +1,81 @@
+"""The memory in which a shim and its file server share which jobs are logged, and the state of each log.
+
+So neither wakes the other when a job starts or ends.  Each word has one writer.
+"""
+
+from __future__ import annotations
+
+import mmap
+from typing import Final
+
+from migrated.core.reasons.undoing import NotUndone
+
+SLOTS: Final = 4096
+_REASONS: Final = tuple(NotUndone)
+_EMPTY, _HAS_CHANGES, _FIRST_REASON = 0, 1, 2
+_STATE_BITS: Final = 8
+
+
+class UndoJobTable:
+    """Create it before the fork.  A job is a positive number, and has the slot `job % SLOTS`."""
+
+    def __init__(self) -> None:
+        words = memoryview(mmap.mmap(-1, 8 * (2 * SLOTS + 1))).cast("q")
+        self._jobs, self._states, self._ends = words[:SLOTS], words[SLOTS:-1], words[-1:]
+
+    def is_free(self, job: int) -> bool:
+        """Whether `job` can begin."""
+        return not self._jobs[job % SLOTS]
+
+    def begin(self, job: int) -> None:
+        """In the shim: have the job's changes logged."""
+        self._jobs[job % SLOTS] = job
+
+    def end(self, job: int) -> None:
+        """In the shim: have its log dropped.  Idempotent."""
+        if self.has(job):
+            self._jobs[job % SLOTS] = 0
+            self._ends[0] += 1
+
+    def has(self, job: int) -> bool:
+        """Whether the job has begun and not ended."""
+        return self._jobs[job % SLOTS] == job
+
+    def jobs(self) -> list[int]:
+        """All of those."""
+        return list(filter(None, self._jobs))
+
+    @property
+    def ends(self) -> int:
+        """How many jobs have ended."""
+        return self._ends[0]
+
+    def has_changes(self, job: int) -> bool:
+        """Whether the job may have changed a file since its point."""
+        return self._state(job) != _EMPTY
+
+    def why_void(self, job: int) -> NotUndone | None:
+        """Why its changes cannot be undone, if that is known."""
+        state = self._state(job)
+        return _REASONS[state - _FIRST_REASON] if state >= _FIRST_REASON else None
+
+    def set_empty(self, job: int) -> None:
+        """In the server: the job has a new point."""
+        self._set(job, _EMPTY)
+
+    def set_changed(self, job: int) -> None:
+        """In the server: the job is about to change a file."""
+        self._set(job, _HAS_CHANGES)
+
+    def set_void(self, job: int, why: NotUndone) -> None:
+        """In the server.  The first reason stays."""
+        if self.why_void(job) is None:
+            self._set(job, _FIRST_REASON + _REASONS.index(why))
+
+    def _state(self, job: int) -> int:
+        owner, state = divmod(self._states[job % SLOTS], 1 << _STATE_BITS)
+        return state if owner == job else _EMPTY
+
+    def _set(self, job: int, state: int) -> None:
+        if self.has(job):  # otherwise the slot may be another job's
+            self._states[job % SLOTS] = job << _STATE_BITS | state

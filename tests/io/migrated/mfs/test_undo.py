@@ -1,0 +1,295 @@
+"""The undo log, behind a real mount: what it takes back, and what voids a point."""
+
+import asyncio
+import contextlib
+import errno
+import fcntl
+import os
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from migrated.core.reasons.undoing import NotUndone
+from migrated.linux import fs_syscalls
+from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.protocol.inherited_paths import inherited_path
+from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.server.undo.control import UndoControl
+from omprotocol.reason import Reason
+from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, eventually, in_lab, mounted
+from tests.support.mfs_script import Script, picture
+
+pytestmark = [pytest.mark.root, pytest.mark.fuse]
+STANDING = ServerOptions(watch=True, ahead=True, standing=True)
+OLD_FILES = "mkdir d1 mfs; seq 30000 > a; echo b > b; ln b c; ln -s a long; echo e > d1/a; touch -d 2001-01-01 a b d1/a"
+
+
+def sh(script: str, directory: Path = AWAY) -> None:
+    subprocess.run(["sh", "-ec", script], cwd=directory, user=USER, group=USER, extra_groups=[], check=True)
+
+
+def state() -> object:
+    """Taking it opens every file, and so voids a point."""
+    return picture(HOME), {path: path.lstat().st_mtime_ns for path in HOME.rglob("*") if not path.is_dir()}
+
+
+def roll_back(undo: UndoControl, job: int = 1) -> Reason | None:
+    return asyncio.run(undo.roll_back(job))
+
+
+@contextlib.contextmanager
+def logged(state_dir: Path = NATIVE, **arguments: object) -> Iterator[tuple[Lab, UndoControl]]:
+    with contextlib.closing(UndoControl(state_dir, None)) as undo:
+        undo.begin()
+        with mounted(undo=undo, user=USER, locks=Locks(), **arguments) as lab:
+            undo.forked()
+            yield lab, undo
+
+
+def with_old_files(tmp_path: Path, work: Callable[[], None]) -> None:
+    def prepared() -> None:
+        sh(OLD_FILES, HOME)
+        work()
+
+    in_lab(tmp_path, prepared)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "echo more >> a; echo new > b; truncate -s 5 d1/a; chmod 400 a; touch b",
+        "echo x | dd of=a bs=1 seek=70000 conv=notrunc status=none; truncate -s 9 a; seq 50000 >> a",
+        "echo x >> b; rm a b c long; mkdir a; echo y > a/y; ln -s nothing b",
+        "mv a z; mv b a; mv z b; mv d1/a c; echo x >> c",
+        "echo new > t; mv t a; mkdir -p x/y; cp b x/y/b; mv x/y w; ln b w/link; rm b c; chmod 500 w",
+        "for n in 1 2 3; do mkdir t; echo $n > t/t; exec 3>> t/t; rm -r t; echo $n >&3; done; fallocate -p -l 9999 a",
+    ],
+)
+def test_the_files_are_as_they_were(tmp_path: Path, script: str) -> None:
+    def work() -> None:
+        before = state()
+        with logged() as (_, undo):
+            sh(script)
+            assert roll_back(undo) is None
+            assert state() == before
+
+    with_old_files(tmp_path, work)
+
+
+def test_random_changes_are_undone_or_left_alone(tmp_path: Path) -> None:
+    def work() -> None:
+        undone = 0
+        for seed in range(16):
+            for path in HOME.iterdir():
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+            sh(OLD_FILES.replace("ln -s a long;", ""), HOME)
+            before = state()
+            with logged() as (_, undo):
+                as_user(USER, lambda seed=seed: Script(seed).run(AWAY, 60))  # type: ignore[misc]
+                if (why := roll_back(undo)) is None:
+                    assert state() == before, seed
+                    undone += 1
+                else:
+                    assert why.code in (NotUndone.UNDO_UNSUPPORTED.code, NotUndone.UNDO_UNREADABLE.code), seed
+            subprocess.run(["find", HOME, "-type", "l", "-delete"], check=True)
+        assert undone >= 3
+
+    in_lab(tmp_path, work)
+
+
+@pytest.mark.parametrize(
+    ("by_job", "at_home", "why"),
+    [
+        ("echo x > new", "cat new > /dev/null", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x >> a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x >> a", "chmod 600 a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x > new", "ln new other", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x > new", "mv new other", NotUndone.UNDO_USED_BY_OTHERS),
+        ("rm a", "echo y > a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("mkdir new", "echo y > new/y", NotUndone.UNDO_USED_BY_OTHERS),
+        ("mv d1 d2", "", NotUndone.UNDO_UNSUPPORTED),
+        ("mkdir new; mv a new", "", NotUndone.UNDO_UNSUPPORTED),
+        ("mkfifo new", "", NotUndone.UNDO_UNSUPPORTED),
+        ("flock a true", "", NotUndone.UNDO_LOCK),
+        ("echo x >> roots", "", NotUndone.UNDO_NOT_OWNER),
+        ("rm large", "", NotUndone.UNDO_TOO_LARGE),
+        ("echo > large", "", NotUndone.UNDO_TOO_LARGE),
+        ("ls > /dev/null; test -d mfs", "", NotUndone.UNDO_CLUSTER_FILES),
+    ],
+)
+def test_nothing_is_undone(tmp_path: Path, by_job: str, at_home: str, why: NotUndone) -> None:
+    def work() -> None:
+        sh("truncate -s 2G large", HOME)
+        (HOME / "roots").touch()
+        (HOME / "roots").chmod(0o666)
+        with logged() as (_, undo):
+            sh(f"echo kept > witness; {by_job}")
+            sh(at_home, HOME)
+            assert roll_back(undo) == why()
+            sh("echo more >> witness")
+            assert (HOME / "witness").read_text() == "kept\nmore\n"
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_reader_that_had_the_file_open_voids_the_point_soon(tmp_path: Path) -> None:
+    def work() -> None:
+        with (HOME / "b").open() as reader, logged(options=ServerOptions(watch=True)) as (_, undo):
+            sh("echo x >> b")
+            assert undo.why_void() is None
+            assert reader.read() == "b\nx\n"
+            eventually(lambda: (AWAY / "a").exists() and undo.why_void() is not None, "the point stays valid")
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_mark_begins_anew_and_a_rollback_is_a_fence(tmp_path: Path) -> None:
+    async def go(undo: UndoControl) -> None:
+        sh("mkfifo fifo; echo x > a")
+        undo.end()
+        before = state()
+        undo.begin()
+        await undo.mark()
+        with (AWAY / "b").open("ab", buffering=0) as file:
+            sh("echo y > a; rm d1/a")
+            assert await undo.roll_back() is None
+            for change in (lambda: file.write(b"late"), (AWAY / "late").mkdir, (AWAY / "b").unlink):
+                with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+                    change()
+        assert state() == before
+
+    def work() -> None:
+        with logged() as (_, undo):
+            asyncio.run(go(undo))
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_file_that_was_open_at_the_point_cannot_come_back_as_a_copy(tmp_path: Path) -> None:
+    def work() -> None:
+        with logged() as (_, undo):
+            with (AWAY / "a").open():
+                asyncio.run(undo.mark())
+            sh("rm a")
+            assert undo.why_void() == NotUndone.UNDO_OPEN_FILE_REMOVED()
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_full_disk_voids_the_point_and_fails_no_write(tmp_path: Path) -> None:
+    def work() -> None:
+        fs_syscalls.mount("none", str(NATIVE), "tmpfs", 0, "size=4k")
+        with logged() as (_, undo):
+            sh("echo new > a")
+            assert roll_back(undo) == NotUndone.UNDO_DISK_FULL()
+            assert (HOME / "a").read_text() == "new\n"
+
+    with_old_files(tmp_path, work)
+
+
+def test_without_its_server_only_a_job_that_has_changed_nothing_can_go_back(tmp_path: Path) -> None:
+    async def both(undo: UndoControl) -> list[Reason | None]:
+        return [await undo.roll_back(job) for job in (1, 2)]
+
+    def work() -> None:
+        undo = UndoControl(NATIVE, None)
+        undo.begin(1)
+        undo.begin(2)
+        lab = Lab(undo=undo, user=USER)
+        undo.forked()
+        sh("echo x > new")
+        os.kill(lab.server_pid, signal.SIGKILL)
+        assert asyncio.run(both(undo)) == [NotUndone.UNDO_SERVER_ENDED(), None]
+
+    in_lab(tmp_path, work)
+
+
+class Jobs:
+    """Runs scripts on a standing connection, each in a PID namespace as in a standing jail."""
+
+    def __init__(self) -> None:
+        self.numbers = JobNumbers(None)
+        self.numbers.set_jail(os.open("/proc", os.O_PATH))
+
+    def run(self, job: int, script: str, stdout: int | None = None) -> int:
+        command = ["unshare", "--pid", "--fork", "sh", "-ec", f"echo >&2; read go; cd {AWAY}; {script}"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=stdout, stderr=subprocess.PIPE) as process:
+            assert process.stderr is not None
+            process.stderr.read(1)
+            child = int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text())
+            namespace = self.numbers.add(job, child)
+            process.communicate(b"\n")
+        self.numbers.remove(job, namespace)
+        return process.returncode
+
+
+def test_the_jobs_of_a_standing_connection_have_their_own_logs(tmp_path: Path) -> None:
+    def work() -> None:
+        jobs = Jobs()
+        with logged(options=STANDING, jobs=jobs.numbers) as (lab, undo):
+            for job, script in enumerate(["echo > one; rm a", "echo > two", "echo > three", "cat three", "ls mfs"], 1):
+                undo.begin(job)
+                assert jobs.run(job, script, subprocess.DEVNULL) == 0
+            lab.after_job()
+            assert [undo.why_void(job) for job in range(1, 6)] == [
+                *(None, None, NotUndone.UNDO_USED_BY_OTHERS()),
+                *(None, NotUndone.UNDO_CLUSTER_FILES()),
+            ]
+            assert roll_back(undo, 1) is None
+            assert jobs.run(1, "echo > late") != 0
+            assert jobs.run(2, "echo > more") == 0
+            assert {"a", "one", "two", "three", "late", "more"} & set(os.listdir(HOME)) == {"a", "two", "three", "more"}
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_change_by_no_known_job_voids_all_points(tmp_path: Path) -> None:
+    def work() -> None:
+        with logged(options=STANDING, jobs=Jobs().numbers) as (_, undo):
+            sh("echo > new")
+            assert undo.why_void(1) == NotUndone.UNDO_UNATTRIBUTED()
+
+    in_lab(tmp_path, work)
+
+
+@pytest.mark.parametrize("then_at_home", [b"", b"more\n"])
+def test_an_inherited_log_is_cut_back_unless_others_have_continued_it(tmp_path: Path, then_at_home: bytes) -> None:
+    def work() -> None:
+        jobs, log = Jobs(), os.open(HOME / "log", os.O_CREAT | os.O_WRONLY, 0o644)
+        os.write(log, b"home\n")
+        with logged(options=STANDING, jobs=jobs.numbers) as (lab, undo):
+            assert lab.inherited is not None
+            path = f"{AWAY}{inherited_path(lab.inherited.add(log, is_log=True))}"
+            with open(os.open(path, fcntl.fcntl(log, fcntl.F_GETFL)), "wb") as theirs:
+                theirs.seek(5)
+                assert jobs.run(1, "echo job; echo job", theirs.fileno()) == 0
+                lab.after_job()
+                os.write(log, then_at_home)
+                assert roll_back(undo) == (NotUndone.UNDO_USED_BY_OTHERS() if then_at_home else None)
+        os.write(log, b"end\n")
+        assert (HOME / "log").read_bytes() == (b"home\njob\njob\nmore\nend\n" if then_at_home else b"home\nend\n")
+
+    in_lab(tmp_path, work)
+
+
+def test_the_log_of_an_ended_job_is_freed(tmp_path: Path) -> None:
+    def work() -> None:
+        jobs = Jobs()
+        with logged(options=STANDING, jobs=jobs.numbers) as (lab, undo):
+
+            def is_kept() -> bool:
+                lab.before_job()
+                links = subprocess.run(["ls", "-l", f"/proc/{lab.server_pid}/fd"], capture_output=True, check=False)
+                return b"/a (deleted)" in links.stdout
+
+            assert jobs.run(1, "rm a") == 0
+            assert is_kept()
+            undo.end(1)
+            eventually(lambda: not is_kept(), "the removed file still takes room")
+
+    with_old_files(tmp_path, work)
