@@ -74,7 +74,7 @@ def parse(frame: bytes) -> Packet | None:
         else:
             protocol, start = frame[HEADER_BYTES + 6], HEADER_BYTES + 40
             source, target = frame[HEADER_BYTES + 8 : HEADER_BYTES + 24], frame[HEADER_BYTES + 24 : HEADER_BYTES + 40]
-        if protocol not in (TCP, UDP):
+        if protocol not in (TCP, UDP) or start < HEADER_BYTES + 20:  # no IP header is shorter
             return None
         near, far = struct.unpack_from("!HH", frame, start)
         return Packet(protocol, source, target, near, far, frame[start + 13] if protocol == TCP else 0, start)
@@ -120,9 +120,9 @@ def on_ethernet(frame: bytes) -> bytes:
     """Add to an IPv6 frame the Ethernet header that a packet socket (PACKET_VNET_HDR) on loopback expects."""
     flags, segments, header, size, start, at = struct.unpack_from("=BBHHHH", frame)
     if flags & _NEEDS_CHECKSUM:
-        start += len(_ETHERNET_6)
+        start = min(start + len(_ETHERNET_6), 0xFFFF)  # the kernel rejects an offset beyond the packet
     if segments:
-        header += len(_ETHERNET_6)
+        header = min(header + len(_ETHERNET_6), 0xFFFF)
     return struct.pack("=BBHHHH", flags, segments, header, size, start, at) + _ETHERNET_6 + frame[HEADER_BYTES:]
 
 

@@ -29,6 +29,8 @@ _HEADER: Final = struct.Struct("=40xQ12xH")  # e_shoff, e_shnum
 _SECTION: Final = struct.Struct("=4xI16xQQI20x")  # sh_type, sh_offset, sh_size, sh_link
 _SYMBOL: Final = struct.Struct("=IB3xQ8x")  # st_name, st_info, st_value
 _DYNAMIC_SYMBOLS, _GLOBAL_FUNCTION = 11, 0x12
+_NAME_BYTES: Final = 256
+"""Without a limit, overlapping names could take memory by the square of the image's size."""
 
 
 @functools.lru_cache(maxsize=8)
@@ -42,11 +44,11 @@ def entry_points(image: bytes) -> Mapping[str, int]:
         ((_, start, size, link),) = (section for section in sections if section[0] == _DYNAMIC_SYMBOLS)
         names = image[sections[link][1] :]
         return {
-            names[name : names.index(0, name)].decode(): offset
+            names[name : names.index(0, name, name + _NAME_BYTES)].decode(): offset
             for name, info, offset in _SYMBOL.iter_unpack(image[start : start + size])
             if info == _GLOBAL_FUNCTION and offset < len(image)
         }
-    except (struct.error, ValueError, IndexError) as error:
+    except (struct.error, ValueError, IndexError, OverflowError) as error:
         raise OSError(errno.ENOEXEC, f"the vdso cannot be read: {error}") from error
 
 

@@ -33,6 +33,7 @@ Label = Annotated[
 ]
 PeriodSeconds = Annotated[float, Meta(gt=0, le=3600)]
 T = TypeVar("T")
+_DEPTH_MAX = 16
 _HOST_NAME = re.compile(r"(?![0-9.]*$)[\w.-]{1,253}", re.ASCII)
 
 
@@ -123,6 +124,8 @@ def read_toml(path: Path) -> dict[str, Any]:
         line, why = syntax_mistake(error, text)
         raise MosixError("bad-config", place(str(path), line) + why, EXIT_USAGE) from None
     for name, table in raw.items():
+        if _is_outsized(table):
+            raise bad_config(path, f"{name[:40]!r} is nested too deeply, or has a number of more than 64 bits", (name,))
         for key, value in table.items() if isinstance(table, dict) else ():
             if UNDECODABLE in str(value):
                 raise bad_config(path, f"{name}.{key} is not UTF-8: save the file as UTF-8", (name, key))
@@ -149,6 +152,14 @@ def place_of(path: Path, keys: Sequence[str]) -> str:
         return place(str(path), line_of(read_text(path, "bad-config"), keys) if keys else 0)
     except (OSError, MosixError):
         return place(str(path))
+
+
+def _is_outsized(value: object, depth: int = 0) -> bool:
+    """Whether no setting can have this value, which might not even be printable."""
+    if isinstance(value, dict | list):
+        items = value.values() if isinstance(value, dict) else value
+        return depth > _DEPTH_MAX or any(_is_outsized(item, depth + 1) for item in items)
+    return isinstance(value, int) and value.bit_length() > 64
 
 
 def _wrong_addresses(network: NetworkSection) -> Iterator[tuple[str, str]]:

@@ -18,7 +18,7 @@ from omdiscd.core.effects import Effect, Multicast, Send
 from omdiscd.core.gossip_payload import GossipPayload, NoPayload, extension_of
 from omdiscd.core.member import Member, Timings
 from omdiscd.core.roster import Roster
-from omdiscd.wire.messages import Announce, Digest, GossipMessage, Leave, MembershipMessage, Pulse
+from omdiscd.wire.messages import INCARNATION_MAX, Announce, Digest, GossipMessage, Leave, MembershipMessage, Pulse
 
 if TYPE_CHECKING:
     from random import Random
@@ -138,7 +138,7 @@ class Speech:
 
     def refute(self, incarnation: int, address: int, port: int, now: float) -> None:
         """Refute a suspicion of this node: announce a higher incarnation to the accuser and to the group."""
-        self.incarnation = max(self.incarnation, incarnation) + 1
+        self.incarnation = min(max(self.incarnation, incarnation) + 1, INCARNATION_MAX)  # or no node could read us
         announcement = self.announcement(now)
         self._out.append(Send(address, port, announcement))
         self._multicast("gossip", announcement)

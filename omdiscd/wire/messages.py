@@ -22,6 +22,7 @@ EXTENSION_LIMIT_BYTES = 256
 EXTENDED_LIMIT_BYTES = 1320
 """The most bytes of a payload and its extension together that always fit in a datagram."""
 PROFILE_LIMIT_BYTES = 1000
+INCARNATION_MAX = 1 << 48
 
 NodeNumber = Annotated[int, Meta(ge=1, le=65535)]
 Port = Annotated[int, Meta(ge=1, le=65535)]
@@ -29,7 +30,7 @@ Ipv4 = Annotated[int, Meta(ge=1, le=0xFFFFFFFE)]
 BootId = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Nonce = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Milliseconds = Annotated[int, Meta(ge=0, le=1 << 48)]
-Incarnation = Annotated[int, Meta(ge=0, le=1 << 48)]
+Incarnation = Annotated[int, Meta(ge=0, le=INCARNATION_MAX)]
 Payload = Annotated[bytes, Meta(max_length=PAYLOAD_LIMIT_BYTES)]
 PayloadExtension = Annotated[bytes, Meta(max_length=EXTENSION_LIMIT_BYTES)]
 Name = Annotated[str, Meta(max_length=63, pattern=r"^[a-z0-9-]*$")]

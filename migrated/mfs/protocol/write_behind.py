@@ -72,6 +72,8 @@ class WriteBehind:
 
     def record(self, message: memoryview, now: float) -> None:
         """Store a CREDIT message: how many bytes of writes to one open file the proxy may acknowledge itself."""
+        if len(message) != REPLY_HEADER_BYTES + CREDIT_BODY.size:
+            return
         handle, size = CREDIT_BODY.unpack(message[REPLY_HEADER_BYTES:])
         self._answered_s = now  # a write right after the open is usually followed at once by the close
         self._credits.pop(handle, None)
@@ -81,8 +83,8 @@ class WriteBehind:
 
     def done(self, message: memoryview) -> None:
         """Apply a DONE message."""
-        (size,) = _DONE.unpack(message[REPLY_HEADER_BYTES:])
-        self._order.is_done(size)
+        if len(message) == REPLY_HEADER_BYTES + _DONE.size:
+            self._order.is_done(*_DONE.unpack(message[REPLY_HEADER_BYTES:]))
 
     def answer(self, unique: int, request: memoryview, now: float) -> bytes:
         """The reply to a write that the credit covers, or empty if home must reply."""
