@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup lint check test browser demo conformance real faults soak vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup lint check test browser demo conformance real faults soak fuzz vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -52,6 +52,10 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 soak: setup ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
 	$(BIN)/python -m tests.soak $(ARGS)
 
+fuzz: setup ## atheris on the parsers, five minutes of CPU time each; ARGS="--seconds N --only NAME" (installs)
+	@$(BIN)/pip install --quiet --disable-pip-version-check --only-binary :all: atheris==3.0.0
+	$(BIN)/python -m tests.fuzz $(ARGS)
+
 demo: setup ## a build and six jobs on three virtual nodes; about two minutes (root)
 	$(BIN)/python -m omlab.demo
 
@@ -77,6 +81,6 @@ deb-check: deb ## install, start, stop and purge that package in a virtual node 
 rpm: setup ## an RPM package in dist (Debian's package rpm)
 	@sh packaging/rpm/build.sh dist
 
-clean: ## remove caches and build results, not .venv, .criu and .vm
+clean: ## remove caches and build results, not .venv, .criu, .vm and .fuzz
 	rm -rf build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -not -path './.venv/*' -not -path './.vm/*' -prune -exec rm -rf {} +
