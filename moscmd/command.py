@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 from omprotocol.at_home import come_home
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
+from omprotocol.printable_text import printable as printable
 
 VERSION = "0.2.0"
 JSON_VERSION = 1
@@ -81,11 +82,6 @@ def run(prog: str, body: Body, arguments: Sequence[str] | None = None) -> int:
 def print_json(kind: str, data: Any) -> None:
     """Print the one object of a --json answer: {"version": 1, "kind": …, "data": …}."""
     sys.stdout.write(json.dumps({"version": JSON_VERSION, "kind": kind, "data": data}) + "\n")
-
-
-def printable(text: str) -> str:
-    """Escape the characters that could control a terminal. Use it for text that comes from other nodes."""
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in text)
 
 
 def _guarded(prog: str, body: Body, arguments: Sequence[str]) -> int:

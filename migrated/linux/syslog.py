@@ -10,17 +10,9 @@ import logging.handlers
 import os
 from pathlib import Path
 
-_STANDARD_FIELDS = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
+from omprotocol.log_lines import KeyValueFormatter
 
-
-class FieldsFormatter(logging.Formatter):
-    """Event name, then the record's extra fields as key=value."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        """One line, or more when there is a traceback."""
-        line = super().format(record)
-        fields = {key: value for key, value in record.__dict__.items() if key not in _STANDARD_FIELDS}
-        return " ".join([line, *(f"{key}={value}" for key, value in sorted(fields.items()))])
+FieldsFormatter = KeyValueFormatter
 
 
 def log_to_syslog(program: str) -> None:
@@ -33,7 +25,7 @@ def log_to_syslog(program: str) -> None:
         handler = logging.handlers.SysLogHandler("/dev/log", logging.handlers.SysLogHandler.LOG_DAEMON)
     else:
         handler = logging.StreamHandler()
-    handler.setFormatter(FieldsFormatter(f"%(asctime)s {program}[{os.getpid()}]: %(levelname)s %(message)s"))
+    handler.setFormatter(KeyValueFormatter(f"%(asctime)s {program}[{os.getpid()}]: %(levelname)s %(message)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
 
 

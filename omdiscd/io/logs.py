@@ -10,24 +10,13 @@ import logging
 import sys
 import syslog
 
-_STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+from omprotocol.log_lines import KeyValueFormatter
+
 _PRIORITIES = (
     (logging.ERROR, syslog.LOG_ERR),
     (logging.WARNING, syslog.LOG_WARNING),
     (logging.INFO, syslog.LOG_INFO),
 )
-
-
-class KeyValueFormatter(logging.Formatter):
-    """Formats the event name, then the fields given as `extra`, with control characters escaped."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        """Return the record as one line, a traceback below it."""
-        facts = [f"{key}={_shown(value)}" for key, value in vars(record).items() if key not in _STANDARD]
-        text = " ".join((record.getMessage(), *facts))
-        if record.exc_info:
-            text += "\n" + self.formatException(record.exc_info)
-        return text
 
 
 class SyslogHandler(logging.Handler):
@@ -60,10 +49,3 @@ def toggle_debug() -> bool:
     root = logging.getLogger()
     root.setLevel(logging.INFO if root.level == logging.DEBUG else logging.DEBUG)
     return root.level == logging.DEBUG
-
-
-def _shown(value: object) -> str:
-    text = str(value)
-    if text.isprintable() and " " not in text and text:
-        return text
-    return repr(text)
