@@ -1,4 +1,4 @@
-"""This node's file server for the /mfs mounts of all nodes: one listener, and one process per connection.
+"""This node's file server for the /mfs mounts of all nodes: one listener, and one process per node connected.
 
 The daemon starts it with a JSON specification on standard input, unless `nomfs` is set.  It serves only nodes of the
 cluster, and performs each request with no more than the rights that the requesting user has on this node.
@@ -11,21 +11,20 @@ import logging
 import os
 import signal
 import socket
-import ssl
 import sys
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from migrated.clusterfs.handshakes import FilesClient, Handshakes
 from migrated.clusterfs.inode_numbers import GREETING, GREETING_MAGIC, MAX_WRITE_BYTES
 from migrated.linux.fork_child import Child, fork_child
 from migrated.linux.syslog import log_to_syslog
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
-from migrated.wire.tls_streams import tune
-from omprotocol.certificates import Identity, peer_node, server_context
+from omprotocol.certificates import Identity, server_context
 from omprotocol.cluster_key import load
 from omprotocol.timeouts import scaled
 
@@ -56,37 +55,22 @@ def main() -> int:
     sys.stdout.write(f"{os.getpid()}\n")
     sys.stdout.flush()
     clients: list[Child] = []
-    while True:
-        connection, (address, *_) = listener.accept()
+    for new in Handshakes(listener, context, HANDSHAKE_S):
         clients = [client for client in clients if not client.ended()]
-        if len(clients) >= MAX_CLIENTS:
-            log.warning("mfs.too_many", extra={"from": address, "clients": len(clients)})
+        magic, first_id = GREETING.unpack(new.greeting)
+        if magic != GREETING_MAGIC:
+            log.warning("mfs.refused", extra={"node": new.node, "why": "it speaks another version"})
+        elif len(clients) >= MAX_CLIENTS:
+            log.warning("mfs.too_many", extra={"from": new.address, "clients": len(clients)})
         else:
-            job = functools.partial(_serve, connection, context, spec.node)
-            clients.append(fork_child("mfs-files", {connection.fileno()}, job))
-        connection.close()
+            job = functools.partial(_serve, new, first_id, spec.node)
+            clients.append(fork_child("mfs-files", {new.stream.fileno()}, job))
+        new.stream.close()  # sends nothing, so the child can go on with the TLS session
+    return 0
 
 
-def _serve(plain: socket.socket, context: ssl.SSLContext, own: int) -> int:
-    try:
-        plain.settimeout(HANDSHAKE_S)
-        tune(plain)
-        stream = context.wrap_socket(plain, server_side=True)
-        peer = peer_node(stream)
-        greeting = b""
-        while len(greeting) < GREETING.size:
-            part = stream.recv(GREETING.size - len(greeting))
-            if not part:
-                return 1
-            greeting += part
-    except (OSError, ValueError) as error:
-        log.warning("mfs.refused", extra={"why": str(error)})
-        return 1
-    magic, first_id = GREETING.unpack(greeting)
-    if magic != GREETING_MAGIC:
-        log.warning("mfs.refused", extra={"node": peer, "why": "it speaks another version"})
-        return 1
+def _serve(client: FilesClient, first_id: int, own: int) -> int:
     options = ServerOptions(max_write=MAX_WRITE_BYTES, first_id=first_id, node=own, ahead=True)
-    end = serve(stream, Export(for_everybody=True), options)
-    log.info("mfs.client_gone", extra={"node": peer, "why": end.value})
+    end = serve(client.stream, Export(for_everybody=True), options)
+    log.info("mfs.client_gone", extra={"node": client.node, "why": end.value})
     return 0

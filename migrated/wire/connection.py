@@ -16,7 +16,7 @@ from typing import Any, cast
 from migrated.linux.buffers import buffer
 from migrated.wire.framing import LENGTH_BYTES, frame_length
 from migrated.wire.messages import BadMessage
-from migrated.wire.screened_listener import BACKLOG, MAX_PENDING, ScreenedListener
+from migrated.wire.screened_listener import BACKLOG, ScreenedListener, crowding
 from omprotocol.certificates import Identity, client_context, node_name, peer_node, server_context
 
 _READ_BYTES = 256 << 10
@@ -244,18 +244,19 @@ async def serve(
 ) -> asyncio.Server:
     """Run `accepted` for each new connection.  Its first `read` includes the handshake, and needs a deadline.
 
-    Of the connections that have not completed their handshake, only the newest MAX_PENDING are kept.
+    Of the connections that have not completed their handshake, only the newest are kept: see `crowding`.
     """
     loop = asyncio.get_running_loop()
-    tasks: dict[asyncio.Task[None], Connection] = {}
+    tasks: dict[asyncio.Task[None], tuple[Connection, str]] = {}
 
     class Accepted(Connection):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             super().connection_made(transport)
-            strangers = [one for one in tasks.values() if not one._is_established and one.error is None]
-            if len(strangers) >= MAX_PENDING:
-                strangers[0]._fail(ConnectionError("too many connections are waiting"))
-            tasks[task := asyncio.create_task(accepted(self), name="new connection")] = self
+            address, *_ = transport.get_extra_info("peername") or ("",)  # none if it was reset already
+            strangers = {one: origin for one, origin in tasks.values() if not one._is_established and one.error is None}
+            if rivals := crowding(strangers, address):
+                rivals[0]._fail(ConnectionError("too many connections are waiting"))
+            tasks[task := asyncio.create_task(accepted(self), name="new connection")] = self, address
             task.add_done_callback(tasks.pop)
 
     for early in listener.take_all() if isinstance(listener, ScreenedListener) else ():
