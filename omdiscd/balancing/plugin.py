@@ -51,7 +51,7 @@ from omdiscd.balancing.heard import Heard, added_flags, heard_of
 from omdiscd.balancing.lending import Lending
 from omdiscd.balancing.orders import Orders
 from omdiscd.balancing.programs import selection_of
-from omdiscd.balancing.speed import estimate, kept_speed, measure
+from omdiscd.balancing.speed import estimate, keep_measuring, kept_speed
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.sections import BalancingForm
 from omdiscd.control.registry import Caller, Registry
@@ -177,14 +177,10 @@ class Balancing:
         jobs.
         """
         state_dir = self._node.paths.state_dir
-
-        async def measured() -> None:
-            self._admin.speed_is(await asyncio.to_thread(measure, state_dir))
-
         if (speed := kept_speed(state_dir)) is None:
             speed = await asyncio.to_thread(estimate)
-            tasks.create_task(measured(), name="speed")
         self._admin.speed_is(speed)
+        tasks.create_task(keep_measuring(state_dir, self._admin.speed_is), name="speed")
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
         """Pass the live members and their incompatibilities to the core."""

@@ -1,13 +1,16 @@
-"""Measures this node's CPU speed at the first start, and stores it in the state directory.
+"""Measures this node's CPU speed, and stores it in the state directory.
 
-The fastest of several short loops, timed in CPU time and spread over a second, is used, so other load and CPU quotas
-have little effect.
+The fastest of several short loops, timed in CPU time and spread over a second, is used, so CPU quotas have little
+effect. A busy sibling thread or hypervisor can still slow a whole measurement. So it is repeated, and the highest
+result counts.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from balancer.speed import MAX_SPEED, MIN_SPEED, calibration_loop, speed_from_rounds
@@ -16,6 +19,10 @@ FILE = "measured-speed"
 ROUNDS = 50_000
 LOOPS = 24
 PAUSE_S = 0.04
+FIRST_REPEAT_S, LONGEST_REPEAT_S = 60.0, 6 * 3600.0
+"""The time between two measurements doubles from the one to the other."""
+NOISE = 0.05
+"""A result must exceed the stored one by this fraction to replace it."""
 
 
 def kept_speed(state_dir: Path) -> int | None:
@@ -33,8 +40,10 @@ def estimate() -> int:
 
 
 def measure(state_dir: Path) -> int:
-    """Measure and store the speed; a failure to store is ignored. Blocks for a second, so run it in a thread."""
-    speed = speed_from_rounds(ROUNDS, min(_loop_s() for _ in range(LOOPS)))
+    """Measure, and return and store the highest speed so far; a failure to store is ignored. Blocks for a second."""
+    speed, kept = speed_from_rounds(ROUNDS, min(_loop_s() for _ in range(LOOPS))), kept_speed(state_dir)
+    if kept is not None and speed <= kept * (1 + NOISE):
+        return kept
     draft = state_dir / f".{FILE}"
     try:
         draft.write_text(f"{speed}\n")
@@ -42,6 +51,18 @@ def measure(state_dir: Path) -> int:
     except OSError:
         pass  # the next start measures again
     return speed
+
+
+async def keep_measuring(state_dir: Path, speed_is: Callable[[int], None]) -> None:
+    """Measure now and then until cancelled, at once if no speed is stored. Passes each higher speed to `speed_is`."""
+    highest, pause_s = kept_speed(state_dir) or 0, FIRST_REPEAT_S
+    if highest:
+        await asyncio.sleep(pause_s)
+    while True:
+        if (speed := await asyncio.to_thread(measure, state_dir)) > highest:
+            speed_is(highest := speed)
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, LONGEST_REPEAT_S)
 
 
 def _loop_s() -> float:

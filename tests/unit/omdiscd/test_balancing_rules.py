@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from omdiscd.balancing import capacity
 from omdiscd.balancing.arrivals import came_home, guest_arrived
 from omdiscd.balancing.automatic import exempt_reason
 from omdiscd.balancing.sampler import Seen
-from omdiscd.balancing.speed import FILE, kept_speed, measure
+from omdiscd.balancing.speed import FILE, keep_measuring, kept_speed, measure
 
 JOB = Seen(
     pid=500,
@@ -105,11 +106,24 @@ def test_without_limits_the_memory_is_the_machines(monkeypatch: pytest.MonkeyPat
     assert capacity.memory([]) == (100.0, 70.0)
 
 
-def test_the_speed_is_measured_once_and_kept(tmp_path: Path) -> None:
+def test_the_speed_is_measured_and_kept(tmp_path: Path) -> None:
     assert kept_speed(tmp_path) is None
     speed = measure(tmp_path)
     assert MIN_SPEED <= speed <= MAX_SPEED
     assert kept_speed(tmp_path) == speed
+
+
+async def test_a_busy_moment_does_not_mark_a_node_as_slow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / FILE).write_text("10000")
+    results, told = [9000, 20000, 12000, 20500, 30000], asyncio.Queue[int]()
+    monkeypatch.setattr("omdiscd.balancing.speed.FIRST_REPEAT_S", 0.0)
+    monkeypatch.setattr("omdiscd.balancing.speed._loop_s", lambda: 1.0)
+    monkeypatch.setattr("omdiscd.balancing.speed.speed_from_rounds", lambda *_: results.pop(0) if results else 1)
+    measuring = asyncio.create_task(keep_measuring(tmp_path, told.put_nowait))
+    assert [await told.get(), await told.get()] == [20000, 30000]
+    measuring.cancel()
+    await asyncio.wait([measuring])
+    assert kept_speed(tmp_path) == 30000
 
 
 @pytest.mark.parametrize("text", ["", "fast", "0", "-3", "70000"])
