@@ -16,6 +16,7 @@ from typing import Any
 
 from moscmd.command import print_json, printable
 from omprotocol.control import request
+from omprotocol.doctor_process import DOCTOR_PROCESS
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 from omprotocol.timeouts import scaled
 
@@ -25,6 +26,9 @@ NOBODY = 65534
 _LABELS = {"ok": "ok", "failed": "FAILED", "skipped": "skipped"}
 _DELIBERATE_REFUSALS = ("blocked", "stopped")
 """Error codes of a move that was refused because of an administrator's setting, not a fault."""
+_TAKING_PART = ("switches", "move")
+"""The checks that are skipped only if a node does not take full part."""
+_ECHO_SCRIPT = f'printf {DOCTOR_PROCESS} >/proc/self/comm; while read -r line; do echo "$line"; done'
 PlainFinding = dict[str, str]
 
 
@@ -67,12 +71,13 @@ def _daemon_finding(error: MosixError) -> PlainFinding:
 
 
 def _test_move(node: int) -> tuple[str, str]:
-    """Move a `cat` to `node` and back, and have it echo a line on each node. Returns the finding's state and text."""
+    """Move a shell to `node` and back, and have it echo a line on each node. Returns the finding's state and text."""
     # Root runs the test process as an ordinary user, since a node may refuse root's processes.
     user: dict[str, Any] = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
     pipe, environment = subprocess.PIPE, {"PATH": "/usr/bin:/bin"}
+    argv = ["sh", "-c", _ECHO_SCRIPT]
     with subprocess.Popen(
-        ["cat"], bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe, cwd="/", env=environment, process_group=0, **user
+        argv, bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe, cwd="/", env=environment, process_group=0, **user
     ) as process:
         step = "starting it"
         try:
@@ -110,4 +115,9 @@ def _print(findings: list[PlainFinding], failed: int) -> None:
         print(printable(subject))
         for finding in own:
             print(f"  {_LABELS[finding['state']]:<8s}{finding['check']:<14s}{printable(finding['text'])}")
-    print(f"{failed} check{'s' * (failed > 1)} failed." if failed else "All is well.")
+    if failed:
+        print(f"{failed} check{'s' * (failed > 1)} failed.")
+    elif any(finding["state"] == "skipped" and finding["check"] in _TAKING_PART for finding in findings):
+        print("No check failed, but a node does not take full part: see the skipped checks.")
+    else:
+        print("All is well.")

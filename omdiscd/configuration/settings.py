@@ -18,7 +18,7 @@ from omdiscd.configuration.config import Config, Hpc, NetworkSection, bad_config
 from omdiscd.configuration.numbering import Numbering, load_numbering
 from omdiscd.configuration.openmosix_config import FILE_NAME, OpenmosixConfig, read_openmosix_config
 from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
-from omdiscd.io.interfaces import default_interface
+from omdiscd.io.interfaces import default_interface, interface_names
 from omdiscd.io.user_names import uid_of
 from omprotocol import cluster_key
 from omprotocol.errors import MosixError
@@ -74,6 +74,12 @@ def _load(options: Options, paths: Paths, warnings: list[str]) -> tuple[Config, 
     warnings += original.warnings
     numbering = load_numbering(paths.map_file)
     interfaces = options.interfaces or network.interfaces or original.interfaces
+    if options.interfaces:
+        warnings += _missing_interfaces(interfaces, "option -i: ")
+    elif network.interfaces:
+        warnings += _missing_interfaces(interfaces, place_of(paths.config_file, ("network", "interfaces")))
+    elif original.interfaces:
+        warnings += _missing_interfaces(interfaces, original.places["AUTODISCIF"])
     if numbering.table is not None and not network.address:
         try:
             refuse_loopback(numbering.table)
@@ -101,6 +107,12 @@ def _check_sections(config: Config, paths: Paths, warnings: list[str]) -> None:
         hint = suggestion(unknown[0], sorted(WAIVABLE))
         why = f"{unknown[0][:40]!r} is no processor feature that can be waived; {hint}"
         raise bad_config(path, why, ("migration", "waive_cpu_features"))
+
+
+def _missing_interfaces(names: tuple[str, ...], where: str) -> list[str]:
+    """These are only warnings, because the daemon also uses an interface that appears later."""
+    known = interface_names()
+    return [f"{where}there is no interface {name!r}; {suggestion(name, known)}" for name in names if name not in known]
 
 
 def _interfaces_in_map(

@@ -1,13 +1,16 @@
-"""Diagnoses why an expected node is not a member."""
+"""Diagnoses why an expected node is not a member, or why no node is."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from ipaddress import IPv4Address
 
 from omdiscd.cluster.node import ThisNode
 from omdiscd.configuration.config import NetworkSection
 from omdiscd.doctor.finding import Finding
+from omdiscd.doctor.overhearing import Overheard
 from omdiscd.doctor.ports import CONNECT_S
+from omdiscd.io.interfaces import Interface
 from omprotocol import peer
 from omprotocol.errors import MosixError
 
@@ -43,7 +46,44 @@ def check_strangers(addresses: Sequence[str], is_alone: bool, network: NetworkSe
     if is_alone and not findings:
         why = (
             f"no other node is heard; if others run, multicast to {network.group} (UDP {network.discovery_port} and "
-            f"{network.gossip_port}) is blocked: allow it, or set [network] seeds; else add one with `mosctl invite`"
+            f"{network.gossip_port}) does not get here: check [network] interfaces, their firewalls and the switch, or "
+            "set [network] seeds; else add one with `mosctl invite`"
         )
         findings.append(Finding("multicast", "failed", why))
     return findings
+
+
+def check_overheard(
+    overheard: Collection[Overheard],
+    received: Collection[int],
+    used: Collection[str],
+    present: Sequence[Interface],
+    network: NetworkSection,
+    guest_ports: range,
+) -> list[Finding]:
+    """Why no node is a member although these are `overheard`; nothing if none is.
+
+    `received`: the nodes that the daemon itself has heard meanwhile, on the interfaces named `used`.
+    """
+    if not overheard:
+        return []
+    named = {one.name: f"{one.name} ({IPv4Address(one.address)})" for one in present}
+    node, interface = min(overheard, key=lambda one: (one.node not in received, one.interface not in used, one))
+    ports = (
+        f"UDP {network.discovery_port} and {network.gossip_port} (also for the group {network.group}), "
+        f"TCP {network.peer_port}, {guest_ports[0]} to {guest_ports[-1]} and {network.mfs_port}"
+    )
+    if node in received:
+        why = (
+            f"node {node} is heard, but does not become a member; unless it has only just started, "
+            f"open {ports} in the firewalls of both nodes, and use the same map on both"
+        )
+        return [Finding("member", "failed", why)]
+    if interface in used:
+        why = f"datagrams of node {node} arrive on {interface}, but this machine's firewall drops them; open {ports}"
+        return [Finding("firewall", "failed", why)]
+    why = (
+        f"omdiscd uses {', '.join(named.get(name, name) for name in used)}, but node {node} is heard on "
+        f'{named.get(interface, interface)}; set [network] interfaces = ["{interface}"], and restart omdiscd without -i'
+    )
+    return [Finding("interface", "failed", why)]

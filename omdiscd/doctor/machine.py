@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 
@@ -23,6 +24,7 @@ from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 
 _KEY_ERRORS = ("no-key", "bad-key")
+_FUSE_TIMEOUTS = ("default_request_timeout", "max_request_timeout")
 
 
 def check_machine(
@@ -37,9 +39,21 @@ def _kernel() -> list[Finding]:
     if system.machine != "x86_64":
         problems.append(f"processes migrate on x86-64 only, and this machine is {system.machine}; use another")
     devices = [problem for problem in problems if problem.startswith("/dev/")]
+    problems += fuse_timeouts(Path("/proc/sys/fs/fuse"))
     return [
         *judged("kernel", [problem for problem in problems if problem not in devices], f"Linux {system.release}"),
         *judged("devices", devices, "/dev/fuse, /dev/net/tun"),
+    ]
+
+
+def fuse_timeouts(sysctls: Path) -> list[str]:
+    """One problem for each FUSE request time-out that is set in the directory `sysctls`. Older kernels have none."""
+    values = {name: int((sysctls / name).read_text()) for name in _FUSE_TIMEOUTS if (sysctls / name).exists()}
+    return [
+        f"fs.fuse.{name} is {seconds}, so a guest loses its files for good if it waits {seconds} s for a lock or for "
+        f"its home; run `sysctl fs.fuse.{name}=0`, and correct /etc/sysctl.d"
+        for name, seconds in values.items()
+        if seconds
     ]
 
 

@@ -7,6 +7,7 @@ command itself, as an ordinary client.
 from __future__ import annotations
 
 import asyncio
+import logging
 import pwd
 import time
 from collections.abc import Callable
@@ -21,16 +22,21 @@ from omdiscd.cluster.membership import Membership
 from omdiscd.cluster.node import PEER_TIMEOUT_S, MemberView, ThisNode
 from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.registry import Caller, Registry
+from omdiscd.core.admin import AdminSettings
 from omdiscd.doctor import verdicts
-from omdiscd.doctor.absent import check_absent, check_strangers
+from omdiscd.doctor.absent import check_absent, check_overheard, check_strangers
 from omdiscd.doctor.finding import Finding
 from omdiscd.doctor.machine import check_machine
+from omdiscd.doctor.overhearing import overhear
 from omdiscd.doctor.ports import CONNECT_VERB, PortTests, Tried, checked
+from omdiscd.io.interfaces import interface_names, present_interfaces
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError, PeerUnreachable, unknown_node
 from omprotocol.process_rows import FIRST_ORDINARY_UID
 from omprotocol.timeouts import scaled
+
+log = logging.getLogger(__name__)
 
 PROBE_VERB = "doctor.probe"
 NODES_AT_ONCE = 8
@@ -39,6 +45,9 @@ BEACON_S = scaled(0.15)
 """The time that a datagram is given to arrive."""
 BEACONS_AGO_S = scaled(3.0)
 """How long before a probe its beacons (test announcements) may have been sent."""
+OVERHEARD_PERIODS = 3
+"""How long a node without members listens for others. An idle node sends a pulse every second period."""
+OVERHEARING_MAX_S = 30.0
 _NOBODY = 65534
 
 
@@ -55,7 +64,7 @@ class Probed(msgspec.Struct):
 
 
 class Doctor:
-    """The `doctor` service. `reread` returns the settings on disk, and blocks."""
+    """The `doctor` service. `reread` returns the settings on disk, and blocks; `switches` those of `mosctl`."""
 
     def __init__(
         self,
@@ -65,6 +74,7 @@ class Doctor:
         ports: PortTests,
         settings: DaemonSettings,
         reread: Callable[[], DaemonSettings],
+        switches: Callable[[], AdminSettings] = AdminSettings,
     ) -> None:
         self._node = node
         self._membership = membership
@@ -72,6 +82,7 @@ class Doctor:
         self._ports = ports
         self._settings = settings
         self._reread = reread
+        self._switches = switches
         self._one_at_a_time = asyncio.Lock()
         self._slots = asyncio.Semaphore(NODES_AT_ONCE)
 
@@ -90,13 +101,16 @@ class Doctor:
     async def _doctor(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """{"findings": [...], "movable": [{"node", "subject"}]}: the nodes to which a test move makes sense."""
         only = whole(args, "node", 0)
-        expected = self._expected()
-        if only and only != self._node.number and only not in expected:
+        if only and only != self._node.number and only not in self._expected():
             raise unknown_node(only)
-        others = {node: address for node, address in sorted(expected.items()) if only in (0, node)}
         async with self._one_at_a_time:
+            isolation = await self._isolation()
+            expected = self._expected()
+            others = {node: address for node, address in sorted(expected.items()) if only in (0, node)}
             findings = await asyncio.to_thread(check_machine, self._node.paths, self._reread, self._settings)
             findings.append(self._daemon(findings))
+            findings += verdicts.switches(self._switches(), self._migration.refusal_of_guests())
+            findings += isolation
             users = await asyncio.to_thread(_ordinary_users)
 
             async def check(node: int, address: str) -> list[Finding]:
@@ -106,9 +120,9 @@ class Doctor:
                 return [msgspec.structs.replace(one, subject=self._subject(node, address)) for one in found]
 
             per_node = dict(zip(others, await asyncio.gather(*map(check, others, others.values())), strict=True))
-        if not only:
+        if not only or not expected:
             strangers = [address for address in self._membership.strangers() if address not in others.values()]
-            findings += check_strangers(strangers, is_alone=not others, network=self._node.config.network)
+            findings += check_strangers(strangers, not expected and not isolation, self._node.config.network)
         movable = [
             {"node": node, "subject": found[0].subject}
             for node, found in per_node.items()
@@ -128,6 +142,29 @@ class Doctor:
         expected |= {member.node: member.address for member in self._node.members()}
         expected.pop(self._node.number, None)
         return expected
+
+    def _has_members(self) -> bool:
+        return any(member.is_up for member in self._node.members())
+
+    async def _isolation(self) -> list[Finding]:
+        """Why no other node is up, if this machine is the cause."""
+        if self._has_members():
+            return []
+        config, began = self._node.config, time.monotonic()
+        duration_s = min(OVERHEARD_PERIODS * config.membership.period_s, OVERHEARING_MAX_S)
+        try:
+            present = present_interfaces(interface_names())
+            overheard = await asyncio.to_thread(
+                overhear, config.network, self._settings.key, bytes.fromhex(self._node.boot_id), present, duration_s
+            )
+        except OSError as error:
+            log.warning("doctor.cannot_listen", extra={"error": str(error)})
+            return []
+        if self._has_members():
+            return []
+        received = {one.node for one in overheard if self._membership.paths_heard(one.node, began)}
+        used, guest_ports = self._settings.interfaces, self._migration.guest_ports
+        return check_overheard(overheard, received, used, present, config.network, guest_ports)
 
     def _subject(self, node: int, address: str) -> str:
         member = self._node.member(node)

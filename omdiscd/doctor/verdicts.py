@@ -1,4 +1,4 @@
-"""What the observations about another node mean, in words for the administrator.  Pure."""
+"""What the observations about a node mean, in words for the administrator.  Pure."""
 
 from __future__ import annotations
 
@@ -9,12 +9,31 @@ import msgspec
 
 from migrated.core.compatibility import Profile, dotted
 from omdiscd.configuration.config import NetworkSection
+from omdiscd.core.admin import AdminSettings
 from omdiscd.doctor.finding import Finding, judged
 
 USERS_MAX = 5000
 _SHOWN = 3
 UserNames = Annotated[list[tuple[int, Annotated[str, msgspec.Meta(max_length=64)]]], msgspec.Meta(max_length=USERS_MAX)]
 """The uid and name of each ordinary account."""
+_SWITCHES = {
+    "drain": "it takes no guests; run `mosctl undrain`",
+    "block": "it takes no guests; run `mosctl noblock`",
+    "stay": "the balancer moves no process away from it; run `mosctl nostay`",
+    "lstay": "the balancer leaves its own processes at home; run `mosctl nolstay`",
+    "quiet": "it does not tell its load, so no balancer chooses it; run `mosctl noquiet`",
+}
+
+
+def switches(settings: AdminSettings, refusal: str | None) -> list[Finding]:
+    """The check `switches`. They are set on purpose, so none is a failure. `refusal`: why it takes no guests now."""
+    if settings.stopped:
+        limits = ["openMosix is stopped on this node, so it takes no part; run `mosctl start`"]
+    else:
+        limits = [f"{name} is set: {effect}" for name, effect in _SWITCHES.items() if getattr(settings, name)]
+        if refusal and not (settings.block or settings.drain):
+            limits.append(refusal)
+    return [Finding("switches", "skipped", text) for text in limits] or [Finding("switches", "ok", "it takes part")]
 
 
 def compatibility(own_release: str, own: Profile, release: str, theirs: Profile, obstacle: str) -> list[Finding]:

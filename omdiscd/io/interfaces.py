@@ -61,6 +61,11 @@ def _direct_default() -> str | None:
     return None
 
 
+def interface_names() -> tuple[str, ...]:
+    """The names of all interfaces of this machine, also of those that are down."""
+    return tuple(psutil.net_if_stats())
+
+
 def present_interfaces(names: tuple[str, ...], preferred: str = "") -> list[Interface]:
     """Return those of `names` that are up and have an IPv4 address, in that order.
 

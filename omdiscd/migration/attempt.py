@@ -9,11 +9,15 @@ from typing import Any
 import msgspec
 
 from migrated.probe.status import ProcessVanished, read_facts
+from omprotocol.doctor_process import DOCTOR_PROCESS
 from omprotocol.errors import MosixError
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """A move attempt. `by` is "balancer" or "request"; `cause` (an error code) and `error` are empty on success."""
+    """A move attempt. `cause` (an error code) and `error` are empty on success.
+
+    `by` is "balancer", "request", or "doctor" for the test move of `mosctl doctor`.
+    """
 
     pid: int
     origin: int
@@ -31,7 +35,8 @@ class Attempt(msgspec.Struct, frozen=True):
         attempt = cls(pid, origin, target, "balancer" if by_balancer else "request")
         with contextlib.suppress(ProcessVanished):  # the move will say so
             facts = read_facts(pid)
-            attempt = msgspec.structs.replace(attempt, uid=facts.uid, command=facts.comm)
+            by = "doctor" if facts.comm == DOCTOR_PROCESS and not by_balancer else attempt.by
+            attempt = msgspec.structs.replace(attempt, uid=facts.uid, command=facts.comm, by=by)
         return attempt
 
     def done(self, report: Mapping[str, Any]) -> Attempt:

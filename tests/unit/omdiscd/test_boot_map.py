@@ -23,6 +23,7 @@ def paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Paths:
     monkeypatch.setenv("OPENMOSIX_MAPS", f"{tmp_path}/mosix.map {tmp_path}/hpc.map")
     for module in (this_machine, settings):
         monkeypatch.setattr(module, "own_addresses", lambda: ADDRESSES)
+    monkeypatch.setattr(settings, "interface_names", lambda: ("eth0", "eth1", "eth2"))
     return Paths(tmp_path, tmp_path, tmp_path)
 
 
@@ -94,3 +95,11 @@ def test_the_map_chooses_the_interface(
     write(paths.etc_dir / "openmosix.config", original)
     loaded = load_settings(Options(), paths)
     assert (loaded.interfaces, len(loaded.warnings)) == ((interface,), warnings)
+
+
+def test_a_missing_interface_is_reported_where_it_is_named(paths: Paths) -> None:
+    cluster_key.make(paths.cluster_key)
+    original = write(paths.etc_dir / "openmosix.config", "AUTODISCIF=eth1,eht2")
+    mistake = "there is no interface 'eht2'; did you mean eth2?"
+    assert load_settings(Options(), paths).warnings == (f"{original}, line 1: {mistake}",)
+    assert load_settings(Options(("eht2",)), paths).warnings == (f"option -i: {mistake}",)

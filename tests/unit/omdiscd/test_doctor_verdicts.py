@@ -1,10 +1,15 @@
 """The verdicts that the doctor derives from its observations."""
 
+from pathlib import Path
+
 from migrated.core.compatibility import PROTOCOL, Profile
 from omdiscd.configuration.config import NetworkSection
+from omdiscd.core.admin import AdminSettings
 from omdiscd.doctor import verdicts
-from omdiscd.doctor.absent import check_strangers
+from omdiscd.doctor.absent import check_overheard, check_strangers
 from omdiscd.doctor.finding import Finding
+from omdiscd.doctor.machine import fuse_timeouts
+from omdiscd.doctor.overhearing import Overheard
 
 ALL_PATHS = ("discovery", "gossip", "unicast")
 SOUND = Profile(PROTOCOL, (4, 2, 1))
@@ -57,3 +62,33 @@ def test_a_cluster_of_one_is_reported() -> None:
     assert states(check_strangers([], True, NetworkSection())) == [("multicast", "failed")]
     assert states(check_strangers(["10.0.0.3"], True, NetworkSection())) == [("key", "failed")]
     assert check_strangers([], False, NetworkSection()) == []
+
+
+def test_where_a_node_is_overheard_tells_the_cause() -> None:
+    def cause(overheard: list[Overheard], received: list[int]) -> list[tuple[str, str]]:
+        return states(check_overheard(overheard, received, ["eth0"], [], NetworkSection(), range(4661, 5428)))
+
+    assert cause([], []) == []
+    assert cause([Overheard(1, "eth1")], []) == [("interface", "failed")]
+    assert cause([Overheard(1, "eth1"), Overheard(3, "eth0")], []) == [("firewall", "failed")]
+    assert cause([Overheard(1, "eth0"), Overheard(3, "eth0")], [3]) == [("member", "failed")]
+
+
+def test_each_switch_that_limits_a_node_is_named_once() -> None:
+    def named(refusal: str | None, **switches: bool) -> list[str]:
+        found = verdicts.switches(AdminSettings(**switches), refusal)
+        return [one.text.split()[0] for one in found if one.state == "skipped"]
+
+    assert named(None, nomfs=True) == []
+    assert named("It is stopped.", stopped=True, stay=True) == ["openMosix"]
+    assert named("It is drained.", drain=True, quiet=True) == ["drain", "quiet"]
+    assert named("Lent.") == ["Lent."]
+
+
+def test_a_fuse_timeout_is_a_problem(tmp_path: Path) -> None:
+    assert fuse_timeouts(tmp_path) == []
+    (tmp_path / "default_request_timeout").write_text("0\n")
+    (tmp_path / "max_request_timeout").write_text("30\n")
+    (problem,) = fuse_timeouts(tmp_path)
+    assert problem.startswith("fs.fuse.max_request_timeout is 30,")
+    assert "`sysctl fs.fuse.max_request_timeout=0`" in problem
