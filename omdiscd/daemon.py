@@ -144,7 +144,10 @@ class Daemon:
         ports = PortTests(
             self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs
         )
-        self.services.append(Doctor(self.node, self.membership, migration, ports, settings, reread))
+        admin = administration.service
+        self.services.append(
+            Doctor(self.node, self.membership, migration, ports, settings, reread, lambda: admin.settings)
+        )
         self._settings = settings
         self._reread = reread
         self._stop = asyncio.Event()

@@ -20,6 +20,7 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.service import Migration
+from omprotocol.doctor_process import DOCTOR_PROCESS
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.rhythm import next_beat
 from omprotocol.timeouts import scaled
@@ -30,6 +31,8 @@ SAMPLE_S = 1.0
 SAMPLES_PER_SAVE = 10
 ANSWER_S = scaled(3.0)
 ASKED_AT_ONCE = 64
+DOCTOR_CPU_S = 1.0
+"""A guest that uses more is not the doctor's test process, whatever its name."""
 
 
 class NodeCounts(msgspec.Struct):
@@ -77,6 +80,8 @@ class Accounting:
         else:
             del facts["cause"], facts["error"]
             log.info("move.done", extra=facts)
+        if attempt.by == "doctor":
+            return
         own = self._node.number
         # A user can request any node number, so only real nodes get a row.
         is_known = attempt.target == own or self._node.member(attempt.target) is not None
@@ -93,6 +98,7 @@ class Accounting:
             guest.migration_id: (CounterKey(guest.uid, guest.home, own), guest_cpu_s(guest.host_pid))
             for guest in self._migration.service.guests()
             if guest.home != own and guest.host_pid and not isinstance(guest, PlacedGuest)
+            if guest.command != DOCTOR_PROCESS or guest_cpu_s(guest.host_pid) > DOCTOR_CPU_S
         }
         placed = {}
         for jail in self._migration.service.standing_accounts():
