@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from omprotocol.errors import EXIT_OK, EXIT_USAGE, MosixError
+from omprotocol.log_lines import KeyValueFormatter
 from omprotocol.paths import Paths
 from openmosixview.collector.control import CollectorControl, default_directory
 from openmosixview.collector.reading import as_csv, as_json
@@ -66,7 +67,9 @@ def _collector(arguments: Sequence[str]) -> int:
     if options.start:
         return _background(control, paths)
     if options.foreground:
-        logging.basicConfig(level=logging.INFO, format="%(message)s")
+        handler = logging.StreamHandler()
+        handler.setFormatter(KeyValueFormatter())
+        logging.basicConfig(level=logging.INFO, handlers=[handler])
         return _collect(control, paths, lambda: print("collecting", file=sys.stderr))
     if options.stop:
         print(control.stop())
@@ -172,7 +175,7 @@ def _detach_from_terminal() -> None:
 def _log_to_syslog() -> None:
     if os.path.exists("/dev/log"):
         handler = logging.handlers.SysLogHandler("/dev/log")
-        handler.setFormatter(logging.Formatter(f"{PROGRAM}[{os.getpid()}]: %(message)s"))
+        handler.setFormatter(KeyValueFormatter(f"{PROGRAM}[{os.getpid()}]: %(message)s"))
         logging.getLogger().addHandler(handler)
 
 
