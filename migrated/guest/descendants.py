@@ -13,6 +13,7 @@ import msgspec
 
 from migrated.core.errors import ProcessGone
 from migrated.jail.interface import TreeJail
+from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import read_status
 from migrated.probe.status import state_of
 from migrated.wire.messages import REMOTE_CHILDREN, ChildForked, DescendantGone, DescendantStopped, Message, Signal
@@ -20,6 +21,8 @@ from migrated.wire.messages import REMOTE_CHILDREN, ChildForked, DescendantGone,
 _POLL_S = 0.1
 _NEW_CHILD_POLL_S = 0.001
 """The minimum time between two checks for new children, however many messages the tree causes."""
+_NEW_CHILDREN_MAX = 64
+"""Bounds the cost of a usage report."""
 
 
 class GuestDescendants:
@@ -79,6 +82,14 @@ class GuestDescendants:
                 if int(status["NSpgid"].split()[-1]) == self._jail.spec.pgid:
                     meant.append(msgspec.structs.replace(message, pid=int(status["NSpid"].split()[-1])))
         return meant
+
+    def with_new_children(self) -> dict[int, int]:
+        """Like `host_pids`, with up to _NEW_CHILDREN_MAX of the descendants that were forked here."""
+        found = dict(self.host_pids)
+        for host_pid in sorted(self._new_children())[:_NEW_CHILDREN_MAX]:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+                found[innermost_id(host_pid)] = host_pid
+        return found
 
     def _new_children(self) -> set[int]:
         return set(self._jail.pids() if self._jail is not None else ()) - {self._body, *self.host_pids.values()}

@@ -105,7 +105,7 @@ class GuestSupervisor:
             _log.error("guest.files_lost", extra={"pid": self._spec.pid, "home": self._spec.home})
             return False
         if self._link.is_connected:
-            self._link.post(usage_of(self._guest.body, self._guest.descendants.host_pids))
+            self._link.post(usage_of(self._guest.body, self._guest.descendants.with_new_children()))
         return True
 
     async def _leave(self) -> None:

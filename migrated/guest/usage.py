@@ -16,7 +16,7 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
     """CPU time and resident memory of the process `pid` on this machine; zero if it is gone.
 
-    `members`: for each descendant, its PID at home -> its PID on this machine.
+    `members`: for each descendant, its PID in the jail -> its PID on this machine.
     """
     cpu_s, rss_bytes = _use(pid)
     uses = {inner: _use(outer) for inner, outer in members.items()}

@@ -67,6 +67,8 @@ class Usage:
     kept_for_s: float | None = None
     """For how much longer it can wait before its host kills it; None if that is not known."""
     outlook: LossOutlook = field(default_factory=LossOutlook)
+    has_children: bool = False
+    """True for the root of a tree, also if the others were forked on the host."""
 
 
 class MigrationControl(Protocol):

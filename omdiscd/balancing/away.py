@@ -82,5 +82,5 @@ class AwayWatch:
                 usage.cpu_s,
                 usage.run_delay_s,
                 serving_s=serving_s or 0.0,
-                has_children=bool(entry.members),
+                has_children=bool(entry.members) or usage.has_children,
             )

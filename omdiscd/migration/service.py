@@ -200,7 +200,8 @@ class Migration:
             used = *status.member_uses[pid], 0.0
         else:
             return None
-        return Usage(*used, status.waiting, status.kept_for_s, status.outlook)
+        has_children = root == pid and bool(status.member_uses)
+        return Usage(*used, status.waiting, status.kept_for_s, status.outlook, has_children)
 
     async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.

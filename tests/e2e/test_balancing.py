@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -12,12 +13,14 @@ import pytest
 from balancer.facts import MoveTo
 from balancer.ring import load_dump
 from balancer.simulate.main import main as omsim
+from migrated.wire.request_socket import send_request
+from migrated.wire.requests import ShimStatus, StatusRequest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from omprotocol.control import request
 from omprotocol.paths import Paths
-from tests.e2e.conftest import PYTHON
+from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.clusters import own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
@@ -26,6 +29,18 @@ JOBS = 4
 QUOTA_PERCENT = 60
 SPREAD_S = 90.0
 SPIN = "while True: pass"
+LATE_POOL = """
+import multiprocessing
+def spin():
+    while True:
+        pass
+input("ready\\n")
+workers = [multiprocessing.Process(target=spin, daemon=True) for _ in range(2)]
+for worker in workers:
+    worker.start()
+print(*(worker.pid for worker in workers), flush=True)
+input()
+"""
 
 
 @pytest.fixture
@@ -34,10 +49,10 @@ def small(run_label: str) -> Iterator[Cluster]:
         yield made
 
 
-def _nodes_of(home: Node, jobs: list[NodeProcess]) -> list[int]:
+def _nodes_of(home: Node, pids: Iterable[int]) -> list[int]:
     """Where they run now, 0 for home."""
     paths = Paths(run_dir=home.path_of("/run/openmosix"))
-    return [int(request("where", {"pid": job.pid}, timeout_s=30, paths=paths)["node"]) for job in jobs]
+    return [int(request("where", {"pid": pid}, timeout_s=30, paths=paths)["node"]) for pid in pids]
 
 
 def _explain(home: Node, job: NodeProcess) -> list[str]:
@@ -57,20 +72,21 @@ def test_jobs_spread_by_themselves_unless_they_are_to_stay(small: Cluster, tmp_p
     home.run(["mosctl", "stay"])
     with ExitStack() as ends:
 
-        def start(*argv: str) -> NodeProcess:
+        def job_of(*argv: str) -> NodeProcess:
             process = home.popen(list(argv), user="om")
             ends.callback(process.close)
             ends.callback(process.kill)
             return process
 
-        locked = start("mosrun", "-L", PYTHON, "-c", SPIN)
-        jobs = [start(PYTHON, "-c", SPIN) for _ in range(JOBS)]
+        locked = job_of("mosrun", "-L", PYTHON, "-c", SPIN)
+        jobs = [job_of(PYTHON, "-c", SPIN) for _ in range(JOBS)]
+        pids = [job.pid for job in jobs]
         home.wait_for(lambda: "(stay)" in _explain(home, jobs[0])[0], "a decision to stay", SPREAD_S)
-        assert _nodes_of(home, [locked, *jobs]) == [0] * (JOBS + 1)
+        assert _nodes_of(home, [locked.pid, *pids]) == [0] * (JOBS + 1)
 
         home.run(["mosctl", "nostay"])
-        home.wait_for(lambda: 2 in _nodes_of(home, jobs), "a job that has left by itself", SPREAD_S)
-        assert _nodes_of(home, [locked]) == [0]
+        home.wait_for(lambda: 2 in _nodes_of(home, pids), "a job that has left by itself", SPREAD_S)
+        assert _nodes_of(home, [locked.pid]) == [0]
         home.wait_for(lambda: _says_locked(home, locked), "the lock as the reason", SPREAD_S)
         assert all(len(_explain(home, job)) > 1 for job in jobs)
         dump = tmp_path / "decisions.json"
@@ -78,3 +94,25 @@ def test_jobs_spread_by_themselves_unless_they_are_to_stay(small: Cluster, tmp_p
         assert any(isinstance(decision.choice, MoveTo) for decision in load_dump(dump.read_bytes()))
         assert omsim(["replay", str(dump)]) == 0
         assert all(job.poll() is None for job in [locked, *jobs])
+
+
+def test_workers_that_were_started_away_spread(small: Cluster) -> None:
+    home, host = small.nodes.values()
+    host.run(["mosctl", "stay"])
+    with closing(start(home, PYTHON, "-c", LATE_POOL, user="om")) as pool:
+        migrate(home, pool, 2)
+        workers = set(map(int, ask(pool, "go").split()))
+        home.wait_for(lambda: _reported_descendants(home, pool) == workers, "the workers in a usage report")
+
+        host.run(["mosctl", "nostay"])
+        home.wait_for(lambda: _nodes_of(home, [pool.pid]) == [0], "the return in place", SPREAD_S)
+        home.wait_for(lambda: sorted(_nodes_of(home, workers)) == [0, 2], "one worker on each node", SPREAD_S)
+        assert (ask(pool, "end"), pool.wait()) == ("", 0)
+
+
+def _reported_descendants(home: Node, root: NodeProcess) -> set[int]:
+    work_dir = home.path_of(f"/run/openmosix/away/{root.pid}")
+    answer = asyncio.run(send_request(work_dir, StatusRequest(), ShimStatus))
+    assert answer is not None
+    assert answer.result is not None
+    return set(answer.result.member_uses)

@@ -258,6 +258,14 @@ def test_a_process_that_was_stopped_for_a_while_is_left_away() -> None:
         assert not any(isinstance(command, BringHome) for command in commands)
 
 
+def test_a_process_that_waits_for_its_workers_is_left_away() -> None:
+    made, move = with_one_away()
+    for age_s in (3.0, 6.0, 9.0, 12.0):
+        sample = AwaySample(move.pid, 2, 0.1 * age_s, serving_s=0.1, has_children=True)
+        commands = tick(made, (*jobs(1, 10 + age_s, first=30), SHIM), 10 + age_s, sample)
+        assert not any(isinstance(command, BringHome) for command in commands)
+
+
 def test_a_process_that_waits_while_home_serves_nothing_is_left_away() -> None:
     made, move = with_one_away()
     assert not away_for(made, move.pid, 0.1, 0.0, 0.0)

@@ -270,6 +270,18 @@ def test_processes_away_are_asked_a_bounded_number_at_a_time() -> None:
     assert (sample.node, sample.cpu_s, sample.run_delay_s) == (2, 1.0, 0.1)
 
 
+def test_children_that_were_forked_away_count_as_children() -> None:
+    class WithWorkers(Migration):
+        async def usage(self, pid: int) -> Usage:
+            return Usage(cpu_s=1.0, rss_bytes=1, has_children=pid == 1)
+
+    migration = WithWorkers()
+    migration.away_list = [ProcessAway(1, 2), ProcessAway(3, 2)]
+    watch = AwayWatch(migration)
+    asyncio.run(watch.ask())
+    assert [sample.has_children for sample in watch.samples()] == [True, False]
+
+
 def test_a_silent_or_moved_process_is_listed_with_unknown_usage() -> None:
     migration = Migration()
     migration.away_list = [ProcessAway(1, 2), ProcessAway(3, 2), ProcessAway(5, 2)]
