@@ -17,6 +17,7 @@ from migrated.core.syscall_table import RECALL, TABLE, entry_for
 
 NOTIFY: Final = 0x7FC0_0000
 ALLOW: Final = 0x7FFF_0000
+_ERRNO: Final = 0x0005_0000
 X86_64: Final = 0xC000_003E
 _LOAD, _AND, _JUMP, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x05, 0x15, 0x35, 0x06
 _NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
@@ -70,6 +71,12 @@ def _rules(options: frozenset[str], allows_i386: bool, entries: Entries, own_ids
 
 def _pack(code: Iterable[_Instruction]) -> bytes:
     return b"".join(_FORMAT.pack(one.code, one.if_true, one.if_false, one.value) for one in code)
+
+
+def failing(number: int, error: int) -> bytes:
+    """The instructions to put before a filter, so that the call `number` fails with the errno `error`."""
+    fails = _Instruction(_RETURN, _ERRNO | error)
+    return _pack((_Instruction(_LOAD, _NUMBER_AT), _Instruction(_IF_EQUAL, number, 0, 1), fails))
 
 
 def uses_notifications(program: bytes) -> bool:

@@ -112,6 +112,7 @@ class Call(IntEnum):
     FCNTL = 72
     FLOCK = 73
     CHDIR = 80
+    FCHDIR = 81
     UMASK = 95
     GETRUSAGE = 98
     TIMES = 100
