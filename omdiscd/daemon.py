@@ -19,6 +19,7 @@ from typing import Any
 from migrated.core.compatibility import Profile, encode_profile
 from migrated.daemon.own_profile import read_own_profile
 from omdiscd import __version__
+from omdiscd.accounting.activity import ActivityRecorder
 from omdiscd.accounting.service import Accounting
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.cluster.membership import Membership
@@ -120,7 +121,8 @@ class Daemon:
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
             UsersElsewhere(self.node),
-            directory := NodeDirectory(self.node, migration, migration.obstacle_to),
+            recorder := ActivityRecorder(administration.service, migration),
+            directory := NodeDirectory(self.node, migration, migration.obstacle_to, recorder),
             Inviting(self.node, settings, migration.guest_ports),
             joining := Joining(self.node, settings, Restart(reread, self._restart)),
         ]
@@ -138,8 +140,10 @@ class Daemon:
         balancing.count_moves_by(lambda: moves.count)
         balancing.announce_by(self.membership.gossip_to)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
-        self.services += [balancing, moves, files, Accounting(self.node, migration)]
-        self.services.append(PlacementService(self.node, administration, migration, balancing, form))
+        self.services += [balancing, moves, files, accounting := Accounting(self.node, migration)]
+        accounting.on_loss(recorder.note_loss)
+        self.services.append(placement := PlacementService(self.node, administration, migration, balancing, form))
+        placement.on_start(recorder.note_start)
         serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled
         ports = PortTests(
             self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs

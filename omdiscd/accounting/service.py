@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
 from migrated.jail.placed_processes import PlacedGuest
-from migrated.wire.loss_records import take_losses
+from migrated.wire.loss_records import LossRecord, take_losses
 from omdiscd.accounting import store
 from omdiscd.accounting.counters import CounterKey, CounterRow, Counters
 from omdiscd.balancing.guest_groups import guest_cpu_s
@@ -50,7 +51,12 @@ class Accounting:
         self._migration = migration
         self._counters = Counters(store.load(node.paths.state_dir))
         self._saved_changes = 0
+        self._loss_listeners: list[Callable[[LossRecord], None]] = []
         migration.on_attempt(self._note)
+
+    def on_loss(self, listener: Callable[[LossRecord], None]) -> None:
+        """Call `listener` for each job of this node whose host was lost."""
+        self._loss_listeners.append(listener)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Register the verb `report` and its peer verb."""
@@ -91,6 +97,8 @@ class Accounting:
         for loss in take_losses(self._node.paths.run_dir):
             key = CounterKey(loss.uid, self._node.number, loss.node)
             self._counters.count_loss(key, is_recovered=loss.is_recovered)
+            for listener in self._loss_listeners:
+                listener(loss)
 
     def _sample_guests(self) -> None:
         own = self._node.number

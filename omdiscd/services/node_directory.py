@@ -1,4 +1,4 @@
-"""Finds nodes by address or host name, and reports their guest counts and problems.
+"""Finds nodes by address or host name, and reports their guest counts, problems and recent activity.
 
 Implements `node.find`, `node.details` and `node.problems`. Host names are those that the nodes announce, so the daemon
 never waits for DNS.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 
@@ -17,13 +17,17 @@ from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.nodes import ANSWER_S, ASKED_AT_ONCE
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
+from omdiscd.core.recent_events import newest_events
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
+from omprotocol.node_activity import NodeActivity, NodeEvent
 from omprotocol.node_names import announced_name
 
 DETAILS_VERB = "node.details"
 CACHE_S = 3.0
 """How long another node's details are cached, so that open views put little load on it."""
+ASKED_PER_S = 20
+"""In a large cluster details are cached for longer, so that this node asks no more often than this."""
 _Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -32,16 +36,40 @@ class Details(msgspec.Struct, frozen=True):
 
     guests: _Count | None = None
     away: _Count | None = None
+    activity: NodeActivity | None = None
+    events: list[NodeEvent] = []
+
+
+class ActivitySource(Protocol):
+    """What this node has been doing."""
+
+    async def activity(self) -> NodeActivity:
+        """Its present state and recent load."""
+
+    def events(self) -> list[NodeEvent]:
+        """Its latest moves, failed moves, starts and losses."""
+
+
+class _Answer(NamedTuple):
+    at: float
+    details: Details
 
 
 class NodeDirectory:
     """The directory service (see `omdiscd.cluster.service.Service`). `obstacle_to` is `Migration.obstacle_to`."""
 
-    def __init__(self, node: ThisNode, migration: MigrationControl, obstacle_to: Callable[[int], str]) -> None:
+    def __init__(
+        self,
+        node: ThisNode,
+        migration: MigrationControl,
+        obstacle_to: Callable[[int], str],
+        source: ActivitySource | None = None,
+    ) -> None:
+        self._source = source
         self._obstacle_to = obstacle_to
         self._node = node
         self._migration = migration
-        self._cache: dict[int, tuple[float, Details]] = {}
+        self._cache: dict[int, _Answer] = {}
         self._refreshing = asyncio.Lock()
         self._slots = asyncio.Semaphore(ASKED_AT_ONCE)
 
@@ -76,9 +104,12 @@ class NodeDirectory:
             raise MosixError("ambiguous-node", message, EXIT_USAGE)
         return numbers[0]
 
-    def _own(self) -> Details:
+    async def _own(self) -> Details:
         guests = [guest for guest in self._migration.guests() if guest.home != self._node.number]
-        return Details(guests=len(guests), away=len(self._migration.away()))
+        counts = len(guests), len(self._migration.away())
+        if self._source is None:
+            return Details(*counts)
+        return Details(*counts, await self._source.activity(), self._source.events())
 
     def _problems_of(self, node: int) -> list[str]:
         """Why that node can take no guests at all, or none of this node; empty when it can."""
@@ -98,32 +129,47 @@ class NodeDirectory:
         return {"node": self.find(str(args.get("name")))}
 
     async def _asked(self, _peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
-        return msgspec.structs.asdict(self._own())
+        plain: dict[str, Any] = msgspec.to_builtins(await self._own())
+        return plain
 
     async def _details(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
-        """{"nodes": [{"node", "name", "problems", and the fields of Details}]}, by number, this node included."""
+        """A row for each node, this one included, by number; and the newest events of all nodes."""
         members = [member for member in self._node.members() if member.state != "joining"]
+        cache_s = max(CACHE_S, len(members) / ASKED_PER_S)
         async with self._refreshing:
-            details = await asyncio.gather(*map(self._of, members))
-        rows = [(member.node, member.name, one) for member, one in zip(members, details, strict=True)]
+            answers = await asyncio.gather(*(self._of(member, cache_s) for member in members))
+        rows = [(member.node, member.name, one) for member, one in zip(members, answers, strict=True)]
         if self._node.own_node:
-            rows.append((self._node.number, self._node.name, self._own()))
+            own = await self._own()
+            rows.append((self._node.number, self._node.name, _Answer(time.monotonic(), own)))
         rows.sort(key=lambda row: row[0])
+        now = time.monotonic()
+        events = newest_events((one.details.events, now - one.at) for _node, _name, one in rows)
         return {
-            "nodes": [
-                {"node": node, "name": name, "problems": self._problems_of(node), **msgspec.structs.asdict(one)}
-                for node, name, one in rows
-            ]
+            "nodes": [self._row(node, name, one.details) for node, name, one in rows],
+            "events": msgspec.to_builtins(events),
         }
 
-    async def _of(self, member: MemberView) -> Details:
-        until, details = self._cache.get(member.node, (0.0, Details()))
-        if member.is_up and time.monotonic() >= until:
+    def _row(self, node: int, name: str, details: Details) -> dict[str, Any]:
+        return {
+            "node": node,
+            "name": name,
+            "problems": self._problems_of(node),
+            "guests": details.guests,
+            "away": details.away,
+            "activity": msgspec.to_builtins(details.activity),
+        }
+
+    async def _of(self, member: MemberView, cache_s: float) -> _Answer:
+        if not member.is_up:
+            return _Answer(time.monotonic(), Details())
+        known = self._cache.get(member.node)
+        if known is None or time.monotonic() >= known.at + cache_s:
             try:
                 async with self._slots:
                     answer = await self._node.call_peer(member.node, DETAILS_VERB, {}, ANSWER_S)
                 details = msgspec.convert(answer, Details)
             except (MosixError, msgspec.ValidationError):  # it is silent, or its release does not know the verb
                 details = Details()
-            self._cache[member.node] = time.monotonic() + CACHE_S, details
-        return details
+            known = self._cache[member.node] = _Answer(time.monotonic(), details)
+        return known

@@ -5,6 +5,7 @@ from typing import Annotated, Any, Literal, TypedDict
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.verb_form import VerbArgument, VerbForm
 from omdiscd.services.users_elsewhere import READING, STEERING
+from omprotocol.node_activity import NodeActivity, NodeEvent
 
 
 class MapRow(TypedDict):
@@ -61,10 +62,12 @@ class DetailsRow(TypedDict):
     problems: Annotated[list[str], "why it can take no guests, or none of this node"]
     guests: Annotated[int | None, "the process trees that it hosts; null if unknown"]
     away: Annotated[int | None, "its process trees that are away; null if unknown"]
+    activity: Annotated[NodeActivity | None, "null if it does not answer, or is of an earlier release"]
 
 
 class DetailsResult(TypedDict):
     nodes: list[DetailsRow]
+    events: Annotated[list[NodeEvent], "of all nodes, newest first; at most 30 of each kind"]
 
 
 class ProblemsResult(TypedDict):
@@ -89,7 +92,11 @@ FORMS = {
         FindResult,
         {"name": VerbArgument(str, "its address or the host name that it announces", True)},
     ),
-    "node.details": VerbForm("The name, problems and migrated processes of each node.", DetailsResult),
+    "node.details": VerbForm(
+        "The name, problems, migrated processes and recent activity of each node. "
+        "Those of other nodes are a few seconds old.",
+        DetailsResult,
+    ),
     "node.problems": VerbForm("Why nodes cannot take this node's processes. Asks no other node.", ProblemsResult),
     "node.ask": VerbForm(
         "Calls a verb on another node as the same user, and returns its result. That node checks the permission. "

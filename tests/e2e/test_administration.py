@@ -108,7 +108,10 @@ def test_nodes_are_known_by_name_and_a_refusal_is_explained(home: Node) -> None:
         home.wait_for(lambda: where(home, process.pid) == "3", "the job on node 3")
         said(home, "migrate", str(process.pid), "10.77.0.2")
         ask_details = "from omprotocol.control import request; import json; print(json.dumps(request('node.details')))"
-        rows = json.loads(said(home, sys.executable, "-c", ask_details))["nodes"]
+        details = json.loads(said(home, sys.executable, "-c", ask_details))
+        rows, newest = details["nodes"], details["events"][0]
+        assert (newest["kind"], newest["pid"], newest["origin"], newest["target"]) == ("moved", process.pid, 3, 2)
+        assert [(row["activity"]["drained"], row["activity"]["waiting"]) for row in rows] == [(False, [])] * 3
         assert [(row["name"], row["away"]) for row in rows] == [("node1", 1), ("node2", 0), ("node3", 0)]
         assert rows[1]["guests"] >= 1
     held = ["sh", "-c", "exec mosrun -node2 sleep 600 7</dev/fuse 2>&1"]
