@@ -38,7 +38,7 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, serve
 from migrated.wire.link import Link, has_expected_hello, peers_count
 from migrated.wire.messages import Hello
-from migrated.wire.screened_listener import BACKLOG, RECHECK_S, ScreenedListener, screened
+from migrated.wire.screened_listener import ADMIT_S, BACKLOG, RECHECK_S, ScreenedListener, screened
 from migrated.wire.tls_streams import answer, notice_outages, pauses, tune
 from omprotocol.errors import MosixError, PeerUnreachable
 from omprotocol.peer import call
@@ -122,7 +122,9 @@ async def accepting_home(
 async def admit_strays(pages: ScreenedListener, may_admit: Callable[[], bool] = lambda: True) -> None:
     """Keep the queue of the pages port empty between transfers, so that home can always connect to it."""
     while True:
-        await until_readable(pages.fileno())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(ADMIT_S):
+                await until_readable(pages.fileno())
         if may_admit():
             pages.admit()
         await asyncio.sleep(RECHECK_S)
@@ -142,7 +144,7 @@ def _accept_reconnection(spec: GuestSpec, hello: Hello, listener: socket.socket,
     end_s = time.monotonic() + spec.silence_s
     waits = pauses(_PROXY_PAUSE_S)
     ask_at_s = time.monotonic() + next(waits)
-    with screened(listener) as port:
+    with screened(listener) as port, port.alone():
         while not readable([stop_fd], 0) and time.monotonic() <= end_s:
             with contextlib.suppress(PeerUnreachable):  # not yet
                 return notice_outages(answer(port, spec.identity, spec.home, hello, 0.0))
@@ -166,7 +168,7 @@ async def _is_given_up(spec: GuestSpec) -> bool:
     return said.get("wanted") is False
 
 
-def _run_fuse_proxy(spec: GuestSpec, listener: socket.socket, fuse_fd: int, mounted: int, order: Order) -> int:
+def _run_fuse_proxy(spec: GuestSpec, listener: ScreenedListener, fuse_fd: int, mounted: int, order: Order) -> int:
     hello = hello_of(spec)
     connection = answer(listener, spec.identity, spec.home, hello, CONNECT_TIMEOUT_S)
     stream: Stream = connection
@@ -177,6 +179,7 @@ def _run_fuse_proxy(spec: GuestSpec, listener: socket.socket, fuse_fd: int, moun
     if not os.read(mounted, 1):
         return 0
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
+    listener.admit_in_background()
     copies = HostCopies(DigestTable(Path(spec.run_dir)))
     end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies)
     is_usual = end.reason not in (
