@@ -44,6 +44,7 @@ class HeldProcess:
 
     def __init__(self, caught: Caught, report: Callable[[FromPlacer], None]) -> None:
         self.pid, self.node, self.is_ordered = caught.pid, caught.node, caught.is_ordered
+        self.may_fork = caught.may_fork
         self.pidfd = os.pidfd_open(caught.pid)
         self.had_children = False
         """Set by the placer if the body has been seen with a child."""

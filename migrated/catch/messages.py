@@ -29,7 +29,7 @@ class Caught(msgspec.Struct, tag="Caught"):
     `deadline_ns`: on CLOCK_MONOTONIC; after it the catcher may release the process unless the placer has committed.  It
     also tells this wait from any other of that PID.  `is_ordered`: its user has asked for that node.
     `has_same_processor`: a compiler would detect the same processor there.  `extra_ns`: for how long after the
-    deadline the catcher waits for a placer that is not silent.
+    deadline the catcher waits for a placer that is not silent.  `may_fork`: it may have children on its host.
     """
 
     pid: int
@@ -38,6 +38,7 @@ class Caught(msgspec.Struct, tag="Caught"):
     is_ordered: bool = False
     has_same_processor: bool = False
     extra_ns: int = 0
+    may_fork: bool = True
 
 
 class OpenHosts(msgspec.Struct, tag="OpenHosts"):

@@ -27,6 +27,10 @@ class Cause(enum.StrEnum):
     DESCRIPTOR = "descriptor"
     RELAYED_DESCRIPTOR = "relayed-descriptor"
     NEW_TERMINAL = "new-terminal"
+    PRECAUTION = "precaution"
+    """Of a placed job only: the call works on the host, but might prevent a later return."""
+    MOUNTS = "mounts"
+    """Of a placed job only."""
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -67,6 +71,8 @@ RULES: Final = {
     Cause.DESCRIPTOR: RecallRule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
     Cause.RELAYED_DESCRIPTOR: RecallRule("it was about to pass on a relayed descriptor", 0, False, needs_place=True),
     Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal", errno.ENOSPC, True),
+    Cause.PRECAUTION: RecallRule("it was about to {name}", 0, True, is_optional=True),
+    Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", 0, True),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""

@@ -75,7 +75,7 @@ class JobAtHome:
         children = child_pids.take(program.pid)
         cleanup.callback(lambda: child_pids.give_back(children, came_home=self._phase is not None))
         cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
-        order = StartJob(number, program, (children.start, children.stop), b"")
+        order = StartJob(number, program, (children.start, children.stop), b"", may_fork=self._held.may_fork)
         home = JobState(self._site, JobStart(order, self._host.files, self._need_deputy), pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address

@@ -43,7 +43,7 @@ class StartJob(Message, tag="StartJob"):
     `children`: the first PID for its descendants, and the end of that range.  `prepare`: an enclosed Prepare with the
     job's relays and sections.  `relayed`: the relay behind each descriptor that is no terminal.  `inherited`: the
     number in the file server of each regular file that is not opened by its name; the offset is in `program`.  Both
-    list only the lowest of duplicate descriptors.
+    list only the lowest of duplicate descriptors.  Unless it `may_fork`, the job is recalled before it does.
     """
 
     job: int
@@ -54,6 +54,7 @@ class StartJob(Message, tag="StartJob"):
     inherited: dict[int, int] = msgspec.field(default_factory=dict)
     parents_names: dict[str, bytes] = msgspec.field(default_factory=dict)
     tty_index: int | None = None
+    may_fork: bool = True
 
 
 class WantRunning(Message, tag="WantRunning"):

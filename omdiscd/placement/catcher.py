@@ -279,5 +279,6 @@ class Catcher:
         else:
             is_alike = self._loads is not None and attempt.node in self._loads.alike
             extra_ns = int(DELAY_S * (self._slowness - 1) * 1e9)
-            caught = Caught(attempt.pid, attempt.node, deadline_ns, attempt.is_ordered, is_alike, extra_ns)
+            may_fork = self._wanted.may_all_fork or attempt.program.is_compiler
+            caught = Caught(attempt.pid, attempt.node, deadline_ns, attempt.is_ordered, is_alike, extra_ns, may_fork)
             self._starts.pass_on(attempt, caught)

@@ -14,12 +14,13 @@ from omdiscd.balancing.automatic import NO_LISTS, Selection
 
 
 class CatchPrograms(msgspec.Struct, tag=True):
-    """What to place.  `resting`: by user, the programs that are excepted."""
+    """What to place.  `resting`: by user, the programs that are excepted.  `may_all_fork`: not only compilers."""
 
     files: list[ProgramFile] = []
     programs: frozenset[Executable] = frozenset()
     resting: frozenset[tuple[int, Executable]] = frozenset()
     lists: Selection = NO_LISTS
+    may_all_fork: bool = False
 
 
 class CatchLoads(msgspec.Struct, tag=True):

@@ -189,7 +189,7 @@ class PlacementService:
             self._has_hosts.set()
         lifetimes, settings = self._lifetimes, self._core.settings
         wanted = CatchPrograms(
-            self._files, frozenset(lifetimes.programs), frozenset(lifetimes.resting(now)), self._lists
+            self._files, frozenset(lifetimes.programs), frozenset(lifetimes.resting(now)), self._lists, self._allows_all
         )
         for message in (wanted, self._rules(hosts)):
             if self._told.get(type(message)) != message and self._catcher.send(message):

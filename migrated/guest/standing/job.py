@@ -26,7 +26,7 @@ from migrated.jail.events import JailEvents
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
-from migrated.jail.standing.syscalls import placed_entry_for
+from migrated.jail.standing.syscalls import entries_of
 from migrated.mfs.protocol.inherited_paths import inherited_path
 from migrated.registry.placed import PlacedKinds
 from migrated.resources.interface.guest_side import Arrival
@@ -58,7 +58,8 @@ class StandingJob:
         self._site = site
         self._order = order
         spec = msgspec.structs.replace(site.spec, pid=order.program.pid)
-        self.guest = GuestState(spec, link, site.records.directory, GuestRoot(None, None), placed_entry_for)
+        entries = entries_of(may_fork=order.may_fork)
+        self.guest = GuestState(spec, link, site.records.directory, GuestRoot(None, None), entries)
         self._calls = GuestCalls(self.guest)
         self._departures = GuestDepartures(self.guest, self._calls, site.pages)
         self._supervisor: GuestSupervisor | None = None
@@ -140,6 +141,7 @@ class StandingJob:
                 needs.job_terminal,
                 order.parents_names,
                 stats=needs.intercepts_stats,
+                may_fork=order.may_fork,
             )
         finally:
             if needs.job_terminal is not None:

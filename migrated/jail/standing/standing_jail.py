@@ -115,12 +115,13 @@ class StandingJail:
         parents_names: Mapping[str, bytes] | None = None,
         *,
         stats: bool = True,
+        may_fork: bool = True,
     ) -> PlacedJob:
         """Have a job prepared, up to its event "ready".  Does not block.  Raises MosixError; the job then never runs.
 
         `given`: by the job's descriptor number, the caller's descriptors that it gets.  They remain the caller's.  The
         job's other files, devices and terminals are opened in the jail.  `children`: PIDs that are free at home.
-        `parents_names`: see parent_cmdline.py.  `stats`: intercept the calls that file identity needs.
+        `parents_names`: see parent_cmdline.py.  `stats`, `may_fork`: see `placed_filter`.
         """
         cgroups = self._built()
         try:
@@ -136,7 +137,7 @@ class StandingJail:
                 setting = JobSetting(
                     number=next(self._numbers),
                     children=children,
-                    seccomp_filter=placed_filter(start.pid, children, stats=stats),
+                    seccomp_filter=placed_filter(start.pid, children, stats=stats, may_fork=may_fork),
                     go_fd=go_fd,
                     cgroup_fd=cgroup_fd,
                     tasks_fds=tasks_fds,

@@ -1,7 +1,7 @@
 """What a placed job may do: the rules of `syscall_table`, and more calls that are intercepted.  Does no I/O.
 
 A placed job has no network, and cannot become a local guest.  It is recalled before it gets into a state that a restore
-in place could not recreate.
+in place could not recreate.  That is a precaution: if the recall fails, the call runs on the host.
 
 exit_group(2) is not intercepted, although it can leave orphans.  An intercepted call can fail with EINTR, and glibc's
 _exit then crashes.
@@ -10,6 +10,7 @@ _exit then crashes.
 from __future__ import annotations
 
 import dataclasses
+import errno
 import os
 from collections.abc import Mapping
 from typing import Final
@@ -22,13 +23,25 @@ from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, RECALL, STA
 _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER, _TIOCSCTTY = 0x21, 1, 36, 0x540E
 _F_SETLK, _F_SETLKW = 6, 7
-_CLONE_FS_OR_FILES, _CLONE_PIDFD = 0x600, 0x1000
+_CLONE_FS_OR_FILES, _CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x600, 0x1000, 0x10000, 435
 _SOCK_DGRAM, _SOCK_RAW, _SOCK_TYPE = 2, 3, 0xF
 _O_NEW: Final = os.O_CREAT | os.O_EXCL
 
 
 def _recall(action: str) -> Recall:
     return Recall(Cause.SYSTEM_CALL, action)
+
+
+def _precaution(action: str) -> Recall:
+    return Recall(Cause.PRECAUTION, action)
+
+
+def _narrowed(rule: Rule, stricter: Rule) -> Rule:
+    """`rule`, with `stricter` wherever it allows the call.  So a precaution never replaces another recall."""
+    if isinstance(rule, ByArgument):
+        cases = {values: _narrowed(case, stricter) for values, case in rule.cases.items()}
+        return dataclasses.replace(rule, cases=cases, otherwise=_narrowed(rule.otherwise, stricter))
+    return stricter if rule in (ANYWHERE, AT_HOME) else rule
 
 
 def _except(name: str, cases: Mapping[tuple[int, ...], Rule]) -> Rule:
@@ -39,8 +52,8 @@ def _except(name: str, cases: Mapping[tuple[int, ...], Rule]) -> Rule:
 
 
 def _unless_flagged(name: str, flags: int, recall: Recall) -> Rule:
-    """The rule of a call, unless its first argument has one of `flags`."""
-    return ByArgument(0, {(0,): _RULES[name]}, recall, mask=flags)
+    """The rule of a call, but `recall` if its first argument has one of `flags`."""
+    return _narrowed(_RULES[name], ByArgument(0, {(0,): ANYWHERE}, recall, mask=flags))
 
 
 def _open(flags: int) -> Rule:
@@ -54,38 +67,46 @@ def _open(flags: int) -> Rule:
 
 
 _LOCK: Final = _recall("lock a file")
-"""The file server knows a lock's holder by its PID in the standing jail, so it could not hand the lock over."""
 _SYSTEM_V: Final = _recall("create or look up a System V object")
-_SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _recall("create shared memory"))
+_SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _precaution("create shared memory"))
 _SERVER: Final = _recall("give a socket a name")
 _SOCKET: Final = ByArgument(0, {(_AF_UNIX,): ANYWHERE}, _recall("use the network"))
-_PAIR: Final = ByArgument(1, {(_SOCK_DGRAM, _SOCK_RAW): _recall("create datagram sockets")}, _SOCKET, mask=_SOCK_TYPE)
-_PIDFD: Final = _recall("open a pidfd")
+_DATAGRAMS: Final = _precaution("create datagram sockets")
+_PAIR: Final = ByArgument(1, {(_SOCK_DGRAM, _SOCK_RAW): _DATAGRAMS}, ANYWHERE, mask=_SOCK_TYPE)
+_PIDFD: Final = "open a pidfd"
 _CHANGED: Final[dict[str, Rule]] = {
     "open": _open(1),
     "openat": _open(2),
-    "creat": RECALL,  # these two are rare, and can open a FIFO too
+    "creat": _precaution("call creat"),  # these two are rare, and can open a FIFO too
     "openat2": RECALL,
-    "mmap": ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, _RULES["mmap"], mask=_MAP_SHARED_ANONYMOUS),
-    "memfd_create": _recall("create a memfd"),
+    "mmap": _narrowed(
+        _RULES["mmap"], ByArgument(3, {(_MAP_SHARED_ANONYMOUS,): _SHARED_MEMORY}, ANYWHERE, mask=_MAP_SHARED_ANONYMOUS)
+    ),
+    "memfd_create": _narrowed(_RULES["memfd_create"], _precaution("create a memfd")),
     "shmget": _SYSTEM_V,
     "semget": _SYSTEM_V,
     "msgget": _SYSTEM_V,
     "flock": _LOCK,
     "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK}),
-    "chroot": _recall("change its root directory"),
-    "pidfd_open": _PIDFD,
-    "clone": _unless_flagged("clone", _CLONE_PIDFD, _PIDFD),
-    "unshare": _unless_flagged("unshare", _CLONE_FS_OR_FILES, _recall("unshare its directory or descriptors")),
-    "timer_create": _recall("create a POSIX timer"),
-    "prctl": _except("prctl", {(_PR_SET_CHILD_SUBREAPER,): _recall("become a subreaper")}),
-    "ioctl": _except("ioctl", {(_TIOCSCTTY,): _recall("take a controlling terminal")}),
+    "chroot": _precaution("change its root directory"),
+    "pidfd_open": _recall(_PIDFD),
+    "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
+    "unshare": _unless_flagged("unshare", _CLONE_FS_OR_FILES, _precaution("unshare its directory or descriptors")),
+    "timer_create": _precaution("create a POSIX timer"),
+    "prctl": _except("prctl", {(_PR_SET_CHILD_SUBREAPER,): _precaution("become a subreaper")}),
+    "ioctl": _except("ioctl", {(_TIOCSCTTY,): _precaution("take a controlling terminal")}),
     "socket": _SOCKET,
-    "socketpair": _PAIR,
+    "socketpair": _narrowed(_SOCKET, _PAIR),
     "bind": _SERVER,
     "listen": _SERVER,
     "connect": EMULATED,
     "sendto": ByArgument(5, {(0,): AT_HOME}, EMULATED),  # by the length of the address
+}
+_FORK: Final = _precaution("start a child process")
+_CHANGED_IF_CHILDLESS: Final[dict[str, Rule]] = {
+    "fork": _FORK,
+    "vfork": _FORK,
+    "clone": _narrowed(_CHANGED["clone"], ByArgument(0, {(0,): _FORK}, ANYWHERE, mask=_CLONE_THREAD)),
 }
 
 
@@ -95,7 +116,22 @@ def placed_entry_for(number: int) -> tuple[str, Rule]:
     return name, _CHANGED.get(name, rule)
 
 
-def placed_filter(pid: int, children: range, *, stats: bool) -> bytes:
-    """The seccomp filter of the job `pid`.  `stats`: intercept the calls that file identity needs."""
-    options = frozenset([STATS_OPTION] if stats else [])
-    return syscall_filter.compile_filter([pid], children, options, allows_i386=False, entries=placed_entry_for)
+def childless_entry_for(number: int) -> tuple[str, Rule]:
+    """Like `placed_entry_for`, for a job that is recalled before it forks."""
+    name, rule = placed_entry_for(number)
+    return name, _CHANGED_IF_CHILDLESS.get(name, rule)
+
+
+def entries_of(*, may_fork: bool) -> syscall_filter.Entries:
+    """The one of those two that applies to a job."""
+    return placed_entry_for if may_fork else childless_entry_for
+
+
+def placed_filter(pid: int, children: range, *, stats: bool, may_fork: bool) -> bytes:
+    """The seccomp filter of the job `pid`.  `stats`: intercept the calls that file identity needs.
+
+    A filter cannot see whether clone3(2) creates a thread or a process.  If it is missing, its callers use clone(2).
+    """
+    options, entries = frozenset([STATS_OPTION] if stats else []), entries_of(may_fork=may_fork)
+    program = syscall_filter.compile_filter([pid], children, options, allows_i386=False, entries=entries)
+    return program if may_fork else syscall_filter.failing(_CLONE3, errno.ENOSYS) + program
