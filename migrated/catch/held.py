@@ -20,6 +20,7 @@ from typing import Final
 from migrated.catch import waiting
 from migrated.catch.describe import check_processor_use, describe
 from migrated.catch.description import ProgramStart
+from migrated.catch.group_witness import GroupWitness
 from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, RanAway, RunsAtHome, WasPlaced
 from migrated.catch.tracing import PtraceStop, Traced
 from migrated.core.errors import ProcessGone
@@ -34,6 +35,7 @@ _FIRST_POLL_S, _LAST_POLL_S, _TRACED_POLL_S = 0.001, 0.02, 0.1
 _REPLAYED_MAX: Final = 64
 _PR_SET_DUMPABLE: Final = 4
 _SIGINFO: Final = struct.Struct("=i124x")
+_SIGNAL_CODE: Final = struct.Struct("=8xi")
 
 
 class HeldProcess:
@@ -53,7 +55,9 @@ class HeldProcess:
         self._traced: Traced | None = None
         self._on_signal: Callable[[bytes], None] = lambda _info: None
         self._blocked = self._ignored = 0
-        self._must_unblock = False
+        self.witness: GroupWitness | None = None
+        """Set soon after the commit, if the job may fork.  After `detach` it is the caller's to end."""
+        self._is_prepared = False
         self._is_stopped = False
         self._passed_on: list[int] = []
 
@@ -88,8 +92,7 @@ class HeldProcess:
             is_overdue = time.monotonic_ns() > self._caught.deadline_ns
             if is_overdue and waiting.wait_state(self.pid) != (self._caught.deadline_ns, False, False):
                 raise StaysHome(NotPlaced.START_SLOW())
-            if self._blocked:  # the body may unblock them
-                self._must_unblock = True
+            if self._blocked or self.may_fork:
                 traced.interrupt()
         except PermissionError:
             raise StaysHome(NotPlaced.START_TRACED()) from None
@@ -123,9 +126,8 @@ class HeldProcess:
     def _stopped(self, stop: PtraceStop) -> None:
         traced = self._traced
         assert traced is not None
-        if self._must_unblock:
-            self._must_unblock = False
-            traced.set_mask(0)
+        if not self._is_prepared:
+            self._prepare(traced)
         if stop.stopped_by:
             if not self._is_stopped:  # since before the commit
                 self._pass_on(_SIGINFO.pack(stop.stopped_by))
@@ -134,9 +136,22 @@ class HeldProcess:
         else:
             traced.resume(self._take_signal(traced, stop.arriving) if stop.arriving else 0)
 
+    def _prepare(self, traced: Traced) -> None:
+        """Have it fork its witness, and unblock all signals, as the body may."""
+        self._is_prepared = True
+        if self.may_fork:
+            traced.set_mask(ALL_SIGNALS)
+            traced.set_registers(waiting.starting_witness(traced.registers(), self.pid))
+            self.witness = GroupWitness(self.pid)
+        else:
+            traced.set_mask(0)
+
     def _take_signal(self, traced: Traced, signo: int) -> int:
         """Pass on the arriving signal.  Returns the signal to deliver here: only SIGSTOP, which no body can catch."""
-        self._pass_on(traced.siginfo())
+        info = traced.siginfo()
+        if signo == signal.SIGCHLD and _SIGNAL_CODE.unpack_from(info)[0] > 0:
+            return 0  # the witness has stopped or continued
+        self._pass_on(info)
         if signo in (signal.SIGSTOP, signal.SIGCONT):
             self._is_stopped = signo == signal.SIGSTOP
         return signo if signo == signal.SIGSTOP else 0
@@ -163,11 +178,18 @@ class HeldProcess:
     async def _put_back(self, traced: Traced) -> None:
         stop = await self._halt(traced)
         if waiting.is_waiting(registers := traced.registers(), self._caught.deadline_ns):
+            traced.set_mask(ALL_SIGNALS)
+            await self._end_witness(traced, registers)
             waiting.put_back(traced, registers)
             traced.set_mask(self._blocked)
-        for signo in self._passed_on:  # no body has got them
+        for signo in filter(None, (*self._passed_on, stop.arriving)):  # no body has got them
             self._send(signo)
-        traced.detach(stop.arriving)
+        traced.detach()
+
+    async def _end_witness(self, traced: Traced, registers: Registers) -> None:
+        if self.witness is not None:
+            self.witness.kill()
+            await self._call(traced, registers, Call.WAIT4, *waiting.REAP_ANY)
 
     async def end(self, wait_status: int, cpu_s: float, core_dir: str = "") -> None:
         """End the deputy as the body has ended.  `cpu_s`: what the body and its children have used.
@@ -196,9 +218,12 @@ class HeldProcess:
         registers = traced.registers()
         traced.set_mask(ALL_SIGNALS)
         if not signo:
-            traced.set_registers(waiting.calling(registers, Call.EXIT_GROUP, code))
+            if self.witness is not None:
+                self.witness.kill()
+            traced.set_registers(waiting.exiting(registers, code))
             traced.detach()
             return
+        await self._end_witness(traced, registers)
         if self._ignores(signo):
             default = waiting.write_below_stack(self.pid, registers, bytes(32))
             await self._call(traced, registers, Call.RT_SIGACTION, signo, default, 0, 8)

@@ -21,9 +21,11 @@ from typing import Final, NamedTuple
 from migrated.catch.tracing import Traced
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import PAGE_BYTES, WORD, Call, Registers
+from migrated.probe.relatives import PROXY_CHILD_NAME
 from migrated.probe.status import auxv_value, read_auxv, read_syscall, state_of
+from migrated.ptrace.tracee import WAIT_ALL
 
-_CODE: Final = bytes.fromhex(
+_WAIT: Final = bytes.fromhex(
     # Collect the state that survives execve(2), and that only the process itself can ask for.
     "488d7424e0"  #     lea    rsi, [rsp-32]
     "31ff"  #           xor    edi, edi
@@ -49,8 +51,26 @@ _CODE: Final = bytes.fromhex(
     "b8220000000f05"  # 2: pause()
     "ebf7"  #           goto 2
 )
-_CALL_OFFSET: Final = len(_CODE) - 4
-"""The `syscall` of the last loop.  A call that is made there is followed by pause(2)."""
+_START_WITNESS: Final = bytes.fromhex(
+    # See `migrated.catch.group_witness`.  rbx is the PID.
+    "0f05"  #           clone(...)
+    "85c07415"  #       if eax == 0 goto 3
+    "b80e000000bf02000000488d35400000000f05"  # rt_sigprocmask(SIG_SETMASK, empty)
+    "ebdc"  #           goto 2
+    "b89d000000bf01000000be090000000f05"  # 3: prctl(PR_SET_PDEATHSIG, SIGKILL)
+    "b86e0000000f05"  # getppid()
+    "39d87517"  #       if eax != ebx goto 4
+    "b89d000000bf0f000000488d35170000000f05"  # prctl(PR_SET_NAME, name)
+    "ebab"  #           goto 2
+)
+_REAP_AND_EXIT: Final = bytes.fromhex(
+    "0f05"  #           wait4(...)
+    "89dfb8e70000000f05"  # 4: exit_group(ebx)
+)
+_EMPTY_AND_NAME: Final = bytes(8) + PROXY_CHILD_NAME.encode() + b"\0"
+_CODE: Final = _WAIT + _START_WITNESS + _REAP_AND_EXIT + _EMPTY_AND_NAME
+_CALL_OFFSET: Final = len(_WAIT) - 4
+"""The `syscall` of the loop at 2.  A call that is made there is followed by pause(2)."""
 _SCRATCH_BYTES: Final = 32 + len(_CODE)
 _MARK: Final = int.from_bytes(b"om-waits", "little")
 _PAUSE, _EXECVE, _EXECVEAT = 34, 59, 322
@@ -58,6 +78,9 @@ _CALLS: Final = (_PAUSE, Call.GETITIMER, Call.PRCTL)
 _AT_BASE, _AT_ENTRY, _AT_VDSO = 7, 9, 33
 _ELF_ENTRY_OFFSET: Final = 24
 _USER_CS: Final = 0x33
+_CLONE_VM_AND_FILES, _SIGSET_BYTES = 0x500, 8
+REAP_ANY: Final = (WORD, 0, WAIT_ALL, 0)
+"""The arguments of wait4(2) for any child."""
 _EFLAGS_PLAIN: Final = 0x202
 
 
@@ -115,6 +138,22 @@ def calling(registers: Registers, number: int = _PAUSE, *arguments: int) -> Regi
     changed = _cleared(registers, (registers.r13 & -PAGE_BYTES) + _CALL_OFFSET)
     changed.rax = number
     changed.rdi, changed.rsi, changed.rdx, changed.r10 = (*arguments, 0, 0, 0, 0)[:4]
+    return changed
+
+
+def starting_witness(registers: Registers, pid: int) -> Registers:
+    """The registers with which a waiting process forks its witness, unblocks all signals, and waits on."""
+    changed = calling(registers, Call.CLONE, _CLONE_VM_AND_FILES, 0, 0, _SIGSET_BYTES)
+    changed.rip += len(_WAIT) - _CALL_OFFSET
+    changed.rbx, changed.r13, changed.r14, changed.r15 = pid, registers.r13, registers.r14, registers.r15
+    return changed
+
+
+def exiting(registers: Registers, status: int) -> Registers:
+    """The registers with which a waiting process reaps its witness, if it has one, and exits."""
+    changed = calling(registers, Call.WAIT4, *REAP_ANY)
+    changed.rip += len(_WAIT + _START_WITNESS) - _CALL_OFFSET
+    changed.rbx = status
     return changed
 
 

@@ -9,10 +9,12 @@ import asyncio
 import contextlib
 from typing import Final
 
+from migrated.catch.group_witness import GroupWitness
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.recall import RULES
 from migrated.deputy.process_lock import ProcessLock, ProcessLocked
+from migrated.deputy.remote_calls import reap_child
 from migrated.home.become_deputies import begin_serving, make_originals_deputies, record_deputies
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.recalls import HomeRecalls
@@ -20,6 +22,7 @@ from migrated.home.remote_session import clear_directory
 from migrated.home.requests.moves import HomeMoves
 from migrated.placer.job_state import JobState
 from migrated.wire.link import Link
+from migrated.wire.messages import REMOTE_CHILDREN, Signal
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
 from omprotocol.errors import MosixError
@@ -79,6 +82,8 @@ class DeputyPhase:
         home.remote_children.exist = True
         home.record.state = State.COMMITTED
         begin_serving(home)
+        if held.witness is not None:
+            await _end_witness(home, held.witness)
         self._moves.supervise(dispatcher)
 
     async def until_over(self) -> None:
@@ -118,6 +123,17 @@ class DeputyPhase:
         home.lock.release()
         if home.channel is not None:
             home.channel.close()
+
+
+async def _end_witness(home: JobState, witness: GroupWitness) -> None:
+    """The proxy child has taken over.  Pass on what the group has got since the held process was detached."""
+    assert home.session is not None
+    assert home.deputy is not None
+    for signo in witness.take_all():
+        home.session.link.post(Signal(signo, b"", pid=REMOTE_CHILDREN))
+    if witness.pid:
+        await witness.end()
+        reap_child(home.pid, home.deputy, witness.pid)
 
 
 async def _lock_of(home: JobState) -> ProcessLock:

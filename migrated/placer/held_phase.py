@@ -23,11 +23,20 @@ from migrated.home.kind_contexts import KindContexts
 from migrated.home.state import HostSession, SupervisedEvent
 from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
-from migrated.placer.spare_deputies import SpareDeputies
 from migrated.placer.start import reason_of
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
-from migrated.wire.messages import BodyEnded, Failed, Finish, Message, Orphaned, Running, Signal, UsageReport
+from migrated.wire.messages import (
+    REMOTE_CHILDREN,
+    BodyEnded,
+    Failed,
+    Finish,
+    Message,
+    Orphaned,
+    Running,
+    Signal,
+    UsageReport,
+)
 from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.timeouts import scaled
@@ -37,7 +46,7 @@ _POLL_S: Final = 0.25
 _CLOSED_S: Final = 0.5
 """A body that closes a pipe is usually exiting.  If it still runs after this time, the deputy must close its copy."""
 _LONG_CPU_S, _LONG_S = 1.0, 10.0
-"""A job that has used this much, or is this old, gets the usual deputy even if there is none to spare."""
+"""A job that has used this much, or is this old, gets the usual deputy."""
 _LAST_OUTPUT_S: Final = scaled(2.0)
 _SIGINFO: Final = struct.Struct("=i4xi4xiI")  # number, code, sender's PID and UID
 _SI_KERNEL: Final = 0x80
@@ -90,11 +99,10 @@ class JobDispatcher(HomeDispatcher):
 class HeldSupervisor:
     """Pass `on_signal` and `on_killed` to `HeldProcess.commit`, and call `run` after Go."""
 
-    def __init__(self, home: JobState, session: HostSession, held: HeldProcess, spare: SpareDeputies) -> None:
-        self._home, self._session, self._held, self._spare = home, session, held, spare
+    def __init__(self, home: JobState, session: HostSession, held: HeldProcess) -> None:
+        self._home, self._session, self._held = home, session, held
         self._loop = asyncio.get_running_loop()
         self._began = now()
-        spare.note_start(self._began)
         self._is_killed = self._needs_deputy = self._has_asked = False
         self._left: list[SupervisedEvent] = []
         """The events that the ordinary Supervisor would have to handle."""
@@ -119,8 +127,12 @@ class HeldSupervisor:
         """Pass on a signal.  One from the terminal has gone to the whole process group."""
         signo, code, sender_pid, sender_uid = _SIGINFO.unpack_from(info)
         forwarded = ForwardedSignal(signo, code, sender_pid, sender_uid, 0, info)
-        if signo in _JOB_CONTROL:
+        witness = self._held.witness
+        is_witnessed = witness is not None and witness.take(signo)
+        if is_witnessed or signo in _JOB_CONTROL:  # a witness shows each signal only once
             self.need_deputy()
+        if is_witnessed and code <= 0:
+            self._session.link.post(Signal(signo, b"" if signo == signal.SIGSTOP else info, pid=REMOTE_CHILDREN))
         if not self._home.job_control.intercept(forwarded):
             for_group = forwarded.is_from_key or (code == _SI_KERNEL and signo in (signal.SIGHUP, signal.SIGCONT))
             self._session.link.post(Signal(signo, b"" if signo == signal.SIGSTOP else info, group=for_group))
@@ -195,7 +207,7 @@ class HeldSupervisor:
         self._held.had_children |= bool(home.usage.members)
         cpu_s = home.usage.cpu_s + sum(used_s for used_s, _ in home.usage.members.values())
         is_long = cpu_s >= _LONG_CPU_S or now() > self._began + _LONG_S
-        if not self._needs_deputy and (is_long or home.recall_needed.is_set() or self._spare.take(now())):
+        if is_long or home.recall_needed.is_set():
             self.need_deputy()
 
     async def _body_ended(self, event: BodyEnded) -> None:

@@ -12,7 +12,6 @@ from migrated.deputy.process_lock import ProcessLock
 from migrated.home.journal import Journal, Record
 from migrated.home.state import HomeSpec, HomeState
 from migrated.placer.child_pids import ChildPids
-from migrated.placer.spare_deputies import SpareDeputies
 from migrated.probe.status import boot_id
 from migrated.registry.placer_table import PLACER_SIDES
 from migrated.resources.interface.home_side import HomeSide
@@ -54,7 +53,6 @@ class PlacerSite:
         self.away_dir = self.run_dir / "away"
         self.journal = _UnsyncedJournal(Paths(run_dir=self.run_dir, state_dir=Path(spec.state_dir)).journal_dir)
         self.boot_id = boot_id()
-        self.spare_deputies = SpareDeputies()
 
 
 class JobState(HomeState):
