@@ -22,6 +22,7 @@ from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, RECALL, STA
 
 _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER, _TIOCSCTTY = 0x21, 1, 36, 0x540E
+PR_SET_NAME: Final = 15
 _F_SETLK, _F_SETLKW = 6, 7
 _CLONE_FS_OR_FILES, _CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x600, 0x1000, 0x10000, 435
 _SOCK_DGRAM, _SOCK_RAW, _SOCK_TYPE = 2, 3, 0xF
@@ -93,7 +94,9 @@ _CHANGED: Final[dict[str, Rule]] = {
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
     "unshare": _unless_flagged("unshare", _CLONE_FS_OR_FILES, _precaution("unshare its directory or descriptors")),
     "timer_create": _precaution("create a POSIX timer"),
-    "prctl": _except("prctl", {(_PR_SET_CHILD_SUBREAPER,): _precaution("become a subreaper")}),
+    "prctl": _except(
+        "prctl", {(PR_SET_NAME,): EMULATED, (_PR_SET_CHILD_SUBREAPER,): _precaution("become a subreaper")}
+    ),
     "ioctl": _except("ioctl", {(_TIOCSCTTY,): _precaution("take a controlling terminal")}),
     "socket": _SOCKET,
     "socketpair": _narrowed(_SOCKET, _PAIR),

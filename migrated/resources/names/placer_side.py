@@ -2,9 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
+
+from migrated.core.errors import ProcessGone
+from migrated.deputy.cmdline import read_names
+from migrated.resources.interface.home import Session
 from migrated.resources.interface.placer_side import PlacerSide
 from migrated.resources.names.home_side import HomeNames
+from migrated.resources.names.messages import NamesChanged
+from migrated.wire.messages import Message
 
 
 class PlacerNames(PlacerSide, HomeNames):
-    """Keeps the latest names until there is a deputy."""
+    """Keeps the latest names until there is a deputy, and asks for one if they are new."""
+
+    def handle(self, message: Message, session: Session) -> None:
+        assert isinstance(message, NamesChanged)
+        with contextlib.suppress(ProcessGone):
+            if not self.home.deputies and message.names != read_names(self.home.pid):
+                self.placement.need_deputy()
+        super().handle(message, session)
