@@ -24,6 +24,7 @@ from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
@@ -65,6 +66,7 @@ class StandingHost:
         self._numbers = itertools.count(1)
         self._jobs, self._used_at = 0, now()
         self._why_closed = ""
+        self._locks = SharedLockPage()
         keep = {order.asked, order.tell, *self.files.for_server}
         self._server = fork_child("files", keep, self._serve_files)
         order.server_pid = self._server.pid
@@ -157,7 +159,7 @@ class StandingHost:
             pages_port=reservation.ports.pages,
             files_port=reservation.ports.files,
         )
-        session.file_server_pid = self._server.pid
+        session.file_server_pid, session.shared_locks = self._server.pid, self._locks
         return number, session
 
     def end_session(self, session: HostSession) -> None:
@@ -201,7 +203,7 @@ class StandingHost:
             ResumableStream(connection, partial(dial_again, there, port, spec.identity, hello), leads=True),
             Export(credentials=Credentials(spec.owner.uid, spec.owner.gid, spec.owner.groups)),
             ServerOptions(heartbeat_s=spec.lease_s / 2, watch=True, ahead=True, may_tag_devices=True, standing=True),
-            locks=Locks(),
+            locks=Locks(board=self._locks, home=os.open("/", os.O_PATH | os.O_CLOEXEC)),
             news=self._order,
             digests=DigestTable(Path(spec.run_dir)),
             inherited=self.files,

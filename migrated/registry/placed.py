@@ -17,6 +17,7 @@ from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.placed import PlacedIdentity
 from migrated.resources.inet.placed_side import PlacedInet
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.locks.placed_side import PlacedLocks
 from migrated.resources.names.placed_side import PlacedNames
 from migrated.resources.pipes.placed_side import PlacedPipes
 from migrated.resources.signals.guest_side import GuestSignals
@@ -59,6 +60,7 @@ class PlacedKinds:
             PlacedPipes(guest, arrival, self._threads),
             PlacedUnix(guest, arrival),
             GuestFiles(guest, arrival),
+            PlacedLocks(guest, arrival),
             PlacedInet(guest, arrival),
             PlacedCpuTime(guest, arrival),
         ]

@@ -11,6 +11,7 @@ from migrated.resources.cputime.placer_side import PlacerCpuTime
 from migrated.resources.files.placer_side import PlacerFiles
 from migrated.resources.identity.placer_side import PlacerIdentity
 from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.locks.placer_side import PlacerLocks
 from migrated.resources.names.placer_side import PlacerNames
 from migrated.resources.pipes.placer_side import PlacerPipes
 from migrated.resources.signals.placer_side import PlacerSignals
@@ -24,6 +25,7 @@ PLACER_SIDES: Final[tuple[type[PlacerSide], ...]] = (
     PlacerPipes,
     PlacerUnix,
     PlacerFiles,
+    PlacerLocks,
     PlacerIdentity,
     PlacerCpuTime,
 )

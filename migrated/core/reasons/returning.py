@@ -47,6 +47,7 @@ class WhyNotBack(Catalog):
     HOST_DEVICE_NUMBERS = "it remembers the device numbers that its files had on its host"
     CLOSED_LOCKED_FILE = "it has closed a file at home that it has locked"
     REOPENED_LOCKED_FILE = "it has opened a file again that it had locked"
+    UNKNOWN_LOCK = "it is not known through which of its descriptors it holds a lock"
     LOCK_AS_LOCAL_GUEST = "it has locked a file behind its deputy"
     OUTPUT_UNREAD = "a reader of its output does not read"
     SHARED_INPUT_UNREAD = "it has not read what it was given of a pipe that others read, too"

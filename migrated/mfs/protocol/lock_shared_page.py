@@ -32,6 +32,11 @@ class SharedLockPage:
         count: int = _HEAD.unpack_from(self._memory)[1]
         return count
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether `holders` lists them all."""
+        return self.taken <= _MAX_HOLDERS
+
     def holders(self) -> dict[int, int]:
         """The PID that took the lock, by file server descriptor. Limited to the few hundred that fit the page."""
         last = _HEAD.size + min(self.taken, _MAX_HOLDERS) * _HOLDER.size

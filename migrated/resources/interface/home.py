@@ -12,6 +12,7 @@ from migrated.core.recall import Cause
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.linux.credentials import Credentials
+from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.probe.tree import Survey
 from migrated.relay.home_table import HomeRelays
 from migrated.wire.link import Link
@@ -24,6 +25,7 @@ class Session:
     """Home's connection with one guest shim.
 
     `is_local`: the guest shim runs on the home node.  A local guest uses home's files directly, and has no file server.
+    `shared_locks`: for a placed job, the locks that the file server holds for all jobs.
     """
 
     node: int
@@ -31,6 +33,7 @@ class Session:
     is_local: bool
     has_file_server: bool
     file_server_pid: int | None = field(default=None, init=False)
+    shared_locks: SharedLockPage | None = field(default=None, init=False)
 
 
 class JobControl(Protocol):

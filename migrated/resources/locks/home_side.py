@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
@@ -17,16 +17,16 @@ from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.file_locks import change_lock, read_file_locks
 from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
-from migrated.images.open_files import DumpedFile, opened_files
+from migrated.images.open_files import opened_files
 from migrated.images.seccomp import NAME as OWN_FILTERS
-from migrated.inplace.shared_descriptions import with_first_holder
 from migrated.resources.interface.errors import Pinned
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
-from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
 from migrated.resources.locks.messages import LocksAtHome
+from migrated.resources.locks.return_side import ReturningLocks, captured_files
 from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from omprotocol.timeouts import scaled
@@ -125,15 +125,22 @@ class HomeFileLocks(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
-        side = _Returning(self, back)
-        try:
+        with contextlib.closing(ReturningLocks(self.home, back, self._take_for_return(back))) as side:
             if self.has_local_lock():
                 back.reasons.append(WhyNotBack.LOCK_AS_LOCAL_GUEST())
             yield side
             if back.is_home:
                 self.enter(back.source, Phase.OVER)
-        finally:
-            close_taken_locks(side.taken)
+
+    def _take_for_return(self, back: Return) -> list[TakenLock]:
+        """Raises HoldsLock if the hand-over would release a lock for a moment."""
+        if back.source.file_server_pid is None:
+            return []
+        taken = self.sessions[back.source].take_from(back.source.file_server_pid, captured_files(back))
+        if taken is None or not (all(lock.fits_process for lock in taken) or can_stop_competitors()):
+            close_taken_locks(taken or [])
+            raise HoldsLock(self, back.source.node)
+        return taken
 
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, BodyEnded)
@@ -176,34 +183,3 @@ def _fit_local_guest(of_deputies: list[FileLock], taken: list[TakenLock], images
         and all(one.lock.kind == POSIX and (one.fits_process or can_stop_competitors()) for one in taken)
         and OWN_FILTERS not in images
     )
-
-
-class _Returning(ReturnSide):
-    """Hands the locks taken while away over to the deputies in a return in place.
-
-    The constructor raises HoldsLock if that would release a lock for a moment.
-    """
-
-    def __init__(self, side: HomeFileLocks, back: Return) -> None:
-        super().__init__(side.home, back)
-        self.taken: list[TakenLock] = []
-        if back.source.file_server_pid is None:
-            return
-        opened = {
-            state.pid: [
-                DumpedFile(one.fd, one.link, one.twin, one.flags, one.inode)
-                for one in state.files
-                if one.kind == "file"
-            ]
-            for state in back.states
-        }
-        taken = side.sessions[back.source].take_from(back.source.file_server_pid, opened)
-        if taken is None or not (all(lock.fits_process for lock in taken) or can_stop_competitors()):
-            close_taken_locks(taken or [])
-            raise HoldsLock(side, back.source.node)
-        self.taken = taken
-
-    def match(self, tree: Sequence[ProcessReturn]) -> None:
-        for process in tree:
-            locks = (with_first_holder(one, process.inherited) for one in self.taken)
-            process.locks += [one for one in locks if one.lock.pid == process.state.pid]

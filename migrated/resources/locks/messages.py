@@ -1,9 +1,9 @@
-"""What the home shim tells a local guest's shim about locks."""
+"""What the shims tell each other about locks."""
 
 from __future__ import annotations
 
 from migrated.core.file_locks import FileLock
-from migrated.wire.messages import Prepare, Section
+from migrated.wire.messages import Captured, Prepare, Section
 
 
 class LocksAtHome(Section):
@@ -12,3 +12,17 @@ class LocksAtHome(Section):
     carriers = (Prepare,)
     lock_holder: int = 0
     record_locks: list[tuple[FileLock, int]] = []
+
+
+class InheritedInodes(Section):
+    """The inode numbers of the regular files that a placed job inherits."""
+
+    carriers = (Prepare,)
+    inherited_inodes: list[int] = []
+
+
+class Lockers(Section):
+    """The processes of a placed job that have called flock(2), by their PIDs in the standing jail."""
+
+    carriers = (Captured,)
+    lockers: list[int] = []
