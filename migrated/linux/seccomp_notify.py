@@ -9,6 +9,7 @@ Sources: seccomp(2), seccomp_unotify(2).
 from __future__ import annotations
 
 import ctypes
+import errno
 import fcntl
 import os
 import select
@@ -52,6 +53,7 @@ _RECEIVE, _SEND, _IS_VALID = 0xC0502100, 0xC0182101, 0x40082102
 _CONTINUE: Final = 1
 _NOTIFICATION: Final = struct.Struct("=QIIiIQ6Q")
 _ANSWER: Final = struct.Struct("=QqiI")
+_ADD_FD, _NEW_FD = 0x4018_2103, struct.Struct("=Q4I")  # SECCOMP_IOCTL_NOTIF_ADDFD
 _ID: Final = struct.Struct("=Q")
 
 
@@ -151,6 +153,19 @@ def answer(listener: int, call: InterceptedCall, error: int | None) -> None:
 def answer_with(listener: int, call: InterceptedCall, result: int) -> None:
     """Like `answer`, with the call's result: a value, or a negative errno."""
     _send(listener, _ANSWER.pack(call.id, max(result, 0), min(result, 0), 0))
+
+
+def answer_with_descriptor(listener: int, call: InterceptedCall, fd: int, *, cloexec: bool) -> None:
+    """Like `answer`, for a call that returns a new descriptor: a duplicate of `fd`.  Blocks until the thread has it."""
+    while True:
+        try:
+            result = fcntl.ioctl(listener, _ADD_FD, bytearray(_NEW_FD.pack(call.id, 0, fd, 0, cloexec * os.O_CLOEXEC)))
+        except InterruptedError:
+            continue
+        except OSError as error:  # it has too many, or has ended
+            result = -(error.errno or errno.EIO)
+        answer_with(listener, call, result)
+        return
 
 
 def _send(listener: int, response: bytes) -> None:

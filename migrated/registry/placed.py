@@ -19,6 +19,7 @@ from migrated.resources.inet.placed_side import PlacedInet
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.locks.placed_side import PlacedLocks
 from migrated.resources.names.placed_side import PlacedNames
+from migrated.resources.pipes.jobserver_guest import PlacedJobserver
 from migrated.resources.pipes.placed_side import PlacedPipes
 from migrated.resources.signals.guest_side import GuestSignals
 from migrated.resources.tty.placed_side import PlacedTerminal
@@ -29,9 +30,10 @@ _RELAYED: Final = frozenset({"tty", "pipe", "unix"})
 
 
 class PlacedKinds:
-    """Makes the kinds of each job in one standing jail, and holds what they share."""
+    """Makes the kinds of each job in one standing jail, and holds what they share.  `uid`: the jobs' user."""
 
-    def __init__(self) -> None:
+    def __init__(self, uid: int) -> None:
+        self._uid = uid
         self._file_systems: dict[str, str] = {}
         self._threads = CallThreads()
         self._identity: PlacedIdentity | None = None
@@ -53,11 +55,13 @@ class PlacedKinds:
         plan = arrival.prepare.section(FilePlan)
         plan.file_systems = self._file_systems
         arrival.prepare.add(plan)
+        jobserver = PlacedJobserver(guest, arrival, self._uid)
         kinds = [
             GuestSignals(guest, arrival),
             PlacedNames(guest, arrival),
             PlacedTerminal(guest, arrival),
-            PlacedPipes(guest, arrival, self._threads),
+            jobserver,
+            PlacedPipes(guest, arrival, self._threads, jobserver),
             PlacedUnix(guest, arrival),
             GuestFiles(guest, arrival),
             PlacedLocks(guest, arrival),

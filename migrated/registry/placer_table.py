@@ -13,6 +13,7 @@ from migrated.resources.identity.placer_side import PlacerIdentity
 from migrated.resources.interface.placer_side import PlacerSide
 from migrated.resources.locks.placer_side import PlacerLocks
 from migrated.resources.names.placer_side import PlacerNames
+from migrated.resources.pipes.jobserver_home import PlacerJobserver
 from migrated.resources.pipes.placer_side import PlacerPipes
 from migrated.resources.signals.placer_side import PlacerSignals
 from migrated.resources.tty.placer_side import PlacerTerminal
@@ -22,6 +23,7 @@ PLACER_SIDES: Final[tuple[type[PlacerSide], ...]] = (
     PlacerSignals,
     PlacerNames,
     PlacerTerminal,
+    PlacerJobserver,
     PlacerPipes,
     PlacerUnix,
     PlacerFiles,

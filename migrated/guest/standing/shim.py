@@ -67,7 +67,7 @@ class StandingShim:
         self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
         self._hpc = RecallMount(partial(self._enter_mount, Cause.HPC_TREE))
         self._new_terminals = RecallMount(partial(self._enter_mount, Cause.NEW_TERMINAL))
-        self._kinds = PlacedKinds()
+        self._kinds = PlacedKinds(owner.uid)
         self._jail: StandingJail | None = None
 
     async def run(self) -> None:
