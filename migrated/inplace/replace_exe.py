@@ -13,10 +13,13 @@ import os
 import signal
 import struct
 
+from msgspec.structs import replace
+
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.create import Deputy
+from migrated.deputy.inject_fd import inject_descriptor
 from migrated.linux.cached_stat import size_and_mtime, stat_cached
 from migrated.probe.maps import Mapping, read_stat
 from migrated.probe.status import read_auxv
@@ -55,6 +58,14 @@ def is_other_program(deputy: Deputy, program: Program) -> bool:
     return bounds != program.bounds or read_auxv(deputy.pid) != program.vector
 
 
+def with_names_at_home(program: Program, mappings: list[Mapping]) -> Program:
+    """`program` with the names that its `mappings` have been given at home, where its files may have lost theirs."""
+    code = next((one.name for one in mappings if one.is_file and one.start <= program.bounds[0] < one.end), "")
+    names = {one.name for one in mappings}
+    versions = {name: version for name, version in program.versions.items() if name in names}
+    return replace(program, path=code or program.path, versions=versions)
+
+
 def program_reasons(pid: int, program: Program) -> list[Reason]:
     """Return the reasons why the deputy `pid` cannot become `program`; empty if it can."""
     if program.path.endswith(DELETED):
@@ -78,11 +89,13 @@ def kept_mappings(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping
     ]
 
 
-def become_program(main: Tracee, deputy: Deputy, present: list[Mapping], state: BodyState) -> None:
+def become_program(
+    main: Tracee, deputy: Deputy, present: list[Mapping], state: BodyState, exe: int | None = None
+) -> None:
     """Make the prepared deputy the program of `state`, with an empty stack.
 
-    Of `present`, its mappings without the deputy's own pages, only the kernel's remain. Raises OSError, ProcessGone,
-    TimeoutError.
+    Of `present`, its mappings without the deputy's own pages, only the kernel's remain. `exe`: the shim's descriptor of
+    the program, if that has no path. Raises OSError, ProcessGone, TimeoutError.
     """
     for one in present:
         if not one.is_special:
@@ -94,16 +107,19 @@ def become_program(main: Tracee, deputy: Deputy, present: list[Mapping], state: 
     for one in state.mappings:
         if one.name == "[stack]":
             main.call(Call.MMAP, one.start, one.end - one.start, one.protection, _STACK, WORD, 0)
-    _set_mm_map(main, deputy.stack, state)
+    _set_mm_map(main, deputy, state, exe)
 
 
-def _set_mm_map(main: Tracee, scratch: int, state: BodyState) -> None:
-    program = state.program
+def _set_mm_map(main: Tracee, deputy: Deputy, state: BodyState, exe: int | None) -> None:
+    program, scratch = state.program, deputy.stack
     path = os.fsencode(program.path) + b"\0"
     if max(len(path), _MAP.size + len(program.vector)) > _SCRATCH_BYTES:
         raise OSError(errno.ENAMETOOLONG, f"{program.path[:80]}...: path too long")
-    main.write(scratch, path)
-    file = main.call(Call.OPEN, scratch, os.O_RDONLY | os.O_CLOEXEC, 0)
+    if exe is None:
+        main.write(scratch, path)
+        file = main.call(Call.OPEN, scratch, os.O_RDONLY | os.O_CLOEXEC, 0)
+    else:
+        file = inject_descriptor(main, deputy.pid, deputy, exe)
     try:
         layout = *program.bounds[:_BEFORE_BREAK], state.brk, *program.bounds[_BEFORE_BREAK:]
         main.write(scratch, _MAP.pack(*layout, scratch + _MAP.size, len(program.vector), file) + program.vector)

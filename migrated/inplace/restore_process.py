@@ -35,7 +35,13 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.dfsa_files import follow_upgrades, replaced_file, upgrade_reasons
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
-from migrated.inplace.replace_exe import become_program, is_other_program, kept_mappings, program_reasons
+from migrated.inplace.replace_exe import (
+    become_program,
+    is_other_program,
+    kept_mappings,
+    program_reasons,
+    with_names_at_home,
+)
 from migrated.inplace.restore_event_fds import create_like, join_sets, leave_sets, set_like
 from migrated.inplace.restore_state import (
     restore_credentials,
@@ -92,8 +98,8 @@ class InPlaceRestore:
         `relays`: link of each relay end in /proc/BODY/fd -> descriptor at home; if None, relays are matched by number
         and kind. `gifts`: descriptor number in the body -> descriptor of the shim to inject there. `file_server`: the
         MFS file server that has the body's files open at home. `locks`: the locks that the body took while away.
-        `mapped`: path -> descriptor of the shim, for mapped files that the process cannot open. `inherited`: descriptor
-        number -> (PID, fd) of the same open file in a process that is restored earlier.
+        `mapped`: path -> descriptor of the shim, for mapped files and a working directory that the process cannot open.
+        `inherited`: descriptor number -> (PID, fd) of the same open file in a process that is restored earlier.
         """
         self.pid = pid
         self._deputy = deputy
@@ -134,10 +140,13 @@ class InPlaceRestore:
         reasons = list(self._descriptors.reasons)
         reasons += self._plan_locks(home, self._descriptors)
         reasons += [WhyNotBack.DEPUTY_DESCRIPTOR(fd=e.fd) for e in state.files if e.fd in deputy.own_fds]
-        if state.cwd.endswith(DELETED) and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
+        is_lost = state.cwd.endswith(DELETED) and state.cwd not in self._mapped
+        if is_lost and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
             reasons.append(WhyNotBack.REMOVED_DIRECTORY())
         reasons += upgrade_reasons(self.pid, state)
-        reasons += program_reasons(self.pid, state.program) if self.is_other_program else []
+        if self.is_other_program:
+            state.program = with_names_at_home(state.program, state.mappings)
+            reasons += program_reasons(self.pid, state.program)
         reasons += self._plan_vdso()
         reasons += layout_reasons(*self.layouts())
         if without(self._layout.mappings, *deputy.own_ranges) != self._layout.mappings:
@@ -211,7 +220,7 @@ class InPlaceRestore:
             if self.is_other_program:
                 state = replace(self._state, mappings=self._layout.mappings)
                 old = without(self._present_mappings(), *((start, start + length) for start, length in precopied))
-                become_program(main, self._deputy, old, state)
+                become_program(main, self._deputy, old, state, self._mapped.get(state.program.path))
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise InPlaceRestoreFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present_mappings(), self._layout.mappings):
@@ -276,6 +285,7 @@ class InPlaceRestore:
             for tracee in self._tracees:
                 restore_thread_state(tracee, threads[tracee.tid], self._deputy.stack)
             restore_process_state(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
+            self._enter_removed_directory()
             self._inject_descriptors()
             if path := replaced_file(self.pid, self._state, self._present_mappings()):
                 raise InPlaceRestoreFailed(self.pid, f"{path} has just been replaced")
@@ -294,6 +304,15 @@ class InPlaceRestore:
             join_sets(main, self.pid, self._state.files, self._deputy.stack)
             start_timers(main, self._state, self._deputy.stack)
             self._queue_signals(main, late)
+
+    def _enter_removed_directory(self) -> None:
+        if (ours := self._mapped.get(self._state.cwd)) is not None:
+            main = self._tracees[0]
+            fd = inject_descriptor(main, self.pid, self._deputy, ours)
+            try:
+                main.call(Call.FCHDIR, fd)
+            finally:
+                main.call(Call.CLOSE, fd)
 
     def _inject_descriptors(self) -> None:
         files = {entry.fd: entry for entry in self._state.files}

@@ -1,4 +1,4 @@
-"""Reopens the deleted files and memfds that a returning tree has open or mapped.
+"""Reopens the deleted files, removed working directories and memfds of a returning tree.
 
 Ghost files and files deleted while away are already at home, held open by the tree's file server.  They are reopened
 from there through the deputies' own mounts, which CRIU must be able to find at the next dump.  The contents of memfds
@@ -11,6 +11,7 @@ import contextlib
 import fcntl
 import os
 from collections.abc import Hashable, Iterable
+from pathlib import Path
 
 import msgspec
 
@@ -34,6 +35,7 @@ class DeletedFiles:
         self, pid: int, server: int | None, states: Iterable[BodyState], memories: Iterable[MemfdState]
     ) -> None:
         self._root = f"/proc/{pid}/root"
+        self._server = server
         self._held = contextlib.ExitStack()
         self._opened: dict[tuple[int, int, int, Hashable], int] = {}
         names = [one.name for state in states for one in state.mappings]
@@ -67,6 +69,25 @@ class DeletedFiles:
             renamed.append(one)
         return renamed, files
 
+    def directory_of(self, state: BodyState) -> int | None:
+        """The shim's descriptor for the process's working directory; None unless that has been removed."""
+        if self._server is None or os.path.isdir(self._root + state.cwd):
+            return None
+        name = os.readlink(self._root).rstrip("/") + state.cwd.removesuffix(DELETED) + DELETED
+        for link in Path(f"/proc/{self._server}/fd").iterdir():
+            with contextlib.suppress(OSError):  # closed just now, or no directory
+                if os.readlink(link) == name:
+                    ours = open_in_mount_of(self._directory_above(state.cwd), str(link), os.O_PATH | os.O_DIRECTORY)
+                    self._held.callback(os.close, ours)
+                    return ours
+        return None
+
+    def _directory_above(self, name: str) -> str:
+        """The nearest one that has not been removed."""
+        while not os.path.isdir(self._root + (name := os.path.dirname(name))) and name.strip("/"):
+            pass
+        return self._root + name
+
     def close(self) -> None:
         """Close the shim's descriptors."""
         self._held.close()
@@ -76,7 +97,7 @@ class DeletedFiles:
 
         Inode numbers are unique only within a file system, which is identified by the file's former directory.
         """
-        directory = "" if name.startswith(PREFIX) else self._root + os.path.dirname(name)
+        directory = "" if name.startswith(PREFIX) else self._directory_above(name)
         with contextlib.suppress(OSError):
             device = os.stat(directory).st_dev if directory else 0
             key = device, inode, flags, description

@@ -34,6 +34,8 @@ class ReturningFiles(ReturnSide):
             self._keep_home_offsets(process)
             process.injected |= self._kernel.to_inject(process.files)
             process.state.mappings, process.mapped = self._nameless.rename(process.state)
+            if (directory := self._nameless.directory_of(process.state)) is not None:
+                process.mapped[process.state.cwd] = directory
         self._inodes = {(one.state.pid, entry.fd): entry.inode for one in tree for entry in one.present}
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:

@@ -50,7 +50,7 @@ class ProcessReturn:
     injected: dict[int, int] = field(default_factory=dict)
     """A descriptor number of the body -> the shim's descriptor to inject at that number."""
     mapped: dict[str, int] = field(default_factory=dict)
-    """Name of a mapping whose file has no path -> the shim's descriptor for that file."""
+    """Name of a mapped file or working directory that has no path -> the shim's descriptor for that file."""
     locks: list[TakenLock] = field(default_factory=list)
 
 
