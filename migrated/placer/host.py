@@ -6,15 +6,18 @@ If the link ends, all its jobs are lost.  An idle one is closed, and the standin
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import logging
 import os
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from migrated.core.compatibility import REVISION
 from migrated.core.lease import HomeLease
+from migrated.core.recall import Cause
 from migrated.home.dispatch import GuestFailed
 from migrated.home.reconnect import dial_again, restore_link
 from migrated.home.state import HostSession
@@ -23,21 +26,22 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.protocol.content_digests import DigestTable
-from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
-from migrated.mfs.server.standing.leases import STANDING_LEASE_S
+from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.mfs.server.standing.order import StandingOrder
 from migrated.placer.job_settings import JobSettings
+from migrated.placer.mount_watch import MountWatch
 from migrated.registry.placer_table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost, connect
 from migrated.wire.messages import BadMessage, Failed, LeaseGranted, LeaseRequest, Message, Prepare
 from migrated.wire.offer import Reservation
-from migrated.wire.placement_messages import BuildJail, JailBuilt, StartJob, enclose
+from migrated.wire.placement_messages import BuildJail, JailBuilt, NewDirectoryName, StartJob, enclose
 from migrated.wire.requests import Destination
 from migrated.wire.standing_offer import reserve_standing
 from migrated.wire.standing_requests import PlacerSpec
@@ -54,11 +58,13 @@ _DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
 class StandingHost:
     """One host.  Make it with `open`, and then call `run`."""
 
-    def __init__(self, spec: PlacerSpec, reservation: Reservation, link: Link, order: InvalidationOrder) -> None:
+    def __init__(self, spec: PlacerSpec, reservation: Reservation, link: Link, order: StandingOrder) -> None:
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
         self.settings = JobSettings()
+        self.recalls: set[Callable[[Cause], None]] = set()
+        """For each running job, the function that recalls it."""
         self.returning = asyncio.Lock()
         """Held during a return, since all jobs share one port for pages."""
         self._spec, self._reservation, self._link, self._order = spec, reservation, link, order
@@ -67,15 +73,20 @@ class StandingHost:
         self._jobs, self._used_at = 0, now()
         self._why_closed = ""
         self._locks = SharedLockPage()
-        keep = {order.asked, order.tell, *self.files.for_server}
+        self._mounts = MountWatch()
+        self._has_old_mounts = False
+        keep = {*order.for_server, *self.files.for_server}
         self._server = fork_child("files", keep, self._serve_files)
         order.server_pid = self._server.pid
+        loop = asyncio.get_running_loop()
+        loop.add_reader(self._mounts, self._follow_mounts)
+        loop.add_reader(order.renames, self._tell_renamed)
 
     @classmethod
-    async def open(cls, spec: PlacerSpec, destination: Destination) -> StandingHost:
+    async def open(cls, spec: PlacerSpec, destination: Destination, mapped: MappedForWriting) -> StandingHost:
         """Return when `destination` has built a standing jail.  Raises MosixError, OSError; nothing stays open then."""
         reservation = await reserve_standing(spec, destination)
-        order = InvalidationOrder(STANDING_LEASE_S)
+        order = StandingOrder(mapped)
         link = None
         try:
             where = destination.address, reservation.ports.control, spec.identity, destination.node
@@ -119,7 +130,7 @@ class StandingHost:
     def takes_jobs(self) -> bool:
         """Whether a job is likely to start there now."""
         is_linked = self._link.is_connected and not self._link.is_closed and not self.lease.has_lapsed(now())
-        return is_linked and not self._server.ended()
+        return is_linked and not self._server.ended() and not self._has_old_mounts
 
     async def run(self) -> None:
         """Serve the link until it ends, and then tell its jobs.  Never raises."""
@@ -173,8 +184,26 @@ class StandingHost:
         """Send `order` as soon as the host can see all that has happened to home's files.  Raises LinkLost."""
         if self._link.is_closed:
             raise LinkLost("it is closed")
+        self._follow_mounts()
+        if self._has_old_mounts:
+            raise LinkLost("its file server has missed a mount or unmount")
         self._order.check_everything()
         self._link.post(order)
+
+    def _follow_mounts(self) -> None:
+        """Have the host see a change of home's mounts.  If it cannot, end the link as soon as its jobs are at home."""
+        if not self._mounts.take_change() or self._has_old_mounts:
+            return
+        if self._jobs:
+            self._order.check_everything()
+        with contextlib.suppress(OSError):  # the server has ended, which `poll` finds
+            self._has_old_mounts = self._mounts.has_missed_any(self._server.pid)
+        for recall in self.recalls if self._has_old_mounts else ():
+            recall(Cause.MOUNTS)
+
+    def _tell_renamed(self) -> None:
+        for path in self._order.take_renamed():
+            self._link.post(NewDirectoryName(path))
 
     def _take(self, message: Message) -> bool:
         if not isinstance(message, LeaseRequest):
@@ -190,6 +219,10 @@ class StandingHost:
         self._link.close()
 
     def _close(self) -> None:
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(self._order.renames)
+        loop.remove_reader(self._mounts)
+        self._mounts.close()
         self._server.kill()
         self._link.close()
         self._order.close()

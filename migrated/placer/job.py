@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 import signal
+from functools import partial
 from typing import Final
 
 from migrated.catch.held import HeldProcess
@@ -18,6 +19,7 @@ from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.core.recall import Cause
 from migrated.home.state import HostSession
 from migrated.linux.clock import now
 from migrated.placer.deputy_phase import DeputyPhase
@@ -29,6 +31,7 @@ from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placer_side import JobStart
 from migrated.wire.messages import Go
 from migrated.wire.placement_messages import StartJob
+from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveReport, ReportProgress, ShimStatus
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 
@@ -98,6 +101,8 @@ class JobAtHome:
             session.link.post(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
         self._host.settings.add(home.placement.order.program, session.link)
         cleanup.callback(self._host.settings.remove, home.pid)
+        self._host.recalls.add(recall := partial(self._recall, home, session))
+        cleanup.callback(self._host.recalls.remove, recall)
         if self._is_wanted_home:
             supervisor.need_deputy()
         await home.at("placer-gone")
@@ -122,6 +127,10 @@ class JobAtHome:
             self._held.came_home(phase.why_recalled)
         else:
             await self._held.end(signal.SIGKILL, home.placement.cpu_s)  # it has ended, so this only tells the catcher
+
+    def _recall(self, home: JobState, session: HostSession, cause: Cause) -> None:
+        home.recalls.put_nowait((session.link, RecallWanted(cause, home.pid), now()))
+        self._need_deputy()
 
     def _need_deputy(self) -> None:
         if self._supervisor is not None:

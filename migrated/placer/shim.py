@@ -21,6 +21,7 @@ from migrated.placer.child_pids import ChildPids
 from migrated.placer.host import StandingHost
 from migrated.placer.job import JobAtHome, at_home_error
 from migrated.placer.job_state import PlacerSite
+from migrated.placer.mapping_search import MappingSearch
 from migrated.placer.preconditions import check_can_return
 from migrated.wire.placed_records import PlacerRecords
 from migrated.wire.request_socket import serve_placer_requests
@@ -53,6 +54,7 @@ class PlacerShim:
         self._intake = Intake(run_dir, spec.owner, self._caught)
         # A restore in place causes thousands of SIGCHLD in one turn of the loop, and one of them is enough.
         signal.set_wakeup_fd(signal.set_wakeup_fd(-1), warn_on_full_buffer=False)
+        self._search = MappingSearch()
         self._hosts: dict[int, StandingHost] = {}
         self._open_nodes: set[int] = set()
         self._jobs: dict[int, JobAtHome] = {}
@@ -63,6 +65,7 @@ class PlacerShim:
     async def run(self, on_ready: Callable[[], None]) -> None:
         """Serve until idle.  Calls `on_ready` once the request socket accepts connections."""
         server = await serve_placer_requests(self._site.records.directory, self._answer)
+        searching = self._tasks.create_task(self._search.run(), name="mapped files")
         try:
             on_ready()
             idle_s = 0.0
@@ -74,6 +77,7 @@ class PlacerShim:
                 is_needed = self._hosts or self._running or any(lock.locked() for lock in self._linking.values())
                 idle_s = 0.0 if is_needed else idle_s + _POLL_S
         finally:
+            searching.cancel()
             server.close()
             self._intake.close()
             self._site.records.close()
@@ -85,6 +89,7 @@ class PlacerShim:
 
     def _caught(self, held: HeldProcess) -> None:
         self._running += 1
+        self._search.is_wanted.set()
         self._tasks.create_task(self._place(held), name=f"job {held.pid}")
 
     async def _place(self, held: HeldProcess) -> None:
@@ -127,7 +132,9 @@ class PlacerShim:
         async with self._linking.setdefault(destination.node, asyncio.Lock()):
             if destination.node not in self._hosts:
                 await check_can_return(self._spec.owner)
-                self._hosts[destination.node] = host = await StandingHost.open(self._spec, destination)
+                self._hosts[destination.node] = host = await StandingHost.open(
+                    self._spec, destination, self._search.result
+                )
                 self._tasks.create_task(self._serve(host), name=f"node {destination.node}")
                 self._announce_hosts()
 

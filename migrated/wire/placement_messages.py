@@ -4,6 +4,7 @@
     BuildJail               ──►
                             ◄──     JailBuilt, or Failed
                             ◄─►     LeaseRequest and LeaseGranted, for all jobs together
+    NewDirectoryName        ──►
     StartJob                ──►
     ForJob(Go or Refuse)    ◄─►     ForJob(AtBarrier, or Failed if the program never ran)
 
@@ -55,6 +56,12 @@ class StartJob(Message, tag="StartJob"):
     parents_names: dict[str, bytes] = msgspec.field(default_factory=dict)
     tty_index: int | None = None
     may_fork: bool = True
+
+
+class NewDirectoryName(Message, tag="NewDirectoryName"):
+    """From home: a directory was renamed to `path`.  getcwd(2) on the host says so only after a lookup of that."""
+
+    path: bytes
 
 
 class WantRunning(Message, tag="WantRunning"):

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import errno
 import logging
+import os
 import socket
 from collections.abc import Callable
 from functools import partial
@@ -36,7 +37,7 @@ from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost
 from migrated.wire.messages import BadMessage, Failed, LeaseGranted, Message
 from migrated.wire.placed_records import StandingRecords
-from migrated.wire.placement_messages import BuildJail, JailBuilt, StartJob, enclosed_prepare
+from migrated.wire.placement_messages import BuildJail, JailBuilt, NewDirectoryName, StartJob, enclosed_prepare
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
@@ -127,6 +128,9 @@ class StandingShim:
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):
                 self._start(StandingJob(site, message, self._links.open(message.job)))
+            elif isinstance(message, NewDirectoryName):
+                path = b"/proc/%d/root%s" % (jail.init_pid, message.path)
+                asyncio.get_running_loop().run_in_executor(None, os.path.lexists, path)
             elif isinstance(message, LeaseGranted):
                 keeper.granted(message.number)
             else:

@@ -20,7 +20,9 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.attr_leases import MISSING
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
+from migrated.mfs.server.inotify_log import CLOSE_WRITE
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
+from migrated.mfs.server.standing.order import StandingOrder
 
 MAX_DIRECTORIES: Final = 8192
 MAX_CHANGED_FILES: Final = 4096
@@ -44,6 +46,8 @@ class Invalidator:
         self.fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
         self._cache_s = believed_s
         self._attr_leases = promises
+        self._standing = promises if isinstance(promises, StandingLeases) else None
+        self._events = DIRECTORY_EVENTS | (CLOSE_WRITE if self._standing else 0)
         self._directories: dict[int, int] = {}
         self._watched: dict[int, bool] = {}  # by node id: whether adding the watch succeeded
         self._sent: dict[tuple[int, bytes], int] = {}
@@ -66,16 +70,18 @@ class Invalidator:
         """From now on, keep the home shim's messages from overtaking invalidations."""
         self.order = order
         order.watches(self.fd)
-        if isinstance(self._attr_leases, StandingLeases):
-            self._attr_leases.is_resting = order.is_resting
+        if self._standing is not None:
+            self._standing.is_resting = order.is_resting
+            if isinstance(order, StandingOrder):
+                self._standing.mapped = order.mapped
 
     def answer(self, order: InvalidationOrder) -> None:
         """Handle the home shim's request to flush invalidations."""
         question = order.question()
         self.poll()
-        if isinstance(self._attr_leases, StandingLeases):
+        if self._standing is not None:
             if order.takes_check():
-                self._attr_leases.check(time.monotonic())
+                self._standing.check(time.monotonic())
             self.poll_leases()
         self._invalidations += order.answer(question)
 
@@ -155,6 +161,10 @@ class Invalidator:
             self.order.takes_events()
         for number, mask, name in fs_syscalls.inotify_events(self.fd):
             directory = self._directories.get(number)
+            if mask & CLOSE_WRITE:  # on tmpfs, a store to a page that was read first changes no time
+                if directory is not None and self._standing and (node_id := self._node_of(directory, name)):
+                    self._standing.distrust_pages(node_id)
+                continue
             if self.dir_leases is not None and self.dir_leases.handle_event(number, mask, name):
                 is_amended |= directory != changed or name not in names
             if directory is None or not name:
@@ -175,8 +185,16 @@ class Invalidator:
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 stale.add(node_id)
         self._invalidations += b"".join(map(invalidate_attributes, stale))
+        if self._standing is not None:
+            self._invalidations += self._standing.take()
+            self._tell_renamed(self._standing)
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
+
+    def _tell_renamed(self, leases: StandingLeases) -> None:
+        for parent, name in self.take_renamed():
+            if isinstance(self.order, StandingOrder) and (path := leases.renamed_directory(parent, name)):
+                self.order.tell_renamed(path)
 
     def gained(self, node_id: int) -> bytes:
         """Return the invalidations to send before the guest learns that it has acquired a lock on this file.
@@ -217,9 +235,7 @@ class Invalidator:
         if len(self._directories) >= MAX_DIRECTORIES:
             return
         try:
-            self._directories[fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), DIRECTORY_EVENTS)] = (
-                directory.id
-            )
+            self._directories[fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), self._events)] = directory.id
         except OSError:
             return  # not readable for this user, or no watches left
         self._watched[directory.id] = True

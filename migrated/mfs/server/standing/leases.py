@@ -7,6 +7,7 @@ once in each period while jobs run. `now` is in monotonic seconds.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
 from collections.abc import Callable
@@ -16,6 +17,7 @@ from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import MISSING, AttrLeases, NameExpiry, Slot, facts_of, is_settled, slot_of
 from migrated.mfs.server.inode_table import NodeTable
+from migrated.mfs.server.standing.mapped_files import MappedForWriting
 
 STANDING_LEASE_S: Final = 60
 MAX_NAMES: Final = 4096
@@ -24,6 +26,8 @@ MAX_SEARCHED_DIRECTORIES, MAX_MISSING_NAMES = 512, 1024
 """Limits on the directories that have cached missing names, and on those names in each."""
 RESTING_S: Final = 15.0
 """Interval of the checks while the host has no job. They only end leases, and so let go of deleted files."""
+UNKNOWN_CTIME: Final = -1
+"""In `Inode.pages`: the cached pages may belong to any version."""
 _UNSETTLED: Final = (-1,)
 """Stands for attributes that may change without a new ctime. They are equal to none."""
 
@@ -57,6 +61,7 @@ class StandingLeases:
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
         self.expiry = NameExpiry(nodes)
         self.is_resting: Callable[[], bool] = lambda: False
+        self.mapped: MappedForWriting | None = None
         self._nodes = nodes
         self._period_s = period_s
         self._names: dict[Slot, _Name] = {}
@@ -114,9 +119,27 @@ class StandingLeases:
 
     def record_open(self, node: Inode, status: os.stat_result) -> bool:
         """Returns whether the file may get an open lease. If so, an invalidation will end that lease in time."""
-        may = self._leased_name(node) is not None and node.told == facts_of(status)
+        may = self._leased_name(node) is not None and node.told == facts_of(status) and self.shows_changes(status)
         node.has_open_lease |= may
         return may
+
+    def shows_changes(self, status: os.stat_result) -> bool:
+        """Whether any further change of the file's contents will alter its ctime."""
+        return is_settled(status) and (self.mapped is None or self.mapped.is_safe(status))
+
+    def distrust_pages(self, node_id: int) -> None:
+        """The file may have changed without a new ctime: have the next open drop its cached pages."""
+        if (node := self._nodes.known(node_id)) is not None and node.pages[0] > 0:
+            node.pages = UNKNOWN_CTIME, node.pages[1]
+            self._invalidate(node)
+
+    def renamed_directory(self, parent: int, name: bytes) -> bytes | None:
+        """The path of a directory that was renamed to `name`; None unless the kernel knows it."""
+        with contextlib.suppress(OSError):  # it is gone again
+            directory = self._nodes.get(parent).fd
+            if self._nodes.knows(os.stat(name, dir_fd=directory, follow_symlinks=False)):
+                return os.path.join(os.readlink(b"%d" % directory), name)
+        return None
 
     def node_at(self, slot: Slot) -> int | None:
         """The node id that the kernel may have cached for this name, which can be MISSING."""
@@ -145,6 +168,10 @@ class StandingLeases:
         """Run a check if one is due, and return the invalidations to send."""
         if now >= self._due_s():
             self.check(now)
+        return self.take()
+
+    def take(self) -> bytes:
+        """The queued invalidations."""
         if not self._invalidations:
             return b""
         invalidations = bytes(self._invalidations)
@@ -154,6 +181,9 @@ class StandingLeases:
     def check(self, now: float) -> None:
         """Queue invalidations for whatever has changed, which `poll` returns. Blocks as long as stat(2) does."""
         self._checked_s = now
+        for key in self.mapped.update() if self.mapped is not None else ():
+            if (node := self._nodes.with_key(key)) is not None:
+                self.distrust_pages(node.id)
         root = self._nodes.root
         if root.told and root.told != facts_of(os.stat(root.fd)):
             self._invalidate(root)

@@ -12,15 +12,14 @@ from typing import Final
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import is_leasable
-from migrated.mfs.server.attr_leases import is_settled
 from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
-from migrated.mfs.server.standing.leases import StandingLeases
+from migrated.mfs.server.standing.leases import UNKNOWN_CTIME, StandingLeases
 
 MAX_OPEN_FILES: Final = 2048
 """No open lease is granted while the server has this many files open."""
 _DROPPING_S: Final = 0.1
 """The pages are dropped by the process that opens the file, which another process can overtake for this long."""
-_NEVER_OPENED, _UNSETTLED = 0, -1
+_NEVER_OPENED: Final = 0
 
 
 class StandingOpens:
@@ -34,7 +33,7 @@ class StandingOpens:
         ctime_ns, valid_from_s = node.pages
         if ctime_ns not in (_NEVER_OPENED, status.st_ctime_ns):
             valid_from_s = now + _DROPPING_S
-        node.pages = status.st_ctime_ns if is_settled(status) else _UNSETTLED, valid_from_s
+        node.pages = status.st_ctime_ns if self._leases.shows_changes(status) else UNKNOWN_CTIME, valid_from_s
         return now >= valid_from_s
 
     def grants_lease(self, fd: int, node: Inode, status: os.stat_result, flags: int, open_files: int) -> bool:

@@ -1,0 +1,40 @@
+"""What a placer and a standing file server share about changes at home, besides the order of invalidations."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Iterator
+from typing import Final
+
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.server.standing.leases import STANDING_LEASE_S
+from migrated.mfs.server.standing.mapped_files import MappedForWriting
+
+_PATH_BYTES: Final = 4096
+
+
+class StandingOrder(InvalidationOrder):
+    """The server needs the descriptors `for_server`.  `renames` is readable when `take_renamed` has a path."""
+
+    def __init__(self, mapped: MappedForWriting) -> None:
+        super().__init__(STANDING_LEASE_S)
+        self.mapped = mapped
+        self.renames, self._servers_end = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        self.for_server = {self.asked, self.tell, self._servers_end.fileno()}
+
+    def tell_renamed(self, path: bytes) -> None:
+        """In the server: a directory that the host knows has got this path."""
+        with contextlib.suppress(BlockingIOError):  # the placer hangs
+            self._servers_end.send(path)
+
+    def take_renamed(self) -> Iterator[bytes]:
+        """In the placer: those paths."""
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                yield self.renames.recv(_PATH_BYTES)
+
+    def close(self) -> None:
+        super().close()
+        self.renames.close()
+        self._servers_end.close()
