@@ -131,11 +131,12 @@ class HeldSupervisor:
         is_witnessed = witness is not None and witness.take(signo)
         if is_witnessed or signo in _JOB_CONTROL:  # a witness shows each signal only once
             self.need_deputy()
-        if is_witnessed and code <= 0:
-            self._session.link.post(Signal(signo, b"" if signo == signal.SIGSTOP else info, pid=REMOTE_CHILDREN))
         if not self._home.job_control.intercept(forwarded):
             for_group = forwarded.is_from_key or (code == _SI_KERNEL and signo in (signal.SIGHUP, signal.SIGCONT))
-            self._session.link.post(Signal(signo, b"" if signo == signal.SIGSTOP else info, group=for_group))
+            info = b"" if signo == signal.SIGSTOP else info
+            self._session.link.post(Signal(signo, info, group=for_group))
+            if is_witnessed and code <= 0:  # second, or the root could see a child end before it has the signal
+                self._session.link.post(Signal(signo, info, pid=REMOTE_CHILDREN))
 
     async def run(self, dispatcher: JobDispatcher) -> HeldOutcome:
         """Supervise until the job is over or needs the usual deputy."""

@@ -1,4 +1,4 @@
-"""Placed jobs that come home together, and jobs of a make that has a FIFO jobserver or collects their output."""
+"""What keeps a placed job away or brings it home: jobservers, locks, signals to its group, and changes at home."""
 
 # ruff: noqa: F811 - the fixtures are imported
 
@@ -7,10 +7,14 @@ from __future__ import annotations
 import contextlib
 import shlex
 
+import pytest
+
 from omlab.cluster import Cluster
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask
-from tests.e2e.test_placed_jobs import WHERE, home, jobs, lab, placed_shell, run_at_home, shell  # noqa: F401
+from omlab.process import PIPE
+from tests.e2e.conftest import PYTHON, ask, read_line
+from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, lab, placed_shell, recalled, run_at_home, shell  # noqa: F401
+from tests.support.placed_lab import processes_named
 
 BUSY = """
 import hashlib, os, select, sys
@@ -24,6 +28,18 @@ while not select.select([0], [], [], 0.002)[0]:
 print(sys.stdin.readline().strip(), hashlib.sha1(memory).digest() == digest, flush=True)
 """
 JOBSERVER = 'mkfifo tokens; exec 9<> tokens; printf abc >&9; export MAKEFLAGS="-j4 --jobserver-auth=fifo:$PWD/tokens"; '
+RECALL = "flock other true"
+STORES = """
+import mmap, os, sys
+memory = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0)
+for line in sys.stdin:
+    before, memory[:1] = memory[:1], line[0].encode()
+    print(before.decode(), flush=True)
+"""
+
+
+def new_directory(home: Node) -> str:
+    return home.run(["mktemp", "-d"], user=USER).stdout.strip()
 
 
 def test_expel_brings_home_six_busy_jobs_of_one_jail(lab: Cluster, home: Node) -> None:
@@ -39,11 +55,6 @@ def test_expel_brings_home_six_busy_jobs_of_one_jail(lab: Cluster, home: Node) -
         assert [(ask(process, "intact"), ask(process, WHERE)) for process in shells] == [("intact True", "home")] * 6
 
 
-def test_a_client_of_a_fifo_jobserver_gets_its_tokens_at_home(home: Node) -> None:
-    client = shlex.quote(f"exec 3<> tokens; head -c 1 <&3; echo; printf a >&3; {WHERE}")
-    assert run_at_home(home, f"{JOBSERVER} away {client} 9>&-; timeout 5 head -c 3 <&9") == "a\nhome\nbca"
-
-
 def test_a_compiler_below_a_fifo_jobserver_stays_away(home: Node) -> None:
     assert shell(home, f'{JOBSERVER} echo "int a;" > a.c; away "gcc -c a.c; {WHERE}" 9>&-') == "away\n"
 
@@ -54,3 +65,98 @@ def test_make_collects_the_output_of_jobs_in_temporary_files(home: Node) -> None
 
     assert shell(home, make(f"echo first >&2; {WHERE}")) == "first\naway\n"
     assert run_at_home(home, make("echo first; flock lock echo locked >&2; echo last")) == "first\nlocked\nlast\n"
+
+
+def test_getcwd_follows_a_rename_at_home(home: Node) -> None:
+    top = new_directory(home)
+    with placed_shell(home) as process:
+        assert ask(process, f"mkdir {top}/old; cd {top}/old; /bin/pwd") == f"{top}/old"
+        home.run(["mv", f"{top}/old", f"{top}/new"])
+        home.wait_for(lambda: ask(process, "/bin/pwd 2>&1") == f"{top}/new", "the new name")
+        assert process.pid in jobs(home)
+
+
+def test_a_job_sees_a_store_to_a_page_that_is_dirty_already(home: Node) -> None:
+    path = f"{new_directory(home)}/data"
+    home.run(["sh", "-c", f"echo a > {path}"], user=USER)
+    with home.popen([PYTHON, "-c", STORES, path], user=USER, stdin=PIPE, stdout=PIPE) as writer:
+        assert ask(writer, "b") == "a"
+        home.wait_for(lambda: home.run(["find", path, "!", "-newerct", "-2 seconds"]).stdout, "an old ctime")
+        for before, after in ("bc", "cd"):
+            assert shell(home, f'away "cat {path}; {WHERE}"') == f"{before}\naway\n"
+            assert ask(writer, after) == before
+    assert shell(home, f'away "cat {path}; {WHERE}"') == "d\naway\n"
+
+
+def test_a_running_job_sees_a_mount_and_a_new_one_the_unmount(home: Node) -> None:
+    point = new_directory(home)
+    with placed_shell(home) as process:
+        assert ask(process, f"touch {point}/below; ls {point}") == "below"
+        home.run(["sh", "-c", f"mount -t tmpfs none {point}; touch {point}/above"])
+        assert ask(process, f"ls {point}") == "above"
+    home.run(["umount", "--lazy", point])
+    assert shell(home, f'away "ls {point}; {WHERE}"') == "below\naway\n"
+
+
+def test_a_mount_that_does_not_propagate_recalls_the_jobs(home: Node) -> None:
+    point = new_directory(home)
+    with placed_shell(home) as process:
+        home.run(["sh", "-ec", f"mount -t tmpfs none {point}; mount --make-private {point}; mkdir {point}/in"])
+        home.run(["sh", "-ec", f"mount -t tmpfs none {point}/in; touch {point}/in/new"])
+        home.wait_for(lambda: process.pid not in jobs(home), "the recall")
+        assert ask(process, f"ls {point}/in") == "new"
+    home.run(["umount", "--lazy", "--recursive", point])
+
+
+@pytest.mark.parametrize(("target", "then", "status"), [("-- -", ":", "143"), ("", "kill -USR1 $!", "138")])
+def test_only_a_signal_to_the_group_reaches_the_children(home: Node, target: str, then: str, status: str) -> None:
+    child = "sh -c 'echo started; exec sleep 60'"
+    script = f"trap 'echo trapped' TERM; {child} & wait $!; {then}; wait $!; echo $?"
+    with home.popen(["setsid", "mosrun", "-2", "sh", "-c", script], user=USER, stdout=PIPE, stderr=PIPE) as process:
+        assert read_line(process) == "started"
+        home.wait_for(lambda: processes_named(home, "om-children"), "the witness")
+        (job,) = jobs(home)
+        home.run(["bash", "-c", f"kill {target}{job}"], user=USER)
+        assert [read_line(process), read_line(process)] == ["trapped", status]
+    home.wait_for(lambda: not processes_named(home, "om-children"), "the end of the witness")
+
+
+def test_a_client_of_a_fifo_jobserver_stays_away(home: Node) -> None:
+    client = shlex.quote(f"exec 3<> tokens; head -c 1 <&3; head -c 1 <&3; echo; printf ab >&3; {WHERE}")
+    assert shell(home, f"{JOBSERVER} away {client} 9>&-; echo >&9; head -1 <&9") == "ab\naway\ncab\n"
+
+
+def test_a_recalled_client_keeps_its_token_and_has_the_fifo(home: Node) -> None:
+    client = shlex.quote(f"exec 3<> tokens; head -c 1 <&3; {WHERE}; {RECALL}; head -c 1 <&3; {WHERE}; printf ab >&3")
+    script = f"{JOBSERVER} away {client} 9>&-; echo >&9; head -1 <&9"
+    assert recalled(home, script, "lock a file") == "aaway\nbhome\ncab\n"
+
+
+def test_a_lock_is_held_on_the_host_and_comes_home_with_the_job(home: Node) -> None:
+    top = new_directory(home)
+
+    def is_free() -> bool:
+        return home.run(["flock", "-n", f"{top}/lock", "true"], check=False).returncode == 0
+
+    with placed_shell(home) as process, placed_shell(home) as rival:
+        assert ask(process, f"cd {top}; exec 7> lock; flock -n 7 && {WHERE}") == "away"
+        assert ask(rival, f"cd {top}; exec 7> lock; flock -n 7 || {{ {WHERE}; }}") == "away"
+        for job in (rival, process):
+            home.run(["migrate", str(job.pid), "home"])
+            assert not is_free()
+        assert ask(rival, "flock -n 7 || echo taken") == "taken"
+        assert ask(process, f"exec 7>&-; {WHERE}") == "home"
+        home.wait_for(is_free, "the release")
+    assert shell(home, f'away "flock -n lock true && {WHERE}"; flock -n lock echo free') == "away\nfree\n"
+
+
+def test_a_job_comes_home_without_its_program_and_directory(home: Node) -> None:
+    top = new_directory(home)
+    with placed_shell(home) as process:
+        other = """exec ./sh -c 'echo ready; while read line; do eval "$line"; done'"""
+        assert ask(process, f"mkdir {top}/in; cd {top}/in; cp /bin/sh .; {other}") == "ready"
+        assert ask(process, f"rm -r {top}/in; {WHERE}") == "away"
+        home.run(["migrate", str(process.pid), "home"])
+        links = home.run(["readlink", f"/proc/{process.pid}/exe", f"/proc/{process.pid}/cwd"]).stdout
+        assert links == f"{top}/in/sh (deleted)\n{top}/in (deleted)\n"
+        assert ask(process, WHERE) == "home"
