@@ -18,6 +18,7 @@ from migrated.resources.identity.placed import PlacedIdentity
 from migrated.resources.inet.placed_side import PlacedInet
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.locks.placed_side import PlacedLocks
+from migrated.resources.mappings.placed_side import PlacedMappings
 from migrated.resources.names.placed_side import PlacedNames
 from migrated.resources.pipes.jobserver_guest import PlacedJobserver
 from migrated.resources.pipes.placed_side import PlacedPipes
@@ -65,6 +66,7 @@ class PlacedKinds:
             PlacedUnix(guest, arrival),
             GuestFiles(guest, arrival),
             PlacedLocks(guest, arrival),
+            PlacedMappings(guest, arrival),
             PlacedInet(guest, arrival),
             PlacedCpuTime(guest, arrival),
         ]
