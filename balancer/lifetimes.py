@@ -1,10 +1,12 @@
 """Learns which programs are worth starting on another node.
 
-A program is tried once several of its runs compete for home's processors and have used some CPU time.  Its placed runs
-then tell whether it deserves that: one that is too short, is slow away or cannot stay away rests for a while.
+A program is tried once several of its runs compete for home's processors and have used some CPU time, and a
+compiler at its first such run.  Its placed runs then tell whether it deserves that: one that is too short, is slow away
+or cannot stay away rests for a while.
 
-Children can make a recall fail, and a placed job has nothing to fall back on.  So unless all programs are allowed, one
-that has been seen with a child is not placed.  Compilers are the exception: they wait for theirs.
+Children can make a recall fail, and a placed job has nothing to fall back on.  So unless all programs are allowed, a
+job is recalled before it forks, and a program that has been seen with a child is not placed.  Compilers are the
+exception: they wait for theirs.
 """
 
 from __future__ import annotations
@@ -137,7 +139,8 @@ class Lifetimes:
                 used[job.uid, program].append(job.cpu_s)
         new = []
         for (_, program), times in used.items():
-            if program not in self._programs and len(times) > 1 and sum(times) >= 2 * SHORTEST_S:
+            is_worth_it = program.is_compiler or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)
+            if is_worth_it and program not in self._programs:
                 self._use(program)
                 new.append(program)
         return new

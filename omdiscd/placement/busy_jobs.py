@@ -27,14 +27,18 @@ def executable_of(pid: int) -> Executable:
 
 
 def busy_job(pid: int, cpu_s: float, known: list[Executable]) -> BusyJob | None:
-    """None for a process that has ended, works much in the kernel, or is only a fork, which no exec could place."""
+    """None for a process that has ended, or is only a fork, which no exec could place.
+
+    Also None for one that works much in the kernel, unless it is a compiler, whose first runs load its libraries.
+    """
     with contextlib.suppress(OSError, ProcessVanished):
         stat = stat_fields(pid)
         user_ticks, system_ticks = int(stat[_USER_TIME]), int(stat[_SYSTEM_TIME])
         is_computing = system_ticks <= 1 or system_ticks <= SYSTEM_SHARE * (user_ticks + system_ticks)
-        if is_computing and not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC:
+        program = executable_of(pid)
+        if (is_computing or program.is_compiler) and not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC:
             uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[1])
-            program, parents = executable_of(pid), []
+            parents = []
             if stat[_CHILDREN_FAULTS] != "0" or children_or_empty(pid):
                 parents.append(program)
             with contextlib.suppress(OSError):

@@ -34,8 +34,13 @@ def test_two_runs_that_crawl_are_enough() -> None:
 
 
 def test_one_run_or_runs_without_cpu_time_teach_nothing() -> None:
-    assert Lifetimes().observe(compilers(10, cpu_s=9), 0) == []
-    assert Lifetimes().observe(compilers(10, 11, 12, cpu_s=0), 0) == []
+    assert Lifetimes().observe(compilers(10, cpu_s=5, driver=POOL), 0) == []
+    assert Lifetimes().observe(compilers(10, 11, cpu_s=0.01, driver=POOL), 0) == []
+
+
+def test_a_compiler_is_learned_from_its_first_run() -> None:
+    rustc = Executable("/home/user/.rustup/toolchains/stable/bin/rustc")
+    assert Lifetimes(allows_all=False).observe([BusyJob(1000, rustc, 0.01, 10)], 0) == [rustc]
 
 
 @pytest.mark.parametrize(
