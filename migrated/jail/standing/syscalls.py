@@ -103,6 +103,8 @@ _CHANGED: Final[dict[str, Rule]] = {
     "bind": _SERVER,
     "listen": _SERVER,
     "connect": EMULATED,
+    "getsockname": EMULATED,
+    "getpeername": EMULATED,
     "sendto": ByArgument(5, {(0,): AT_HOME}, EMULATED),  # by the length of the address
 }
 _FORK: Final = _precaution("start a child process")

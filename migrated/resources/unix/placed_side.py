@@ -1,5 +1,7 @@
 """Unix sockets of a placed process.  Inherited connections are relayed, and pairs within the tree just work.
 
+A relayed connection has no names on the host, so asking for those that it has at home causes a recall.
+
 Reaching for any other socket, or passing a descriptor, causes a recall.  That holds for a missing socket too: its
 client may start the server next, as an orphan that could not come home.  The exception is a missing socket of a name
 service, which the C library tries in most programs that look up a user.
@@ -34,6 +36,7 @@ from migrated.wire.relay_spec import RelaySpec
 from omprotocol.rhythm import BEAT_S, next_beat
 
 CONNECT, SENDTO = 42, 44
+_GET_NAME: Final = (51, 52)  # getsockname, getpeername
 _ADDRESS_ARGUMENT: Final = {CONNECT: 1, SENDTO: 4}
 """The length follows it."""
 _ADDRESS_BYTES: Final = 110
@@ -43,7 +46,7 @@ _NAME_SERVICES: Final = ("/run/nscd/", "/var/run/nscd/", "/run/systemd/userdb/",
 
 class PlacedUnix(GuestSide, PendingSyscalls):
     relayed = ("unix",)
-    syscalls = (CONNECT, SENDTO, SENDMSG, SENDMMSG, GETSOCKOPT)
+    syscalls = (CONNECT, SENDTO, SENDMSG, SENDMMSG, GETSOCKOPT, *_GET_NAME)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         GuestSide.__init__(self, guest, arrival)
@@ -51,16 +54,19 @@ class PlacedUnix(GuestSide, PendingSyscalls):
         self.emulators.append(self)
         self._links: set[str] = set()
         """What /proc shows for the relayed sockets."""
+        self._named: set[str] = set()
         if specs := [spec for spec in arrival.prepare.relays if spec.kind == "unix"]:
             sockets = guest.cleanup.enter_context(contextlib.closing(JailSockets(os.getpid())))
             for spec in specs:
                 self._add_relay(spec, sockets)
 
     def _add_relay(self, spec: RelaySpec, sockets: JailSockets) -> None:
-        if spec.listens or spec.socket_type == socket.SOCK_DGRAM or any((*spec.paths, *spec.abstract)):
-            raise ValueError("only a connection without names can be relayed to a placed process")
+        if spec.listens or spec.socket_type == socket.SOCK_DGRAM:
+            raise ValueError("only a connection can be relayed to a placed process")
         body, ours = sockets.pair(spec.socket_type, Credentials(*spec.peer))
         self._links.add(link := f"socket:[{os.fstat(body.fileno()).st_ino}]")
+        if any((*spec.paths, *spec.abstract)):
+            self._named.add(link)
         self.guest.relays.by_number[spec.relay] = relay = GuestRelay(spec, body.detach(), link)
         relay.connect(ours, sockets, self.guest.post_output)
 
@@ -72,19 +78,15 @@ class PlacedUnix(GuestSide, PendingSyscalls):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number in _ADDRESS_ARGUMENT:
             self._begin(listener, partial(self._reach, call), "address")
-        elif call.number == GETSOCKOPT and self._is_relayed(call):
+        elif call.number == GETSOCKOPT and _link_of(call) in self._links:
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "ask for the peer of a socket")
-        elif call.number == GETSOCKOPT:
+        elif call.number in _GET_NAME and _link_of(call) in self._named:
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "ask for the address of a socket")
+        elif call.number in (GETSOCKOPT, *_GET_NAME):
             answer(listener, call, None)
         else:
             self._send(listener, call)
         return True
-
-    def _is_relayed(self, call: InterceptedCall) -> bool:
-        try:
-            return os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}") in self._links
-        except OSError:
-            return False  # the kernel reports the error
 
     def _send(self, listener: int, call: InterceptedCall) -> None:
         messages = call.words[2] & 0xFFFF_FFFF if call.number == SENDMMSG else None
@@ -111,6 +113,14 @@ class PlacedUnix(GuestSide, PendingSyscalls):
         if departure.reserve(part for one in inner for part in one.parts):
             departure.answer.add(InternalSockets(inner))
         yield
+
+
+def _link_of(call: InterceptedCall) -> str:
+    """What /proc shows for the descriptor in the call's first argument."""
+    try:
+        return os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}")
+    except OSError:
+        return ""  # the kernel reports the error
 
 
 def _socket_at_home(call: InterceptedCall) -> str | None:
