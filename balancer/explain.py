@@ -11,7 +11,9 @@ import msgspec
 from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.decide import Decision, choose
 from balancer.facts import Choice, Hold, MoveTo, PeerFacts, ProcessFacts, Stay, View
+from balancer.memory import MB
 from balancer.ring import MoveOutcome
+from balancer.speed import STANDARD_SPEED
 from balancer.trace import Term, Trace
 
 _NODES_NAMED = 3
@@ -110,8 +112,8 @@ def _why_no_node(process: ProcessFacts, view: View, node: int | None) -> str:
 def _own_line(decision: Decision) -> str:
     own = decision.view.own
     return (
-        f"Node {own.node} (here): load {own.load:.2f} on {own.cpus:g} CPUs of speed {own.speed:.2f}, "
-        f"{own.mem_used / 1e6:.0f} of {own.mem_total / 1e6:.0f} MB in use; policy {decision.view.policy}."
+        f"Node {own.node} (here): {_load(own.load, own.cpus, own.speed)}, "
+        f"{own.mem_used / MB:.0f} of {own.mem_total / MB:.0f} MB in use; policy {decision.view.policy}."
     )
 
 
@@ -122,7 +124,7 @@ def _process_line(process: ProcessFacts, view: View) -> str:
     forecast = "" if process.remaining_s is None else f"; earlier runs suggest {process.remaining_s:.2f} s more"
     return (
         f"Process {process.pid} ({home}{came}, here for {process.here_s:.1f} s): used {process.cpu_s:.1f} CPU seconds, "
-        f"wants {100 * process.demand:.0f} % of a CPU, {process.rss_bytes / 1e6:.1f} MB"
+        f"wants {100 * process.demand:.0f} % of a CPU, {process.rss_bytes / MB:.1f} MB"
         f"{forecast}{'; stays: ' + reason if reason else ''}."
     )
 
@@ -133,9 +135,14 @@ def _peer_line(peer: PeerFacts) -> str:
     refusal = peer.refuses or peer.incompatible
     note = f"; distrusted: {peer.distrust}" if peer.distrust else f"; {refusal}" if refusal else ""
     return (
-        f"Node {peer.node}: load {peer.load:.2f} on {peer.cpus:g} CPUs of speed {peer.speed:.2f}, "
-        f"{peer.mem_free / 1e6:.0f} MB free, heard {peer.age_s:.1f} s ago{note}."
+        f"Node {peer.node}: {_load(peer.load, peer.cpus, peer.speed)}, "
+        f"{peer.mem_free / MB:.0f} MB free, heard {peer.age_s:.1f} s ago{note}."
     )
+
+
+def _load(processes: float, cpus: float, relative_speed: float) -> str:
+    """In the units of the view: 100 % is one runnable process for each CPU, and the speed is that of `getspeed`."""
+    return f"load {100 * processes / cpus:.0f} % on {cpus:g} CPUs of speed {STANDARD_SPEED * relative_speed:.0f}"
 
 
 def _term_line(term: Term) -> str:

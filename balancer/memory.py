@@ -5,6 +5,8 @@ When more than the fraction `USABLE` is in use, every process is slowed by the f
 
 from __future__ import annotations
 
+MB = 1 << 20
+"""The unit in which memory is shown, as in mosmon and mtop."""
 USABLE = 0.95
 RESERVE = 0.05  # 1 - USABLE
 THRASH = 10.0

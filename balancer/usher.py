@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.facts import Choice, Hold, MoveTo, ProcessFacts, View
-from balancer.memory import shortage_bytes
+from balancer.memory import MB, shortage_bytes
 from balancer.trace import Trace
 
 MIN_RSS_BYTES = 1 << 20  # moving a smaller process does not help
@@ -41,8 +41,8 @@ def usher(view: View, trace: Trace | None = None) -> Choice | None:
     for process in movable:
         fitting = [peer.node for peer in peers if not pair_reason(process, peer, view.nodes, limits, emergency=True)]
         if fitting:
-            size = f"{process.rss_bytes / 1e6:.0f} MB"
-            why = f"memory is short by {short / 1e6:.0f} MB and this process of {size} fits elsewhere"
+            size = f"{process.rss_bytes / MB:.0f} MB"
+            why = f"memory is short by {short / MB:.0f} MB and this process of {size} fits elsewhere"
             return MoveTo(process.pid, tuple(fitting[: limits.tries]), why, "memory")
         if trace is not None:
             trace.note("memory", "no node has room for it", pid=process.pid, value=process.rss_bytes)
@@ -86,5 +86,5 @@ def _hold(view: View, short: float) -> Hold | None:
     return Hold(
         chosen.pid,
         view.limits.hold_s,
-        f"memory is short by {short / 1e6:.0f} MB and no node has room: it waits",
+        f"memory is short by {short / MB:.0f} MB and no node has room: it waits",
     )

@@ -24,6 +24,7 @@ SILENCE_S = scaled(600.0)
 """Timeout between two messages from the daemon, which has its own deadline for every step."""
 MAX_PID = 2**22
 USAGE = "Usage: migrate pid {OpenMosix-ID|home|balance}"
+MB = 1 << 20
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -140,9 +141,9 @@ class _Progress:
             return
         match body:
             case {"round": int(number), "left_bytes": int(left), "bytes_per_s": int(rate)}:
-                amount = f" round {number}: {left / 1e6:.0f} MB left" + (f", {rate / 1e6:.0f} MB/s" if rate else "")
+                amount = f" round {number}: {left / MB:.0f} MB left" + (f", {rate / MB:.0f} MB/s" if rate else "")
             case {"bytes": int(sent) | float(sent)}:
-                amount = f" {sent / 1e6:.1f} MB"
+                amount = f" {sent / MB:.1f} MB"
             case _:
                 amount = ""
         shown = "".join(character for character in phase if character.isprintable())[:40]

@@ -175,7 +175,7 @@ def test_the_ring_is_dumped_and_replayed(tmp_path: Path, capsys: pytest.CaptureF
     assert omsim(["replay", str(dump), "--explain", "11"]) == 0
     said = capsys.readouterr().out
     assert said.count("the same again") == 4
-    assert "Node 2: load 0.00" in said
+    assert "Node 2: load 0 % on 1 CPUs of speed 15000" in said
     dump.write_text(dump.read_text().replace('"pid": 11, "targets"', '"pid": 12, "targets"'))
     assert omsim(["replay", str(dump)]) == 1
     dump.write_text("[]")
