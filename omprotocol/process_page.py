@@ -10,7 +10,8 @@ MAX_ROWS = 200
 """Rows per page; few enough to keep a browser responsive."""
 _HELPERS = (
     "omdiscd", "openmosix", "migrated.", "om-zygote", "om-home", "om-guest", "om-hold", "om-mfs-", "om-children",
-    "om-files", "om-jail", "om-pages", "om-dump", "om-teller", "om-limits",
+    "om-files", "om-jail", "om-pages", "om-dump", "om-teller", "om-limits", "om-catcher", "om-placer", "om-standing",
+    "om-spawner",
 )  # fmt: skip
 
 

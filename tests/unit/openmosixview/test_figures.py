@@ -6,8 +6,9 @@ from dataclasses import dataclass
 
 import pytest
 
+from migrated.linux import process_title
 from omprotocol.errors import MosixError
-from omprotocol.process_page import MAX_ROWS, Wanted, page_of
+from omprotocol.process_page import MAX_ROWS, Wanted, is_helper, page_of
 from openmosixview.core.cluster_figures import cluster_figures, efficiency, with_details
 from openmosixview.core.metrics_text import counters_text, metrics_text
 from openmosixview.runs import mosrun_words, parallel_words
@@ -92,6 +93,7 @@ def test_idle_processes_and_helpers_are_hidden_on_request() -> None:
         Row(8, cpu_percent=9.0, name="om-home"),
         Row(9, state="R", name="python3", command="python3 -m openmosixview.collector.command -d"),
     ]
+    assert all(is_helper("", name) for name in process_title.NAMES)
     assert page_of(shown + hidden, Wanted(sort="pid", descending=False, active_only=True)) == (shown, 5)
     assert page_of(shown + hidden, Wanted())[1] == 9
 
