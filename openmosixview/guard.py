@@ -59,7 +59,7 @@ class Guard:
     def refusal(self, request: web.Request) -> web.Response | None:
         """Return the response if the request must not reach its handler, otherwise None."""
         host = request.headers.get("Host", "")
-        if not self._answers_to(host):
+        if not is_own_name(host, self.names):
             return _refused("This view does not answer to that host name.", 421)
         if not _is_same_origin(request, host):
             return _refused("Requests from other pages are refused.", 403)
@@ -69,21 +69,14 @@ class Guard:
             return None
         if request.method == "GET" and "token" in request.query:
             return self._exchange(request)
-        if not self.sessions.is_known(request.cookies.get(cookie_name(request), "")):
+        if not has_session(request, self.sessions):
             return _locked(request)
         return None
-
-    def _answers_to(self, host: str) -> bool:
-        try:
-            name = urlsplit(f"//{host}").hostname
-        except ValueError:
-            return False
-        return name is not None and "@" not in host and (name in LOOPBACK_NAMES or name in self.names)
 
     def _exchange(self, request: web.Request) -> web.Response:
         cookie = self.sessions.exchange(request.query["token"])
         if cookie is None:
-            if self.sessions.is_known(request.cookies.get(cookie_name(request), "")):
+            if has_session(request, self.sessions):
                 raise web.HTTPSeeOther(request.path if request.path in PAGES else "/")
             return _locked(request)
         # Use a meta refresh: after a cross-site navigation, a redirect would not carry the SameSite=Strict cookie.
@@ -96,6 +89,20 @@ class Guard:
             cookie_name(request), cookie, httponly=True, samesite="Strict", path="/", secure=request.secure
         )
         return response
+
+
+def is_own_name(host: str, names: frozenset[str] = frozenset()) -> bool:
+    """Whether the Host header `host` has a loopback name or one of `names`."""
+    try:
+        name = urlsplit(f"//{host}").hostname
+    except ValueError:
+        return False
+    return name is not None and "@" not in host and (name in LOOPBACK_NAMES or name in names)
+
+
+def has_session(request: web.Request, sessions: Sessions) -> bool:
+    """Whether the request carries the cookie of a session."""
+    return sessions.is_known(request.cookies.get(cookie_name(request), ""))
 
 
 def cookie_name(request: web.Request) -> str:

@@ -14,6 +14,14 @@ from omprotocol.errors import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, MosixErr
 log = logging.getLogger(__name__)
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+_STATUS_BY_CODE = {
+    "bad-request": 400,
+    "improper-value": 400,
+    "bad-charset": 415,
+    "unknown-verb": 501,
+    "no-daemon": 503,
+    "timeout": 504,
+}
 
 
 @web.middleware
@@ -34,10 +42,12 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
 
 
 async def body_of(request: web.Request) -> dict[str, Any]:
-    """Return the request body, which must be a JSON object. Raises MosixError `bad-request`."""
+    """Return the request body, which must be a JSON object. Raises MosixError `bad-request`, `bad-charset`."""
     try:
         body = json.loads(await request.text())
-    except (ValueError, RecursionError):
+    except LookupError:
+        raise MosixError("bad-charset", "The charset of the order is unknown: send UTF-8.", EXIT_USAGE) from None
+    except (ValueError, RecursionError, web.RequestPayloadError):
         body = None
     if not isinstance(body, dict):
         raise bad("An order is one JSON object.")
@@ -87,5 +97,4 @@ def bad(message: str) -> MosixError:
 def _status(error: MosixError) -> int:
     if error.code == "permission" or error.exit_status == EXIT_REFUSED:
         return 403
-    by_code = {"no-daemon": 503, "timeout": 504, "bad-request": 400, "improper-value": 400, "unknown-verb": 501}
-    return by_code.get(error.code, 404 if error.exit_status == EXIT_NOT_FOUND else 409)
+    return _STATUS_BY_CODE.get(error.code, 404 if error.exit_status == EXIT_NOT_FOUND else 409)

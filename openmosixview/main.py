@@ -10,23 +10,22 @@ import asyncio
 import contextlib
 import os
 import shutil
-import signal
 import socket
 import ssl
+import stat
 import subprocess
 import sys
 import tempfile
 from argparse import ArgumentParser, Namespace
-from collections.abc import Sequence
-from ipaddress import ip_address
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from aiohttp import web
-
-from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
+from omprotocol.errors import EXIT_OK, EXIT_USAGE, MosixError
 from omprotocol.paths import Paths
 from openmosixview.collector.control import default_directory
 from openmosixview.command_line import parser_for, run_command
+from openmosixview.guard import has_session
+from openmosixview.listening import base_address, is_loopback, listen, serving, set_by_signals, tls_context
 from openmosixview.view import ViewState
 from openmosixview.web_app import make_app
 
@@ -95,91 +94,63 @@ def _main(program: str, arguments: Sequence[str] | None) -> int:
 
 
 def _serve(program: str, options: Namespace) -> int:
-    tls = _tls(options)
-    listener = _listen(options)
-    try:
+    tls = tls_context(options.certificate, options.private_key)
+    if tls is None and not is_loopback(options.listen):
+        message = "Other machines are served by TLS only: give --certificate and --private-key, or use ssh -L."
+        raise MosixError("usage", message, EXIT_USAGE)
+    with listen(options.listen, [options.port] if options.port is not None else [PORT, 0]) as listener:
+        if options.port is None and (port := listener.getsockname()[1]) != PORT:
+            print(f"{program}: port {PORT} is in use, so this view has port {port}; ssh -L needs it.", file=sys.stderr)
         asyncio.run(_serve_until_signalled(program, options, listener, tls))
-    finally:
-        listener.close()
     return EXIT_OK
-
-
-def _tls(options: Namespace) -> ssl.SSLContext | None:
-    if options.certificate is None:
-        try:
-            is_local = ip_address(options.listen).is_loopback
-        except ValueError:
-            raise MosixError("usage", f"--listen: {options.listen!r} is not an address", EXIT_USAGE) from None
-        if not is_local:
-            message = "Other machines are served by TLS only: give --certificate and --private-key, or use ssh -L."
-            raise MosixError("usage", message, EXIT_USAGE)
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    try:
-        context.load_cert_chain(options.certificate, options.private_key)
-    except (OSError, ssl.SSLError) as error:
-        raise MosixError("tls", f"The certificate cannot be used: {error}.", EXIT_FAILED) from None
-    return context
-
-
-def _listen(options: Namespace) -> socket.socket:
-    family = socket.AF_INET6 if ":" in options.listen else socket.AF_INET
-    ports = [options.port] if options.port is not None else [PORT, 0]
-    failure = OSError("no port")
-    for port in ports:
-        listener = socket.socket(family, socket.SOCK_STREAM)
-        try:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind((options.listen, port))
-            listener.listen(64)
-            return listener
-        except (OSError, OverflowError) as error:
-            listener.close()
-            failure = error if isinstance(error, OSError) else OSError(str(error))
-    raise MosixError("listen", f"Cannot listen on {options.listen}: {failure.strerror or failure}.", EXIT_FAILED)
 
 
 async def _serve_until_signalled(
     program: str, options: Namespace, listener: socket.socket, tls: ssl.SSLContext | None
 ) -> None:
     loop = asyncio.get_running_loop()
-    ended = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        loop.add_signal_handler(number, ended.set)
+    ended = set_by_signals()
     paths = Paths.from_environment()
     view = ViewState(paths, (options.collector_directory or default_directory(paths)).absolute())
-    runner = web.AppRunner(make_app(view, frozenset(options.name)), access_log=None, shutdown_timeout=CLOSE_S)
-    await runner.setup()
-    try:
-        await web.SockSite(runner, listener, ssl_context=tls).start()
-        base = _base(options, listener, tls)
+    app = make_app(view, frozenset(options.name))
+    async with serving(app, listener, tls, CLOSE_S, lambda request: has_session(request, view.sessions)):
+        base = base_address(listener, tls, options.name[0] if options.name else "")
 
         def address() -> str:
             return f"{base}{SUMMARIES[program][0]}?token={view.sessions.new_token()}"
 
         first = address()
         print(f"{program}: open {first}", flush=True)
-        if sys.stdin.isatty():
+        is_remote = _is_command_of_ssh()
+        if is_remote:
+            loop.add_reader(1, _on_hangup, loop, ended)
+        if sys.stdin.isatty() or (is_remote and _is_pipe(0)):
             print("Press Enter for another address, Ctrl-C to end.", flush=True)
             loop.add_reader(0, _on_enter, loop, address)
         with tempfile.TemporaryDirectory(prefix="openmosixview-") as directory:
             if not options.no_browser:
                 await asyncio.to_thread(_open_browser, first, Path(directory))
             await ended.wait()
-    finally:
-        await runner.cleanup()
 
 
-def _base(options: Namespace, listener: socket.socket, tls: ssl.SSLContext | None) -> str:
-    host, port = listener.getsockname()[:2]
-    host = options.name[0] if options.name else f"[{host}]" if ":" in host else host
-    return f"{'https' if tls else 'http'}://{host}:{port}"
+def _is_command_of_ssh() -> bool:
+    """Whether sshd runs the view without a terminal. It then sends no SIGHUP when its client has gone."""
+    return "SSH_CONNECTION" in os.environ and "SSH_TTY" not in os.environ and _is_pipe(1)
 
 
-def _on_enter(loop: asyncio.AbstractEventLoop, address: object) -> None:
+def _is_pipe(fd: int) -> bool:
+    return stat.S_ISFIFO(os.fstat(fd).st_mode)
+
+
+def _on_hangup(loop: asyncio.AbstractEventLoop, ended: asyncio.Event) -> None:
+    """The writing end of a pipe polls as readable only once its reader has gone."""
+    loop.remove_reader(1)
+    ended.set()
+
+
+def _on_enter(loop: asyncio.AbstractEventLoop, address: Callable[[], str]) -> None:
     if os.read(0, 4096):
-        print(address(), flush=True)  # type: ignore[operator]
+        print(address(), flush=True)
     else:
         loop.remove_reader(0)
 
