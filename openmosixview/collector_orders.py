@@ -1,4 +1,4 @@
-"""HTTP routes for the collector and its history: commands, time series, process snapshots, exports and metrics.
+"""HTTP routes for the collector and its history: commands, time series, process snapshots and exports.
 
 Each request opens the database anew, in a thread, because the collector is a separate process that may save or stop at
 any time.
@@ -16,10 +16,8 @@ from aiohttp import web
 
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.process_page import is_helper, is_idle
-from omprotocol.process_rows import user_name
 from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
-from openmosixview.core.metrics_text import counters_text, metrics_text
 from openmosixview.json_requests import body_of, query_number, word
 from openmosixview.view import ViewState
 
@@ -28,7 +26,7 @@ ORDERS = ("start", "stop", "checkpoint", "save")
 
 
 class CollectorOrders:
-    """Request handlers for /api/collector, /api/history and /metrics."""
+    """Request handlers for /api/collector and /api/history."""
 
     def __init__(self, view: ViewState) -> None:
         self._view = view
@@ -42,7 +40,6 @@ class CollectorOrders:
         app.router.add_get("/api/history/processes", self._processes)
         app.router.add_get("/api/history/export.csv", self._csv)
         app.router.add_get("/api/history/export.json", self._json)
-        app.router.add_get("/metrics", self._metrics)
 
     async def _order(self, request: web.Request) -> web.Response:
         body, collector = await body_of(request), self._view.collector
@@ -107,29 +104,6 @@ class CollectorOrders:
         start, end = _range(request)
         body = await self._query_history(request, lambda connection: reading.as_json(connection, start, end))
         return web.json_response(body, headers=_attachment("json"))
-
-    async def _metrics(self, _request: web.Request) -> web.Response:
-        cluster = await self._view.live.look()
-        away = await self._count("away", "away")
-        guests = await self._count("guests", "guests")
-        text = metrics_text(cluster, away, guests) + await self._counters()
-        return web.Response(text=text, content_type="text/plain", charset="utf-8")
-
-    async def _counters(self) -> str:
-        try:
-            report = await self._view.client.request("report")
-        except MosixError:
-            return ""  # no daemon (openmosix_daemon_up shows that), or an older one without `report`
-        rows = [row for counts in report["nodes"].values() for row in counts["rows"]]
-        uids = {row["uid"] for row in rows}
-        return counters_text(rows, await asyncio.to_thread(lambda: {uid: user_name(uid) for uid in uids}))
-
-    async def _count(self, verb: str, name: str) -> int | None:
-        try:
-            listed = (await self._view.client.request(verb)).get(name)
-        except MosixError:
-            return None
-        return len(listed) if isinstance(listed, list) else None
 
     async def _query_history(self, request: web.Request, ask: Callable[[sqlite3.Connection], T]) -> T:
         path = self._view.collector.history_named(request.query.get("history", ""))

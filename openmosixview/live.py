@@ -13,10 +13,16 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from omprotocol.errors import MosixError
+from omprotocol.node_activity import LOAD_STEPS
+from omprotocol.timeouts import scaled
 from openmosixview.control_client import ControlClient
-from openmosixview.core.cluster_figures import cluster_figures, with_details
+from openmosixview.core.cluster_figures import cluster_figures, recent_loads, with_details
+from openmosixview.core.move_failures import told_events
+from openmosixview.core.trouble import trouble_of
 
 PERIOD_S = 1.0
+DETAILS_S = scaled(40.0)
+"""The daemon asks a few nodes at a time, and waits for each that is silent."""
 MAX_PAGES = 32
 """Limit on open pages. Further ones are refused as `busy`."""
 
@@ -42,7 +48,7 @@ class Page:
 
 
 class Live:
-    """Polls the daemon for the topic `cluster`, and broadcasts it and any other topic to all open pages."""
+    """Polls the daemon for the topics `cluster`, `loads` and `events`, and broadcasts all topics to the open pages."""
 
     def __init__(self, client: ControlClient, period_s: float = PERIOD_S) -> None:
         self.cluster: dict[str, Any] = {"state": "loading", "message": "", "nodes": [], "all": None, "own_node": 0}
@@ -50,7 +56,8 @@ class Live:
         self._period_s = period_s
         self._pages: set[Page] = set()
         self._last: dict[str, str] = {}
-        self._details: dict[str, Any] = {}
+        self._details: dict[str, Any] | None = None
+        self._events: list[dict[str, Any]] = []
         self._has_pages = asyncio.Event()
         self._poll_now = asyncio.Event()
 
@@ -97,14 +104,22 @@ class Live:
         """Poll `node.details` apart from the table: the daemon asks the other nodes for it, and may have to wait."""
         while True:
             await self.watched()
-            try:
-                details = await self._client.request("node.details")
-            except MosixError:  # an older daemon lacks the verb, and `look` reports one that does not answer
-                details = {}
-            if details != self._details:
-                self._details = details
+            is_first = self._details is None
+            self._details = await self.details()
+            self._events = told_events(self._details.get("events"))
+            if self._details:  # otherwise the pages keep what was known last
+                self.tell("events", self._events)
+                self.tell("loads", {"steps": LOAD_STEPS, "nodes": recent_loads(self._details)})
+            if is_first:
                 self.look_now()
             await asyncio.sleep(self._period_s)
+
+    async def details(self) -> dict[str, Any]:
+        """Fetch `node.details`, which is empty if the daemon fails."""
+        try:
+            return await self._client.request("node.details", timeout_s=DETAILS_S)
+        except MosixError:  # an older daemon lacks the verb, and `look` reports one that does not answer
+            return {}
 
     async def _follow_table(self) -> None:
         while True:
@@ -126,7 +141,8 @@ class Live:
             state = "no-daemon" if error.code in ("no-daemon", "bad-answer") else "failed"
             self.cluster = self.cluster | {"state": state, "message": error.message}
             return self.cluster
-        figures = with_details(cluster_figures(table, states), self._details)
+        figures = with_details(cluster_figures(table, states), self._details or {})
+        figures["trouble"] = None if self._details is None else trouble_of(figures, self._events)
         state = "ok" if figures["own_node"] else "not-configured"
         message = "" if figures["own_node"] else "This node has no number in a cluster yet."
         self.cluster = {"state": state, "message": message} | figures

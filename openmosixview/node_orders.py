@@ -29,9 +29,9 @@ SAID = {
     ("block", False): "guests are welcome",
     ("quiet", True): "no talk to other nodes",
     ("quiet", False): "talks to other nodes",
-    ("nomfs", True): "MFS off",
-    ("nomfs", False): "MFS on",
-    ("drain", False): "no longer draining",
+    ("nomfs", True): "its files are not served below /mfs",
+    ("nomfs", False): "its files are served below /mfs",
+    ("drain", False): "no longer drained",
     ("stopped", True): "openMosix stopped",
     ("stopped", False): "openMosix started",
 }
@@ -63,7 +63,7 @@ class NodeOrders:
             value = None if value is None else whole(body, "value", 1, MAX_SPEED)
             said = "speed back to the measured one" if value is None else f"speed set to {value}"
         elif isinstance(value, bool):
-            said = SAID.get((name, value), "draining")
+            said = SAID.get((name, value), "drained")
         else:
             raise bad("value: true or false is expected.")
 

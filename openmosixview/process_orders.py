@@ -16,6 +16,7 @@ from aiohttp import web
 from omprotocol.errors import EXIT_REFUSED, MosixError
 from omprotocol.process_page import MAX_ROWS, Wanted, is_helper, is_idle
 from omprotocol.process_rows import FIRST_ORDINARY_UID, ProcessRow, as_plain, owner_of, same_process
+from openmosixview.core.explanation import sentences_of
 from openmosixview.json_requests import bad, body_of, path_number, query_number, whole, word
 from openmosixview.process_lists import MAX_TOLD
 from openmosixview.view import ViewState
@@ -92,6 +93,7 @@ class ProcessOrders:
         body: dict[str, Any] = {"row": as_plain(row)}
         body["facts"] = await self._ask_or_error(home, "process.get", {"pid": pid})
         body["explain"] = await self._ask_or_error(home, "explain", {"pid": pid})
+        body["sentences"] = sentences_of(body["explain"])
         return web.json_response(body)
 
     async def _ask_or_error(self, home: int, verb: str, args: dict[str, Any]) -> dict[str, Any]:

@@ -223,9 +223,14 @@ class StartedRuns:
 
 
 def mosrun_command() -> list[str]:
-    """Return the command for mosrun: the one next to this interpreter if it exists, otherwise the one in PATH."""
-    beside = Path(sys.executable).with_name("mosrun")
-    return [str(beside)] if beside.exists() else ["mosrun"]
+    """Return the command for mosrun."""
+    return [own_command("mosrun")]
+
+
+def own_command(name: str) -> str:
+    """Return one of openMosix's commands: the one next to this interpreter if it exists, otherwise the one in PATH."""
+    beside = Path(sys.executable).with_name(name)
+    return str(beside) if beside.exists() else name
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:

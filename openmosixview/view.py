@@ -13,10 +13,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
 from openmosixview.collector.control import CollectorControl
 from openmosixview.control_client import ControlClient
-from openmosixview.live import Live
+from openmosixview.core.gain import gain_of
+from openmosixview.live import DETAILS_S, Live
 from openmosixview.moves import Moves
 from openmosixview.process_lists import ProcessLists
 from openmosixview.runs import StartedRun, StartedRuns
@@ -24,6 +26,9 @@ from openmosixview.sessions import Sessions
 from openmosixview.user import ViewUser, current_user
 
 COLLECTOR_PERIOD_S = 2.0
+REPORT_PERIODS = 5
+"""The report is fetched every this many periods, or less often: it asks every node for all its counters."""
+REPORTED_NODES_PER_PERIOD = 4
 
 
 @dataclass
@@ -46,7 +51,8 @@ class ViewState:
         self.runs = StartedRuns(self._spawn, self._run_ended, self.mosrun)
         self._tasks: asyncio.TaskGroup | None = None
         self._running: asyncio.Task[None] | None = None
-        self.live.tell("user", {"name": self.user.name, "is_admin": self.user.is_admin, "why_not": self.user.why_not})
+        user = {"name": self.user.name, "is_admin": self.user.is_admin, "why_not": self.user.why_not}
+        self.live.tell("user", user | {"is_root": self.user.uid == 0})
         self.live.tell("collector", self.collector.state())
 
     def said(self, text: str, ok: bool = True) -> None:
@@ -71,6 +77,7 @@ class ViewState:
             self._tasks = tasks
             tasks.create_task(self.live.run(), name="live")
             tasks.create_task(self._follow_collector(), name="collector state")
+            tasks.create_task(self._follow_gain(), name="gain")
             ready.set()
 
     async def _follow_collector(self) -> None:
@@ -78,6 +85,16 @@ class ViewState:
             await self.live.watched()
             self.live.tell("collector", await asyncio.to_thread(self.collector.state))
             await asyncio.sleep(COLLECTOR_PERIOD_S)
+
+    async def _follow_gain(self) -> None:
+        while True:
+            await self.live.watched()
+            try:
+                self.live.tell("gain", gain_of(await self.client.request("report", timeout_s=DETAILS_S), self.user.uid))
+            except MosixError as error:
+                self.live.tell("gain", {"error": error.message})
+            periods = max(REPORT_PERIODS, len(self.live.cluster["nodes"]) / REPORTED_NODES_PER_PERIOD)
+            await asyncio.sleep(periods * self.period_s)
 
     def _spawn(self, work: Awaitable[None]) -> None:
         if self._tasks is None:

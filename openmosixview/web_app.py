@@ -1,6 +1,6 @@
 """Assembles the web application from the security middleware, the pages, the event stream and the API routes.
 
-The routes for nodes, processes and the collector are in the `*_orders` modules.
+The routes for the cluster, nodes, processes and the collector are in the `*_orders` modules.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from typing import Any
 from aiohttp import web
 
 from omprotocol.errors import MosixError
+from openmosixview.cluster_orders import ClusterOrders
 from openmosixview.collector_orders import CollectorOrders
 from openmosixview.guard import Guard, cookie_name
 from openmosixview.json_requests import body_of, errors_as_json, path_number
+from openmosixview.metrics_route import MetricsRoute
 from openmosixview.node_orders import NodeOrders
 from openmosixview.pages import add_pages
 from openmosixview.process_orders import ProcessOrders
@@ -37,6 +39,8 @@ def make_app(view: ViewState, names: frozenset[str] = frozenset()) -> web.Applic
     NodeOrders(view).add_to(app)
     ProcessOrders(view).add_to(app)
     CollectorOrders(view).add_to(app)
+    ClusterOrders(view).add_to(app)
+    MetricsRoute(view.client).add_to(app)
     _General(view).add_to(app)
 
     async def lifetime(_app: web.Application) -> AsyncIterator[None]:

@@ -9,6 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import msgspec
+
+from omprotocol.node_activity import NodeActivity
+
 LOAD_PER_PROCESS = 100
 """A load of 100 is one runnable process on one processor of the yardstick's speed."""
 FLAG_BITS = (("stay", 4), ("lstay", 8), ("block", 16), ("quiet", 32), ("nomfs", 64))
@@ -60,19 +64,43 @@ def node_figures(row: Mapping[str, Any], yardstick: int, state: str = "") -> dic
 
 
 def with_details(figures: Mapping[str, Any], details: Mapping[str, Any]) -> dict[str, Any]:
-    """`figures` with host names, problems and counts from the daemon's `node.details`. An unknown count is None."""
-    listed = details.get("nodes")
-    plain = [row for row in listed if isinstance(row, Mapping)] if isinstance(listed, list) else []
-    by_node = {_number(row.get("node")): row for row in plain}
+    """`figures` with names, problems, counts and states from the daemon's `node.details`. An unknown count is None."""
+    by_node = _by_node(details)
     rows = [row | _node_details(by_node.get(row["node"], {}), row["up"]) for row in figures["nodes"]]
     totals = {name: _total([row[name] for row in rows]) for name in ("guests", "away")}
-    return {**figures, "nodes": rows, "all": figures["all"] | totals}
+    sums = {name: sum(row[name] for row in rows) for name in ("starts_per_s", "recoverable")}
+    sums["unrecoverable"] = sum(count for row in rows for count in row["unrecoverable"].values())
+    return {**figures, "nodes": rows, "all": figures["all"] | totals | sums}
+
+
+def recent_loads(details: Mapping[str, Any]) -> dict[int, list[int]]:
+    """By node, its recent loads from the daemon's `node.details`. A node that has told none is left out."""
+    activities = ((node, _activity(row)) for node, row in _by_node(details).items())
+    return {node: activity.loads for node, activity in activities if activity is not None}
+
+
+def _by_node(details: Mapping[str, Any]) -> dict[int, Mapping[str, Any]]:
+    listed = details.get("nodes")
+    plain = [row for row in listed if isinstance(row, Mapping)] if isinstance(listed, list) else []
+    return {_number(row.get("node")): row for row in plain}
+
+
+def _activity(details: Mapping[str, Any]) -> NodeActivity | None:
+    try:
+        return msgspec.convert(details.get("activity"), NodeActivity)
+    except msgspec.ValidationError:
+        return None
 
 
 def _node_details(details: Mapping[str, Any], is_up: bool) -> dict[str, Any]:
     problems = details.get("problems")
     counts = {name: _number(details.get(name), -1) for name in ("guests", "away")}
+    activity = _activity(details) if is_up else None
+    state = msgspec.to_builtins(activity or NodeActivity())
+    del state["loads"]
     return {
+        **state,
+        "has_activity": activity is not None,
         "name": str(details.get("name") or "")[:64],
         "problems": [str(one)[:500] for one in problems] if is_up and isinstance(problems, list) else [],
         **{name: count if is_up and count >= 0 else None for name, count in counts.items()},

@@ -3,7 +3,7 @@
 import { follow, get, hostName, post } from "./api.js";
 import { Chart, lineColour, statistics } from "./chart.js";
 import { attribute, h, icon, replace, text } from "./dom.js";
-import { bytes, moment } from "./format.js";
+import { megabytes, moment } from "./format.js";
 import { attempt, startShell } from "./shell.js";
 import { facts, openWindow } from "./window.js";
 
@@ -199,7 +199,7 @@ function openStatistics(key, name) {
         ["From", moment(answer.start)],
         ["To", moment(answer.end)],
         ...rows.flatMap(([quantity, found]) => (found ? [[`${quantity === "load" ? "Load" : "Memory"}: min / max / average`, `${percent(found.min)} / ${percent(found.max)} / ${percent(found.average)}`]] : [])),
-        ...(info ? [["Processors", String(info.cpus)], ["Memory", bytes(info.total_bytes)], ["Speed", String(info.speed)]] : []),
+        ...(info ? [["CPUs", String(info.cpus)], ["Memory", megabytes(info.total_bytes)], ["Speed", String(info.speed)]] : []),
       ]),
     );
   }

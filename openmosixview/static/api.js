@@ -46,7 +46,7 @@ export async function post(path, body) {
   return answer(response);
 }
 
-// The server sends the topics cluster, moves, said, collector and user. This module adds the topic connection.
+// The server sends the topics cluster, loads, events, gain, moves, said, collector and user. This module adds the topic connection.
 const listeners = new Map();
 const last = new Map();
 

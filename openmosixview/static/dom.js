@@ -28,12 +28,25 @@ export function text(element, value) {
   if (element.textContent !== words) element.textContent = words;
 }
 
+// Like `text`, but what stands between backticks is set as code.
+export function textWithCode(element, value) {
+  if (element.dataset.text === value) return;
+  element.dataset.text = value;
+  replace(element, value.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part)));
+}
+
 export function attribute(element, name, value) {
   if (value === null || value === false) element.removeAttribute(name);
   else if (element.getAttribute(name) !== String(value)) element.setAttribute(name, value);
 }
 
 const ICONS = {
+  good: "M8 12.5l3 3 5-6.5M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18",
+  bad: "M12 7.5v5.5M12 16v.5M8.3 3h7.4L21 8.3v7.4L15.7 21H8.3L3 15.7V8.3z",
+  warning: "M12 10v4M12 17v.3M12 3.5l9.5 16.5h-19z",
+  note: "M12 11v5.5M12 7.5v.5M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18",
+  pulse: "M3 12h4l3-7 4 14 3-7h4",
+  plus: "M12 5v14M5 12h14",
   run: "M5 4l14 8-14 8z",
   save: "M5 4h11l3 3v13H5zM8 4v5h7V4M8 20v-6h8v6",
   list: "M4 6h16M4 12h16M4 18h16",

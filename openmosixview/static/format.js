@@ -42,3 +42,48 @@ export function status(run) {
 export function nodeTitle({ node, name }) {
   return name ? `Node ${node} (${name})` : `Node ${node}`;
 }
+
+// 100% is one runnable process for each CPU.
+export function loadOf(row) {
+  return row.up ? `${Math.round(100 * row.busy)}%` : "–";
+}
+
+export function stateOf(row) {
+  if (!row.up) return row.state === "left" ? "left" : "down";
+  return row.state === "suspect" ? "doubtful" : row.stopped ? "stopped" : "up";
+}
+
+// The states and switches of a node that is up. A node that is drained, or lent and in use, also reports "block".
+export function nodeMarks(row) {
+  const waiting = row.waiting.reduce((sum, jobs) => sum + jobs.count, 0);
+  const flags = row.flags.filter((flag) => flag !== "block" || !(row.drained || row.owner_active));
+  const lent = row.owner_active ? "lent, in use" : row.lent && "lent";
+  return [row.drained && "drained", lent, row.problems.length && "unable to take jobs", waiting && `${waiting} waiting`, ...flags].filter(Boolean);
+}
+
+// "1 job", "1,200 jobs".
+export function counted(number, noun) {
+  return `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+}
+
+export function roughly(seconds) {
+  if (seconds < 60) return `${Math.floor(seconds)} s`;
+  if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 2 * 86400 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} days`;
+}
+
+export function ago(seconds) {
+  return seconds < 5 ? "now" : `${roughly(seconds)} ago`;
+}
+
+// In hours, as in mosctl report, once there is one.
+export function cpuTime(seconds) {
+  if (seconds < 3600) return roughly(seconds);
+  return `${(seconds / 3600).toLocaleString("en", { maximumFractionDigits: seconds < 360000 ? 1 : 0 })} h`;
+}
+
+// What the loss of its host would do to a job that is away; empty if its home does not say.
+export function lossOf(row) {
+  if (row.repeat_s !== null) return `would repeat ${roughly(row.repeat_s)} of work`;
+  return row.why_lost ? `would be lost: ${row.why_lost}` : "";
+}

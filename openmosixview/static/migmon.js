@@ -2,6 +2,7 @@
 
 import { follow, get, known, post } from "./api.js";
 import { h, replace, s, text } from "./dom.js";
+import { loadOf } from "./format.js";
 import { nameOf, place } from "./migmon_places.js";
 import { openProcessWindow } from "./process_window.js";
 import { attempt, say, startShell } from "./shell.js";
@@ -62,7 +63,7 @@ function drawNodes() {
     part.box.setAttribute("width", box.width);
     part.box.setAttribute("height", box.height);
     text(part.name, `${row.node} ${row.name?.slice(0, 14) || "(no name)"}${row.node === cluster.own_node ? " (this node)" : ""}`);
-    text(part.about, row.up ? `${row.address} · load ${row.load_percent}%` : `${row.address} · down`);
+    text(part.about, row.up ? `${row.address} · load ${loadOf(row)}` : `${row.address} · down`);
     part.track.setAttribute("width", Math.max(0, box.width - 20));
     part.load.setAttribute("width", Math.max(0, (box.width - 20) * (row.up ? row.load_percent : 0)) / 100);
     text(part.more, box.hidden ? `and ${box.hidden} more` : "");
@@ -99,13 +100,13 @@ function drawProcesses() {
     const { pid } = spot.row;
     const isHeld = held?.name === name;
     const at = isHeld && held.point ? { x: held.point.x - spot.width / 2, y: held.point.y - 11 } : spot;
-    const kind = [spot.row.node ? "away" : "", isHeld ? "held" : "", moving.has(name) ? "moving" : "", spot.row.why_not ? "fixed" : ""];
+    const kind = [spot.row.node ? "away" : "", spot.row.waiting ? "waiting" : "", isHeld ? "held" : "", moving.has(name) ? "moving" : "", spot.row.why_not ? "fixed" : ""];
     part.group.setAttribute("class", `process ${kind.filter(Boolean).join(" ")}`);
     part.group.setAttribute("transform", `translate(${at.x} ${at.y})`);
     part.group.setAttribute("tabindex", index === focused ? "0" : "-1");
     part.box.setAttribute("width", spot.width);
     text(part.label, spot.label);
-    const where = spot.row.node ? `on node ${spot.row.node}, home is node ${spot.row.home}` : `at home on node ${spot.row.home}`;
+    const where = spot.row.node ? `${spot.row.waiting ? "waiting for" : "on"} node ${spot.row.node}, home is node ${spot.row.home}` : `at home on node ${spot.row.home}`;
     part.group.setAttribute("aria-label", `Process ${pid}, ${spot.row.name}, ${where}`);
     text(part.title, `${pid}: ${spot.row.command}\n${spot.row.user}, ${where}, ${spot.row.cpu_percent.toFixed(0)}% CPU${spot.row.why_not ? `\n${spot.row.why_not}` : ""}`);
     const home = layout.nodes.get(spot.row.home);

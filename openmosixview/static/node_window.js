@@ -2,7 +2,7 @@
 
 import { follow, get, known, post } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { bytes } from "./format.js";
+import { bytes, loadOf, megabytes, stateOf } from "./format.js";
 import { onNode, settings } from "./settings.js";
 import { attempt } from "./shell.js";
 import { confirmed, copyLine, facts, forbid, openWindow } from "./window.js";
@@ -13,7 +13,7 @@ const SWITCHES = [
   ["quiet", true, "Talk to other nodes", "Tells the others its load, and takes theirs into account."],
   ["lstay", false, "Local processes stay", "Own processes do not migrate away by themselves; guests may."],
   ["block", true, "Accept guests", "Processes of other nodes may come here."],
-  ["nomfs", true, "Serve files to guests", "Programs that went away find this node's files (MFS)."],
+  ["nomfs", true, "Serve /mfs", "Other nodes see this node's files below /mfs. Its jobs that are away reach their files either way."],
 ];
 const POLL_MS = 1500;
 
@@ -83,8 +83,8 @@ export function openNodeWindow(node) {
       controls.push(made);
       return made;
     };
-    const undrain = h("button", { type: "button" }, "End draining");
-    undrain.addEventListener("click", () => order("drain", false, "no longer draining"));
+    const undrain = h("button", { type: "button" }, "Undrain");
+    undrain.addEventListener("click", () => order("drain", false, "no longer drained"));
     controls.push(undrain);
     return h(
       "section",
@@ -96,7 +96,7 @@ export function openNodeWindow(node) {
         h("a", { class: "button main", href: `/processes?home=${node}` }, isAll ? "Processes of all nodes" : "Processes of this node"),
         button("Send guests away", "expel", `All guests leave ${what}, and no new ones are accepted until "Accept guests" is set again.`, true),
         button("Bring processes home", "bring", `The processes of ${what} that run elsewhere come home and stay there.`),
-        button("Drain", "drain", `All guests leave ${what}, and none come until draining ends: for maintenance.`),
+        button("Drain", "drain", `All guests leave ${what}, and none come until you undrain it: for maintenance.`),
         undrain,
       ),
     );
@@ -124,13 +124,13 @@ export function openNodeWindow(node) {
   }
 
   function elsewhere(row) {
-    const init = onNode(row.address, "/etc/init.d/openmosix start");
+    const init = onNode(row.address, "systemctl start omdiscd");
     replace(
       remote,
       h("h3", {}, "A shell on this node"),
       copyLine(onNode(row.address, "") || "(on its console)", "shell on the node"),
       row.up ? null : [h("h3", {}, "Its daemon does not answer. When the machine runs, this starts it:"), copyLine(init, "start the daemon")],
-      settings.ssh ? null : h("p", { class: "why" }, "Config, use ssh is off: type this on the node itself."),
+      settings.ssh ? null : h("p", { class: "why" }, "More, Use ssh is off: type this on the node itself."),
     );
   }
 
@@ -147,12 +147,12 @@ export function openNodeWindow(node) {
         const on = up.filter((one) => one.flags.includes(name)).length;
         show(name, on === 0 ? false : on === up.length ? true : null);
       }
-      replace(about, cluster.all ? facts([["Nodes up", `${cluster.all.up} of ${cluster.all.nodes}`], ["Processors", String(cluster.all.cpus)], ["Memory", bytes(cluster.all.total_bytes)]]) : "");
+      replace(about, cluster.all ? facts([["Nodes up", `${cluster.all.up} of ${cluster.all.nodes}`], ["CPUs", String(cluster.all.cpus)], ["Memory", bytes(cluster.all.total_bytes)], ["Yardstick", String(cluster.yardstick)]]) : "");
     } else if (row) {
-      const key = JSON.stringify([row.address, row.up, row.state, row.load, row.speed, row.used_percent, row.name, row.guests, row.away]);
+      const key = JSON.stringify([row.address, stateOf(row), row.load, row.speed, row.used_percent, row.name, row.guests, row.away]);
       if (key !== shownFor) {
         shownFor = key;
-        replace(about, facts([["Host name", row.name || "unknown"], ["Address", row.address], ["State", row.state], ["Guests", String(row.guests ?? "unknown")], ["Processes away", String(row.away ?? "unknown")], ["Load", String(row.load)], ["Speed", String(row.speed)], ["Processors", String(row.cpus)], ["Memory", `${row.used_percent}% of ${bytes(row.total_bytes)}`]]));
+        replace(about, facts([["Host name", row.name || "unknown"], ["Address", row.address], ["State", stateOf(row)], ["Guests", String(row.guests ?? "unknown")], ["Processes away", String(row.away ?? "unknown")], ["Load", loadOf(row)], ["Speed", String(row.speed)], ["CPUs", String(row.cpus)], ["Used memory", `${row.used_percent}% of ${megabytes(row.total_bytes)}`]]));
       }
       if (remote.dataset.key !== String(row.up)) {
         remote.dataset.key = String(row.up);
@@ -168,8 +168,10 @@ export function openNodeWindow(node) {
     try {
       const body = await get(`/api/nodes/${node}`);
       for (const { name } of switches) show(name, body.settings[name] === true);
+      const overruled = body.settings.drain ? "(none while it is drained)" : body.owner_active ? "(none while its owner is using it)" : "";
+      text(switches.find((one) => one.name === "block").state, overruled);
       const isStopped = body.settings.stopped;
-      text(made.heading, `Node ${node}${isStopped ? ", stopped" : body.settings.drain ? ", draining" : ""}`);
+      text(made.heading, `Node ${node}${isStopped ? ", stopped" : body.settings.drain ? ", drained" : body.owner_active ? ", lent and in use" : body.lent ? ", lent" : ""}`);
       text(runs, isStopped ? "It is stopped: no process comes or goes. Its settings count again at the start." : "It runs.");
     } catch (refusal) {
       problem.hidden = false;

@@ -2,11 +2,12 @@
 
 import { follow, get, known, post } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { bytes, duration, nodeTitle } from "./format.js";
+import { bytes, duration, loadOf, nodeTitle } from "./format.js";
 import { attempt } from "./shell.js";
 import { confirmed, facts, forbid, openWindow } from "./window.js";
 
 const POLL_MS = 1500;
+const NODE_BUTTONS = 9; // with more nodes, a list takes their place
 const SIGNALS = [
   ["SIGTERM", "Terminate", true],
   ["SIGKILL", "Kill", true],
@@ -30,7 +31,11 @@ export function openProcessWindow(row) {
   const moving = h("div", { class: "banner", role: "status", hidden: true });
   const nodes = h("div", { class: "row", role: "group", "aria-label": "Nodes" });
   const reasons = h("p");
-  const explain = h("pre", { class: "explain mono" });
+  const waiting = h("div", { class: "banner bad", role: "status", hidden: true });
+  const explain = h("div", { class: "explain" });
+  const figures = h("div", { class: "explain soft" });
+  const moreFigures = h("details", { hidden: true }, h("summary", {}, "The balancer's figures"), figures);
+  const whyHere = h("section", { class: "group" }, h("h3", {}, "Why it is where it is"), reasons, explain, moreFigures);
   const lock = h("button", { type: "button" }, "Lock");
   const nice = h("input", { type: "range", min: "-20", max: "19", "aria-label": "Nice value" });
   const niceNumber = h("output", { class: "number" });
@@ -39,6 +44,7 @@ export function openProcessWindow(row) {
   let isNiceChanged = false;
   let why = row.why_not ?? "";
   let ended = false;
+  let isWaiting = false;
 
   const order = (action, values) => attempt(() => post(`/api/processes/${pid}/${action}`, { start, home: origin, ...values })).then(refresh);
   const move = (to) => order("migrate", { to, command: row.name });
@@ -56,7 +62,7 @@ export function openProcessWindow(row) {
   const signals = SIGNALS.map(([name, label, asks]) =>
     h("button", { type: "button", class: asks ? "danger" : "", onclick: () => signal(name, label, asks) }, label),
   );
-  controls.push(home, best, lock, nice, renice, ...signals);
+  controls.push(lock, nice, renice, ...signals);
 
   async function signal(name, label, asks) {
     if (asks && !(await confirmed(label, `Send ${name} to process ${pid} (${row.name})?`, label, true))) return;
@@ -65,10 +71,11 @@ export function openProcessWindow(row) {
 
   made.body.append(
     problem,
+    waiting,
     moving,
     h("div", { class: "group" }, command, about),
     h("section", { class: "group" }, h("h3", {}, "Move it to"), nodes, h("div", { class: "row" }, home, best)),
-    h("section", { class: "group" }, h("h3", {}, "Why it is where it is"), reasons, explain),
+    whyHere,
     h(
       "section",
       { class: "group" },
@@ -81,7 +88,9 @@ export function openProcessWindow(row) {
 
   function allow() {
     const reason = ended ? "It has ended." : why;
-    for (const control of [...controls, ...nodes.children]) forbid(control, control.dataset.why || reason);
+    const stuck = isWaiting ? "It cannot move while its host cannot be reached." : "";
+    for (const control of controls) forbid(control, reason);
+    for (const control of [home, best, ...nodes.children]) forbid(control, control.dataset.why || reason || stuck);
     if (why && !ended) {
       problem.hidden = false;
       text(problem, `You may look, but not touch: ${why}`);
@@ -92,20 +101,22 @@ export function openProcessWindow(row) {
     const key = JSON.stringify(cluster.nodes.map((node) => [node.node, node.name, node.up, node.flags.includes("block")]));
     if (nodes.dataset.key === key) return;
     nodes.dataset.key = key;
-    replace(
-      nodes,
-      cluster.nodes.map((node) => {
-        const no = !node.up ? "The node is down." : node.flags.includes("block") && node.node !== origin ? "It accepts no guests." : "";
-        return h(
-          "button",
-          { type: "button", "data-node": node.node, "data-why": no, onclick: () => move(node.node) },
-          nodeTitle(node),
-          h("span", { class: "soft" }, node.up ? `${node.load_percent}%` : "down"),
-        );
-      }),
-    );
+    replace(nodes, cluster.nodes.length > NODE_BUTTONS ? nodeList(cluster.nodes) : cluster.nodes.map(nodeButton));
     markPlace();
     allow();
+  }
+
+  const whyNot = (node) => (!node.up ? "The node is down." : node.flags.includes("block") && node.node !== origin ? "It accepts no guests." : "");
+
+  function nodeButton(node) {
+    const load = h("span", { class: "soft" }, node.up ? loadOf(node) : "down");
+    return h("button", { type: "button", "data-node": node.node, "data-why": whyNot(node), onclick: () => move(node.node) }, nodeTitle(node), load);
+  }
+
+  function nodeList(rows) {
+    const able = rows.filter((node) => !whyNot(node)).sort((one, other) => one.busy - other.busy);
+    const list = h("select", { "aria-label": "Node" }, able.map((node) => h("option", { value: node.node }, `${nodeTitle(node)}, load ${loadOf(node)}`)));
+    return [list, h("button", { type: "button", onclick: () => move(Number(list.value)) }, "Move")];
   }
 
   let place = row.node;
@@ -139,7 +150,7 @@ export function openProcessWindow(row) {
         ["User", now.user],
         ["Where", where],
         ["Migrations", String(more.nmigs ?? now.nmigs)],
-        ["State", now.state],
+        ["State", now.waiting ? "waiting" : now.state],
         ["CPU", `${now.cpu_percent.toFixed(1)}%, ${duration(now.time_s)} in all`],
         ["Memory", bytes(now.rss_bytes)],
         ["Locked", isLocked ? "yes" : "no"],
@@ -160,11 +171,16 @@ export function openProcessWindow(row) {
     place = now.node;
     showFacts(now, body.facts);
     const blocked = body.facts.cantmove;
-    text(
-      reasons,
-      body.facts.error ? body.facts.error.message : blocked?.length ? `It cannot move: ${blocked.join(", ")}.` : isLocked ? "It could move, but it is locked." : "Nothing keeps it from moving.",
-    );
-    text(explain, explanation(body.explain));
+    const said = explanation(body);
+    isWaiting = now.waiting;
+    waiting.hidden = !isWaiting;
+    whyHere.hidden = isWaiting;
+    text(waiting, isWaiting ? said.join(" ") : "");
+    text(reasons, body.facts.error ? body.facts.error.message : blocked?.length ? `It cannot move: ${blocked.join(", ")}.` : isLocked ? "It could move, but it is locked." : "");
+    reasons.hidden = !reasons.textContent;
+    text(explain, said.join("\n"));
+    text(figures, body.sentences.figures.join("\n"));
+    moreFigures.hidden = !body.sentences.figures.length;
     markPlace();
     allow();
   }
@@ -198,9 +214,7 @@ export function openProcessWindow(row) {
   refresh();
 }
 
-function explanation(body) {
-  if (body.error?.code === "unknown-verb") return "This daemon runs without a balancer: there is no decision to explain.";
-  if (body.error) return body.error.message;
-  if (Array.isArray(body.text)) return body.text.join("\n");
-  return typeof body.text === "string" ? body.text : JSON.stringify(body, null, 2);
+function explanation({ explain: { error }, sentences }) {
+  if (error?.code === "unknown-verb") return ["This daemon runs without a balancer: there is no decision to explain."];
+  return error ? [error.message] : sentences.reasons;
 }

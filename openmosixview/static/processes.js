@@ -2,7 +2,7 @@
 
 import { follow, get, hostName, known } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { bytes, duration, nodeTitle } from "./format.js";
+import { bytes, duration, lossOf, nodeTitle } from "./format.js";
 import { openGuestsWindow } from "./guests_window.js";
 import { openProcessWindow } from "./process_window.js";
 import { startShell } from "./shell.js";
@@ -100,11 +100,11 @@ function fill(made, row) {
   text(time, duration(row.time_s));
   text(nice, row.nice);
   text(nmigs, row.nmigs);
-  const marks = [row.guest ? `guest of node ${row.guest}` : "", row.node ? "migrated" : "", row.lock ? "locked" : "", row.cantmove ? `cannot move: ${row.cantmove}` : ""].filter(Boolean);
+  const marks = [row.guest ? `guest of node ${row.guest}` : "", row.waiting ? `waiting for node ${row.node}` : row.node ? "migrated" : "", lossOf(row).split(":")[0], row.lock ? "locked" : "", row.cantmove ? `cannot move: ${row.cantmove}` : ""].filter(Boolean);
   const key = `${row.command}\n${marks.join("\n")}`;
   if (made.key !== key) {
     made.key = key;
-    replace(command, marks.map((mark) => [h("span", { class: mark === "migrated" ? "chip" : "chip plain" }, mark), " "]), new Text(row.command));
+    replace(command, marks.map((mark) => [h("span", { class: mark === "migrated" ? "chip" : mark.startsWith("waiting") ? "chip bad" : "chip plain" }, mark), " "]), new Text(row.command));
     command.title = row.command;
   }
 }

@@ -18,6 +18,7 @@ from tests.browser.webdriver import until
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.browser, pytest.mark.timeout(400)]
 SCREENSHOTS = Path(__file__).parents[2] / "docs/screenshots"
+NO_TOKEN = "mosctl join 10.77.0.1:5427/…"
 ROWS = "return document.querySelectorAll('.nodes tbody tr').length"
 
 
@@ -38,11 +39,8 @@ def ours(visit: Walk) -> Iterator[list[NodeProcess]]:
 
 def test_the_table_of_nodes(visit: Walk) -> None:
     visit.open("/")
-    visit.browser.wait(f"{ROWS} === 4", "four rows")
+    visit.browser.wait(f"{ROWS} === 3", "three rows")
     visit.shows("tr[data-node='3'] button", "node3")
-    visit.photograph("cluster")
-    visit.photograph("cluster-dark", is_dark=True)
-    visit.photograph("cluster-phone", PHONE)
     number = visit.browser.find("input[aria-label='Speed of node 2']")
     visit.browser.script("arguments[0].value = ''", ref(number))
     visit.browser.type(number, f"20000{ENTER}")
@@ -52,7 +50,7 @@ def test_the_table_of_nodes(visit: Walk) -> None:
 
 def test_all_nodes_at_once_after_asking(visit: Walk) -> None:
     visit.open("/")
-    visit.click("all-nodes")
+    visit.click("Settings of all nodes")
     for answer, status in (("no", "stay"), ("yes", "up.")):
         visit.click(f"Automatic migration: {answer}", "dialog")
         visit.click("Set on all nodes", "dialog")
@@ -88,6 +86,7 @@ def test_processes_of_all_nodes(visit: Walk, ours: list[NodeProcess]) -> None:
     visit.open("/processes?text=simulate.py")
     visit.click(str(ours[0].pid))
     visit.shows("dialog .explain", "It runs on node 2")
+    assert "would be loaded" not in visit.browser.script("return document.querySelector('dialog').textContent")
     visit.photograph("process")
     visit.close_window()
     visit.open("/processes?text=simulate.py")
@@ -188,6 +187,49 @@ def test_the_history_pages(visit: Walk) -> None:
     visit.photograph("history")
 
 
+def test_the_first_page_of_a_cluster_that_is_well(visit: Walk) -> None:
+    visit.open("/")
+    visit.shows(".trouble", "Nothing is wrong")
+    visit.shows(".events", "python3 moved")
+    visit.shows(".tile[data-what='gain']", "moves")
+    visit.shows(".jobs-away td", "would ")
+    visit.browser.script("document.querySelector('.said').textContent = 'Ready'")
+    visit.photograph("cluster")
+    visit.photograph("cluster-dark", is_dark=True)
+    visit.photograph("cluster-phone", PHONE)
+    visit.click("Add a machine")
+    visit.click("Make an invitation", "dialog")
+    visit.shows("dialog code", "mosctl join 10.77.0.1:")
+    visit.browser.script("document.querySelector('dialog code').textContent = arguments[0]", NO_TOKEN)
+    visit.photograph("invite")
+
+
+def test_trouble_is_seen_at_a_glance(visit: Walk) -> None:
+    with visit.home.popen(["sleep", "900"], user="om") as job:
+        visit.home.run(["migrate", str(job.pid), "3"])
+        visit.cluster.nodes[2].run(["mosctl", "drain"])
+        visit.cluster.nodes[3].link("down")
+        visit.open("/")
+        for words in ("waiting for node 3", "Node 3 (node3) is down", "Node 2 (node2) is drained"):
+            visit.shows(".trouble", words)
+        visit.photograph("cluster-trouble")
+        visit.photograph("cluster-trouble-phone", PHONE)
+        visit.click("Check node 3")
+        visit.shows("dialog strong", "failed")
+        visit.photograph("doctor")
+        visit.open("/processes?node=-1")
+        visit.shows(".processes .chip.bad", "waiting for node 3")
+        visit.click(str(job.pid))
+        visit.shows("dialog .banner.bad", "is waiting for node 3, which cannot be reached")
+        assert visit.browser.script("return arguments[0].disabled", ref(visit.browser.button("Home", "dialog")))
+        visit.photograph("process-waiting")
+        visit.cluster.nodes[3].link("up")
+        visit.cluster.nodes[2].run(["mosctl", "undrain"])
+        visit.open("/")
+        visit.browser.wait("return !document.querySelector('.trouble [data-level=bad]') && " + ROWS[7:], "the node")
+        job.kill()
+
+
 def test_another_user_can_look_and_is_told_why_changes_are_refused(visit: Walk) -> None:
     with served(visit.home, "om", PORT + 1) as address:
         theirs = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)
@@ -215,10 +257,7 @@ def test_missing_data_is_shown_as_such(visit: Walk) -> None:
         late.shows(".empty", "Asking the daemon")
         late.photograph("state-loading")
         visit.home.run(["kill", f"-{signal.SIGCONT.value}", str(daemon)])
-        visit.browser.wait(f"{ROWS} === 4", "four rows")
-        visit.cluster.nodes[3].link("down")
-        late.shows("tr[data-node='3'] .badge", "3 down")
-        late.photograph("state-node-lost")
+        visit.browser.wait(f"{ROWS} === 3", "three rows")
         visit.home.kill_daemon()
         late.shows(".banner:not([hidden])", "The daemon does not run")
         late.photograph("state-no-daemon")

@@ -60,6 +60,8 @@ def move_a_process_by_its_window(visit: Walk, pid: int) -> None:
     visit.open("/")
     visit.shows("tr[data-node='1'] td[data-what='away']", "1")
     visit.shows("tr[data-node='2'] td[data-what='guests']", "1")
+    visit.shows(".events li", f"PID {pid} of node 1, on request")
+    visit.shows(".trouble", "Nothing is wrong")
     visit.open("/processes")
     visit.shows(".processes td.place", "2 node2")
     assert "omdiscd" not in visit.browser.script("return document.querySelector('.processes').textContent")
@@ -102,3 +104,4 @@ def lose_a_node(visit: Walk) -> None:
     visit.shows("tr[data-node='3'] .badge", "3 up")
     visit.cluster.nodes[3].link("down")
     visit.shows("tr[data-node='3'] .badge", "3 down")
+    visit.shows(".trouble", "Node 3 (node3) is down")

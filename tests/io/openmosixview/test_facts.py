@@ -144,3 +144,22 @@ async def test_a_history_of_another_version_is_a_clear_state(view: ViewBench) ->
     assert body["code"] == "history-version"
     status, answer = await view.order("/api/collector", {"order": "checkpoint"})
     assert (status, answer["error"]["code"]) == (409, "history-version")
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"Content-Type": "application/json; charset=nonsense"}, 415),
+        ({"Content-Type": "application/json; charset=hex"}, 415),
+        ({"Content-Type": "application/json; charset=undefined"}, 400),
+        ({"Content-Type": "application/json", "Content-Encoding": "gzip"}, 400),
+    ],
+)
+async def test_an_order_that_cannot_be_decoded(view: ViewBench, headers: dict[str, str], status: int) -> None:
+    answer = await view.client.post("/api/runs", data=b'{"command": "job"}', headers=headers | {"Origin": view.origin})
+    assert answer.status == status
+
+
+async def test_an_invitation_is_a_line_to_copy(view: ViewBench) -> None:
+    view.control.answers["cluster.invite"] = lambda args: {"token": "10.77.0.1:5427/abc", "valid_s": args["valid_s"]}
+    assert await view.order("/api/invite", {}) == (200, {"command": "mosctl join 10.77.0.1:5427/abc", "valid_s": 900})

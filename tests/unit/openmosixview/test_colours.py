@@ -13,7 +13,7 @@ TEXT, GRAPHIC = 4.5, 3.0
 PAIRS = {
     TEXT: [
         *[("ink", ground) for ground in ("ground", "card", "raised", "accent-soft", "warn-soft", "bad-soft")],
-        *[("soft", ground) for ground in ("ground", "card", "raised", "accent-soft", "track", "bad-soft")],
+        *[("soft", ground) for ground in ("ground", "card", "raised", "accent-soft", "track", "bad-soft", "warn-soft")],
         *[("accent", ground) for ground in ("ground", "card")],
         ("on-accent", "accent"),
         ("good", "good-soft"),

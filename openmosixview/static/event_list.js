@@ -1,0 +1,59 @@
+// The latest moves, failed moves, starts and losses of all nodes. The starts of one program are one entry.
+
+import { follow } from "./api.js";
+import { attribute, h, text, textWithCode } from "./dom.js";
+import { ago, counted, roughly } from "./format.js";
+
+const SHOWN = 6;
+const SHOWN_BESIDE_MANY_NODES = 14;
+
+export function eventList() {
+  const list = h("ol");
+  const empty = h("p", { class: "soft" }, "None since the daemons started. Processes move when a node has more busy ones than CPUs.");
+  let events = [];
+  let room = SHOWN;
+
+  function show() {
+    const shown = withEveryKind(events, room);
+    empty.hidden = shown.length > 0;
+    while (list.children.length > shown.length) list.lastChild.remove();
+    while (list.children.length < shown.length) list.append(h("li", {}, h("strong"), h("span", { class: "soft number" }), h("span", { class: "soft" })));
+    shown.forEach((event, index) => {
+      const item = list.children[index];
+      const [title, detail] = WORDS[event.kind](event);
+      attribute(item, "data-kind", event.kind === "failed" && !event.remedy ? "refused" : event.kind);
+      textWithCode(item.children[0], title);
+      text(item.children[1], ago(event.age_s));
+      text(item.children[2], detail);
+    });
+  }
+
+  follow("events", (news) => {
+    events = news;
+    show();
+  });
+  follow("cluster", ({ nodes }) => (room = nodes.length > SHOWN ? SHOWN_BESIDE_MANY_NODES : SHOWN));
+  return h("section", { class: "card events", "data-what": "events" }, h("div", { class: "card-head" }, h("h2", {}, "Recent moves and starts")), list, empty);
+}
+
+// The newest events; but starts, which go on all the time during a build, take at most half of the room from the others.
+function withEveryKind(events, room) {
+  const starts = events.filter((event) => event.kind === "started");
+  const kept = new Set(starts.slice(0, Math.max(room / 2, room - (events.length - starts.length))));
+  return events.filter((event) => event.kind !== "started" || kept.has(event)).slice(0, room);
+}
+
+const whither = (event) => (event.target === event.home ? "home" : `to node ${event.target}`);
+const program = (event) => (event.command ? `\`${event.command.replaceAll("`", "'")}\`` : "A process");
+const who = (event) => `PID ${event.pid} of node ${event.home}`;
+
+const WORDS = {
+  moved: (event) => [`${program(event)} moved ${whither(event)}`, `${who(event)}${event.by_balancer ? "" : ", on request"}, frozen\u00a0${event.frozen_ms}\u00a0ms`],
+  failed: (event) => [`${program(event)} did not move ${whither(event)}`, `${who(event)}${event.count > 1 ? `, the last of ${event.count} such moves` : ""}. ${event.why}`],
+  recovered: (event) => [`${counted(event.count, "job")} recovered`, `Node ${event.target} was lost. Work goes on at home, on node ${event.home}.`],
+  lost: (event) => [`${counted(event.count, "job")} lost`, `Node ${event.target} was lost. Home was node ${event.home}.`],
+  started: (event) => [
+    `${program(event)} started on ${event.hosts > 1 ? `${event.hosts} nodes` : `node ${event.target}`}`,
+    `${event.count > 1 ? `${counted(event.count, "time")} in ${roughly(event.span_s)}, from` : "From"} node ${event.home}`,
+  ],
+};
