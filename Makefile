@@ -38,7 +38,7 @@ test: setup ## every test, WORKERS files at a time; as root none may be missing 
 
 browser: setup ## every page in a real Chromium, photographed into docs/screenshots (root)
 	@sh setup/browser.sh
-	$(BIN)/pytest tests/browser/walkthrough.py $(PYTEST_ARGS)
+	$(BIN)/pytest tests/browser/walkthrough.py tests/browser/large_cluster.py $(PYTEST_ARGS)
 
 faults: setup ## every fault at every step of a move and of a placed start; about twenty minutes (root)
 	$(BIN)/python -m tests.e2e.fault_matrix

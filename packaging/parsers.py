@@ -22,6 +22,7 @@ COMMANDS: dict[str, tuple[str, list[str]]] = {
     "openmosixanalyzer": ("openmosixview.main:analyzer_main", []),
     "openmosixcollector": ("openmosixview.collector.command", []),
     "openmosixhistory": ("openmosixview.main:history_main", []),
+    "openmosixmetrics": ("openmosixview.metrics_command", []),
     "openmosixmigmon": ("openmosixview.main:migmon_main", []),
     "openmosixprocs": ("openmosixview.main:procs_main", []),
     "openmosixview": ("openmosixview.main:view_main", []),

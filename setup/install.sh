@@ -92,6 +92,8 @@ install_support_files() {
     install_completions bash share/bash-completion/completions
     install_completions fish share/fish/vendor_completions.d
     install_completions zsh share/zsh/site-functions
+    install_file 644 "$root/packaging/prometheus/alerts.yml" "$prefix/share/openmosix/prometheus-alerts.yml"
+    install_file 644 "$root/packaging/grafana/openmosix.json" "$prefix/share/openmosix/grafana-dashboard.json"
     install_file 644 "$root/packaging/profile.d-openmosix.sh" /etc/profile.d/openmosix.sh
     for script in openmosix omdiscd; do install_file 755 "$root/init.d/$script" "/etc/init.d/$script"; done
     for unit in "$root"/init.d/*.service "$root"/init.d/*.slice; do
@@ -146,6 +148,7 @@ install_all() {
 # Guests leave and local processes come home while the commands and CRIU are still there.
 deactivate() {
     if has_systemd; then
+        if grep -q openmosix-metrics.service "$list"; then systemctl disable --quiet --now openmosix-metrics.service; fi
         systemctl disable --quiet --now openmosix.service && systemctl disable --quiet --now omdiscd.service || return
     fi
     if find_daemon "$library"; then PATH=$prefix/sbin:$prefix/bin:$PATH /etc/init.d/openmosix stop; fi

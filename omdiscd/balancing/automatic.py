@@ -20,7 +20,7 @@ OWN = frozenset({"omdiscd", "criu", *process_title.NAMES})
 COMMANDS = frozenset({
     "showmap", "migrate", "mosctl", "mosrun", "mps", "mtop", "mosmon", "setpe", "omlab", "omsim", "openmosixview",
     "openmosixprocs", "openmosixanalyzer", "openmosixhistory", "openmosixmigmon", "openmosixcollector", "nomig",
-    "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay", "omsetup",
+    "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay", "omsetup", "openmosixmetrics",
 })  # fmt: skip
 PART_OF_OPENMOSIX = "it is part of openMosix"
 _SYSTEM_SERVICE = "it is a system service"

@@ -43,7 +43,7 @@ fi
 %preun
 if [ "$1" = 0 ]; then
     if [ -d /run/systemd/system ]; then
-        systemctl disable --now openmosix.service omdiscd.service || :
+        systemctl disable --now openmosix-metrics.service openmosix.service omdiscd.service || :
     else
         /etc/init.d/openmosix stop || :
         if command -v chkconfig >/dev/null; then chkconfig --del openmosix; fi
@@ -67,4 +67,5 @@ resume_daemon || :
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
+/usr/share/openmosix
 /usr/share/man/man*/*

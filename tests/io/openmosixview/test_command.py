@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -110,3 +111,41 @@ def test_roots_browser_is_left_alone(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     _open_browser("http://127.0.0.1:1/?token=secret", tmp_path)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_under_ssh_it_answers_enter_and_ends_with_the_connection(tmp_path: Path) -> None:
+    environment = {"SSH_CONNECTION": "127.0.0.1 1 127.0.0.1 22", "OPENMOSIX_RUN_DIR": str(tmp_path)}
+    words = ["-m", "openmosixview", "--no-browser", "--port", "0", "--collector-directory", str(tmp_path)]
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, *words], stdin=pipe, stdout=pipe, text=True, env=environment) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        try:
+            first = process.stdout.readline().split()[-1]
+            assert process.stdout.readline().startswith("Press Enter")
+            print(file=process.stdin, flush=True)
+            second = process.stdout.readline().strip()
+            assert (second.split("=")[0], second != first) == (first.split("=")[0], True)
+            process.stdout.close()
+            assert process.wait(WAIT_S) == 0
+        finally:
+            process.kill()
+
+
+def test_metrics_are_served_without_a_view(tmp_path: Path) -> None:
+    words = [sys.executable, "-m", "openmosixview.metrics_command", "--port", "0"]
+    environment = {"OPENMOSIX_RUN_DIR": str(tmp_path)}
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment) as process:
+        assert process.stdout is not None
+        try:
+            address = process.stdout.readline().split()[-1]
+            with urllib.request.urlopen(address, timeout=WAIT_S) as answer:
+                assert answer.read().endswith(b"openmosix_daemon_up 0\n")
+            for path, host, status in (("/api/processes", "localhost", 404), ("/metrics", "elsewhere.invalid", 421)):
+                asked = urllib.request.Request(address.removesuffix("/metrics") + path, headers={"Host": host})
+                with pytest.raises(urllib.error.HTTPError, match=str(status)) as refused:
+                    urllib.request.urlopen(asked, timeout=WAIT_S)
+                refused.value.close()
+        finally:
+            process.terminate()
+    assert process.returncode == 0

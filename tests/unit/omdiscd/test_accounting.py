@@ -91,5 +91,7 @@ def test_the_counters_as_metrics() -> None:
         'openmosix_moves_total{user="root",home="1",node="2"} 1',
         'openmosix_move_failures_total{user="CORP\\\\ann",home="1",node="2",cause="blocked"} 1',
         'openmosix_away_cpu_seconds_total{user="root",home="1",node="2"} 5400.0',
+        'openmosix_jobs_recovered_total{home="1"} 0',
+        'openmosix_jobs_lost_total{home="1"} 0',
     ]
     assert "# TYPE openmosix_moves_total counter\n" in text
