@@ -228,6 +228,8 @@ class ProxyConnection:
             return len(self._pending) > 1
         if may_wait and self._lazy_bytes < _LAZY_BYTES:
             self._lazy_bytes += count
+            if self._new_files is not None:
+                self._late_until_s = self._late_until_s or now + LATE_S
         return True
 
     def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
@@ -371,8 +373,9 @@ class ProxyConnection:
             self._open_leases.record(message)
         elif code == CONTENT and self._copies is not None:
             self._copies.record(message)
-        elif code == LATE_WRITES and self._releases is not None:  # only a RequestOrder can ask for them
+        elif code == LATE_WRITES and self._releases is not None and self._write_behind:  # they need a RequestOrder
             self._new_files = NewFiles()
+            self._write_behind.credit_lifetime_s = LATE_S  # or a slow writer would wait for home at each write
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
             self._invalidate(message)
 

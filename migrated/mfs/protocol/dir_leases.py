@@ -45,6 +45,8 @@ _FORGET_BATCH: Final = 2048
 
 User = tuple[int, int]
 """User and group id of a request."""
+ANY_USER: Final[User] = 0xFFFFFFFF, 0xFFFFFFFF
+"""For the leases of a standing server, which has the same rights for a job's lookups as for the standing shim's."""
 
 
 def lease_message(
@@ -141,7 +143,7 @@ class DirLeaseCache:
         known = self._leases.get(node_id)
         if known is None:
             self.forget(node_id)  # the kernel knows this file by another name, and may be about to change it
-        elif opcode == Opcode.LOOKUP and now < known.until_s and _USER.unpack_from(asked) == known.user:
+        elif opcode == Opcode.LOOKUP and now < known.until_s and known.user in (ANY_USER, _USER.unpack_from(asked)):
             name = bytes(asked[HEADER_BYTES:]).partition(b"\0")[0]
             if entry := self._entries.pop(known.nodes.pop(name, 0), None):
                 return reply(unique, entry)

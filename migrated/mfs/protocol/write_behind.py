@@ -27,7 +27,7 @@ DONE: Final = NO_XATTRS << 3
 """Code of the message with the total of write-behind bytes that home has carried out."""
 LATE_WRITES: Final = NO_XATTRS << 10
 """Code of the message that writes and closes may wait for the next request, within LATE_S and LATE_BYTES."""
-LATE_S, LATE_BYTES = 0.25, 256 << 10
+LATE_S, LATE_BYTES = 1.0, 256 << 10
 ANSWERED: Final = 1 << 31
 """Write flag: the proxy has already replied."""
 CREDIT_LIFETIME_S: Final = 0.25
@@ -58,6 +58,7 @@ class WriteBehind:
     def __init__(self, order: Counts) -> None:
         self._order = order
         self._credits: dict[int, tuple[int, float]] = {}
+        self.credit_lifetime_s = CREDIT_LIFETIME_S
         self._answered_s = 0.0
         self._last_at = 0
         self._next: tuple[int, ...] = ()
@@ -77,7 +78,7 @@ class WriteBehind:
         handle, size = CREDIT_BODY.unpack(message[REPLY_HEADER_BYTES:])
         self._answered_s = now  # a write right after the open is usually followed at once by the close
         self._credits.pop(handle, None)
-        self._credits[handle] = size, now + CREDIT_LIFETIME_S
+        self._credits[handle] = size, now + self.credit_lifetime_s
         while next(iter(self._credits.values()))[1] <= now:  # the oldest is the first
             del self._credits[next(iter(self._credits))]
 

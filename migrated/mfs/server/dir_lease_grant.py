@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.dir_leases import User, lease_message
+from migrated.mfs.protocol.dir_leases import ANY_USER, User, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
@@ -126,6 +126,7 @@ class DirLeaseGranter:
 
     def missed(self, directory: Inode, user: User, name: bytes, now: float) -> None:
         """Count a failed lookup that the kernel will not cache, and grant a lease if that is worthwhile."""
+        user = ANY_USER if self._session.options.standing else user
         tally = self._tally(directory, user, now)
         if not tally.has_names:
             tally.missing.add(name)

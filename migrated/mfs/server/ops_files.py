@@ -108,6 +108,7 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     if _bypasses_cache(session, file, flags):
         how |= OpenReply.DIRECT_IO
     elif keeps_pages and standing is not None and standing.grants_lease(fd, node, status, flags, len(session.files)):
+        how |= OpenReply.NOFLUSH  # a placed job is recalled before it takes a record lock
         lease, handle = open_leases.grant(node.id, handle, how)
         session.ahead += lease
     return OPEN_OUT.pack(handle, how, 0)

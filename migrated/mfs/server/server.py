@@ -46,7 +46,7 @@ _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
 _NEW_OBJECTS_MAX: Final = 50_000
 """Allocations between garbage collections. It is high because nodes are long-lived and a listing creates a thousand."""
-_EVENTS_PAUSE_S: Final = 0.25
+_EVENTS_PAUSE_S: Final = 1.0
 """After inotify has woken a standing server, it cannot do so again for this long. Otherwise every write of every job
 would wake the servers of all hosts. A flush, and a reply that could reveal a change, still read the events."""
 

@@ -28,16 +28,18 @@ RESTING_S: Final = 15.0
 """Interval of the checks while the host has no job. They only end leases, and so let go of deleted files."""
 UNKNOWN_CTIME: Final = -1
 """In `Inode.pages`: the cached pages may belong to any version."""
+_SYSTEM_PERIODS: Final = 10
+"""While jobs run, root's files are checked only in every so many periods. inotify reports nearly all their changes."""
 _UNSETTLED: Final = (-1,)
 """Stands for attributes that may change without a new ctime. They are equal to none."""
 
 
 class _Name:
-    __slots__ = ("is_leased", "node", "until_s")
+    __slots__ = ("is_leased", "is_roots", "node", "until_s")
 
     def __init__(self, node: Inode) -> None:
         self.node = node
-        self.is_leased = False
+        self.is_leased = self.is_roots = False
         self.until_s = 0.0
 
 
@@ -66,7 +68,8 @@ class StandingLeases:
         self._period_s = period_s
         self._names: dict[Slot, _Name] = {}
         self._missing: dict[int, _Missing] = {}
-        self._checked_s = self._root_until_s = 0.0
+        self._uid = os.geteuid()
+        self._checked_s = self._all_checked_s = self._root_until_s = 0.0
         self._invalidations = bytearray()
 
     def record(self, node: Inode, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
@@ -85,6 +88,7 @@ class StandingLeases:
             name = self._names[slot] = _Name(node)
         is_leased = found_at is not None and (name.is_leased or len(self._names) <= MAX_NAMES)
         name.is_leased |= is_leased
+        name.is_roots = is_leased and status.st_uid == 0 != self._uid and node.kind != stat.S_IFDIR
         name.until_s = max(name.until_s, now + (self.held_s if is_leased else self._period_s))
         return is_leased
 
@@ -167,7 +171,7 @@ class StandingLeases:
     def poll(self, now: float) -> bytes:
         """Run a check if one is due, and return the invalidations to send."""
         if now >= self._due_s():
-            self.check(now)
+            self.check(now, with_roots=now >= self._all_checked_s + _SYSTEM_PERIODS * self._period_s)
         return self.take()
 
     def take(self) -> bytes:
@@ -178,9 +182,11 @@ class StandingLeases:
         self._invalidations.clear()
         return invalidations
 
-    def check(self, now: float) -> None:
+    def check(self, now: float, *, with_roots: bool = True) -> None:
         """Queue invalidations for whatever has changed, which `poll` returns. Blocks as long as stat(2) does."""
         self._checked_s = now
+        if with_roots:
+            self._all_checked_s = now
         for key in self.mapped.update() if self.mapped is not None else ():
             if (node := self._nodes.with_key(key)) is not None:
                 self.distrust_pages(node.id)
@@ -189,7 +195,8 @@ class StandingLeases:
             self._invalidate(root)
         # A lease ends later for the kernel, which counts from the arrival of the reply.
         expired_s = now - self._period_s
-        for slot in [slot for slot, name in self._names.items() if not self._stays(slot, name, expired_s)]:
+        names = (entry for entry in self._names.items() if with_roots or not entry[1].is_roots)
+        for slot in [slot for slot, name in names if not self._stays(slot, name, expired_s)]:
             del self._names[slot]
         for directory, missing in list(self._missing.items()):
             if missing.until_s <= expired_s or not self._are_missing(directory, missing):

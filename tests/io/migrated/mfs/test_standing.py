@@ -227,6 +227,24 @@ def test_a_warm_job_needs_no_answer_from_home(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
+def test_a_directory_lease_serves_both_the_standing_shim_and_the_job(tmp_path: Path) -> None:
+    def look_for(name: str) -> None:
+        assert not (AWAY / "sources" / name).exists()
+
+    def work() -> None:
+        (HOME / "sources").mkdir()
+        os.chown(HOME / "sources", USER, USER)
+        time.sleep(SETTLED_S)
+        with standing(user=USER) as lab:
+            as_user(USER, lambda: look_for("first"))
+            look_for("by root")
+            with without_home(lab):
+                as_user(USER, lambda: look_for("second"))
+                look_for("third")
+
+    in_lab(tmp_path, work)
+
+
 def test_opens_under_one_lease_lock_each_other_out_and_outlive_the_name(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "file").write_bytes(data := os.urandom(300_000))
