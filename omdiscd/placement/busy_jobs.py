@@ -8,12 +8,15 @@ from typing import Final
 
 from balancer.lifetimes import BusyJob, Executable
 from migrated.probe.status import ProcessVanished, children_or_empty, stat_fields
+from omdiscd.balancing.traffic import Traffic, traffic_of
 from omdiscd.io.program_keys import arguments_of, is_interpreter, script_checksum
 
 PATH_BYTES_MAX: Final = 255
 """So that all programs and rests fit into one message to the catcher."""
 SYSTEM_SHARE: Final = 0.3
 """Beyond this part of its CPU time in the kernel, a process probably works with files, which is slow away."""
+CALLS_AT_START, CALLS_PER_CPU_S = 300, 10_000
+"""The same for its reads and writes.  Unlike the system time, their count is exact after a few milliseconds."""
 _FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC
 _FLAGS, _CHILDREN_FAULTS, _USER_TIME, _SYSTEM_TIME, _CHILDREN_TIMES = 6, 8, 11, 12, slice(13, 15)
 _SCHEDULERS: Final = frozenset({"make", "gmake", "ninja", "samu", "xargs", "find", "cargo", "go", "cmake", "ctest"})
@@ -35,6 +38,7 @@ def busy_job(pid: int, cpu_s: float, known: list[Executable]) -> BusyJob | None:
         stat = stat_fields(pid)
         user_ticks, system_ticks = int(stat[_USER_TIME]), int(stat[_SYSTEM_TIME])
         is_computing = system_ticks <= 1 or system_ticks <= SYSTEM_SHARE * (user_ticks + system_ticks)
+        is_computing &= sum(traffic_of(pid, Traffic()).counters[2:]) <= CALLS_AT_START + CALLS_PER_CPU_S * cpu_s
         program = executable_of(pid)
         if (is_computing or program.is_compiler) and not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC:
             uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[1])
