@@ -15,7 +15,7 @@ from balancer.draw import Draw
 
 JOBS_PER_CPU_MAX: Final = 8
 """On a host.  Up to this, the jobs of a `make -j` that exceeds the cluster are spread evenly; the rest stay at home."""
-SERVING_SHARE: Final = 0.05
+SERVING_SHARE: Final = 0.12
 """What home spends on files and messages for each second of CPU time that its placed jobs use."""
 GOSSIP_LAG_S: Final = 4.0
 FIRST_REST_S, LONGEST_REST_S = 0.5, 8.0

@@ -39,6 +39,7 @@ from migrated.wire.messages import (
 )
 from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallWanted
+from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -144,7 +145,7 @@ class HeldSupervisor:
             self._ask_if_running()
         else:
             self._home.resume()
-        self._timers["poll"] = self._loop.call_later(_POLL_S, self._poll)
+        self._timers["poll"] = self._poll_later()
         try:
             outcome = await self._handle_events(dispatcher)
         finally:
@@ -198,9 +199,13 @@ class HeldSupervisor:
         if "closed" not in self._timers:
             self._timers["closed"] = self._loop.call_later(_CLOSED_S, self.need_deputy)
 
+    def _poll_later(self) -> asyncio.TimerHandle:
+        """All jobs are polled in one wake-up."""
+        return self._loop.call_at(next_beat_s(self._loop.time() + _POLL_S / 2, _POLL_S), self._poll)
+
     def _poll(self) -> None:
         home = self._home
-        self._timers["poll"] = self._loop.call_later(_POLL_S, self._poll)
+        self._timers["poll"] = self._poll_later()
         if home.has_new_parent():
             self._session.link.post(Orphaned())
         for kind in home.kinds:

@@ -53,9 +53,11 @@ YOUNG_S = 2.0
 IMPORTS_S = 1.0
 """The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
 STARTING_WORKER = "it is a pool's worker that is still starting"
-PASS_S = 0.5
+PASS_S = 2.0
 """The CPU time below which a compiler's pass is not moved: the same effort at home places a dozen compilers."""
-PASS_OF_PLACEABLE = "it has used little CPU time, and its parent's program is started on other nodes instead"
+PASS_OF_PLACEABLE = "it has used little CPU time, and such programs are started on other nodes instead"
+CHILD_OF_GUEST = "it is a descendant of a guest, and moves only together with that guest"
+_HAS_CHILDREN = "it has children, which move one by one"
 IsTooShort = Callable[[ProcessSample, float], bool]
 
 
@@ -131,6 +133,10 @@ class ProcessFactsOfHere:
             names = program_names(entry.pid, entry.command)
             exempt = self._exempt(entry, names)
             sample = self._sample(entry, guest, exempt, uptime, own_node, members)
+            if entry.parent in guests and guests[entry.parent].is_placed:
+                sample.vetoes = (CHILD_OF_GUEST,)
+                samples.append(sample)
+                continue
             arguments: list[bytes] = []
             if guest is None and names and not exempt and not sample.yields:
                 arguments = arguments_of(entry.pid)
@@ -149,7 +155,7 @@ class ProcessFactsOfHere:
                 sample.vetoes = (TOO_SHORT,)
             elif entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
                 sample.vetoes = (STARTING_WORKER,)
-            elif sample.program and entry.cpu_s < PASS_S and self.is_placeable(entry.parent):
+            elif sample.program and entry.cpu_s < PASS_S and any(map(self.is_placeable, (entry.parent, entry.pid))):
                 sample.vetoes = (PASS_OF_PLACEABLE,)
             elif guest is None and not exempt:
                 sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
@@ -164,7 +170,7 @@ class ProcessFactsOfHere:
         guests = self._migration.guests()  # also those that have come since the last tick
         guest = next((one for one in guests if one.pid == pid), None)
         if guest is None and guest_group(pid) is not None:
-            return ["it is a descendant of a guest, and moves only together with that guest"], ""
+            return [CHILD_OF_GUEST], ""
         entry = Sampler().look_at(pid, now) if guest is None else None
         found, cure = [], ""
         if guest is None and (reasons := self._migration.cantmove(pid)):
@@ -240,9 +246,9 @@ class ProcessFactsOfHere:
         if not may_ask:
             return ("not looked at yet",), "", 0
         try:
-            reasons = tuple(map(plain, self._migration.cantmove(entry.pid)))
-            if not reasons and children(entry.pid):
-                reasons = ("it has children, which move one by one",)
+            reasons = (
+                (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._migration.cantmove(entry.pid)))
+            )
         except (ProcessVanished, OSError):
             reasons = ("it has ended",)
         server = desktop.server_of(entry.pid)

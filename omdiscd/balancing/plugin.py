@@ -70,6 +70,7 @@ NEW_CROWD_S = node_core.NEW_CROWD_S
 """Public under this name since 0.1.0."""
 SUCCESSOR_S = 0.02
 """The delay of a tick after an exit, in which make or xargs starts the next job."""
+PLACING_S = 3.0
 ASK_S = scaled(1.0)
 PLACE_LEASE_S = scaled(10.0)
 """The lease of a new program, which moves as soon as it has exec'd."""
@@ -92,6 +93,7 @@ class Balancing:
         self._delivery = CpuDelivery()
         self._capacity = Capacity()
         self._budget = Budget()
+        self._placing_until = 0.0
         self._tick_wanted = asyncio.Event()
         self._exits = Exits(self._report_exit)
         self._exited: set[int] = set()
@@ -161,7 +163,8 @@ class Balancing:
             self._extra_tick()
 
     def _extra_tick(self) -> None:
-        if self._budget.allows(self.core.settings.cpus, time.monotonic()):
+        now = time.monotonic()
+        if now >= self._placing_until and self._budget.allows(self.core.settings.cpus, now):
             before_s = time.thread_time()
             self._try_tick()
             self._budget.spend(time.thread_time() - before_s)
@@ -203,6 +206,10 @@ class Balancing:
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:
         """Set the function that says of a PID whether its program is placed, so that its young children do not move."""
         self._facts.is_placeable = is_placeable
+
+    def note_placement(self) -> None:
+        """A program was placed here or from here.  Home then fills free processors itself, without extra ticks."""
+        self._placing_until = time.monotonic() + PLACING_S
 
     def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: Callable[[], dict[str, object]]) -> None:
         """Set the functions that add to `explain` and `balancing.decisions` what was decided at exec."""
@@ -261,6 +268,8 @@ class Balancing:
         """Report new guests to the core, so that their leases are released and do not block the next request."""
         for guest in self._facts.new_guests():
             self._feed(guest_arrived(guest))
+            if guest.is_placed:
+                self.note_placement()
 
     def _report_exit(self, pid: int) -> None:
         self._exited.add(pid)

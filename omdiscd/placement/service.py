@@ -74,7 +74,7 @@ class PlacementService:
         form: BalancingForm,
     ) -> None:
         self._node, self._admin, self._migration, self._form = node, administration.service, migration, form
-        self._core = balancing.core
+        self._core, self._note_placement = balancing.core, balancing.note_placement
         self._model = processor_model()
         self._start_listeners: list[Callable[[str, int], None]] = []
         balancing.start_programs_while(migration.can_start_programs, self._model)
@@ -220,6 +220,8 @@ class PlacementService:
     def _note(self, report: CatchReport) -> None:
         for event in report.events:
             self._history.add(event)
+            if event.what == "placed" and not event.is_ordered:
+                self._note_placement()
             if event.what == "placed":
                 for listener in self._start_listeners:
                     listener(event.path, event.node)

@@ -37,6 +37,7 @@ from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.rhythm import BEAT_S, next_beat_s
 from omprotocol.timeouts import scaled
 
+_INTERCEPTED_POLL_S = 1.0
 _FULL_SCAN_BEATS = 10
 """Every so many polls, processes that have not run are inspected too, in case an earlier inspection failed."""
 _DESCRIPTORS_MAX = 256
@@ -110,7 +111,8 @@ class GuestFifos(PendingSyscalls):
         """
         self._post, self._is_at_home = post, jail.spec.root == "local"
         activity, loop = Activity(), asyncio.get_running_loop()
-        await asyncio.sleep(BEAT_S if are_opens_intercepted else 0)  # most placed jobs have ended by then
+        every_s = _INTERCEPTED_POLL_S if are_opens_intercepted else BEAT_S
+        await asyncio.sleep(every_s if are_opens_intercepted else 0)  # most placed jobs have ended by then
         try:
             for beat in itertools.count(int(are_opens_intercepted)):
                 pids, is_full_scan = jail.pids(), beat % _FULL_SCAN_BEATS == 0
@@ -120,7 +122,7 @@ class GuestFifos(PendingSyscalls):
                     holders = pids if is_full_scan or not are_opens_intercepted else []
                     await self._scan(pids, holders, post, asks_again=is_full_scan)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout_at(next_beat_s(loop.time())):
+                    async with asyncio.timeout_at(next_beat_s(loop.time(), every_s)):
                         await self._is_ready.wait()
         finally:
             for waiting in self._waiting.values():
