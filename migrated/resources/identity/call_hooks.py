@@ -12,8 +12,10 @@ emulated by the guest shim, which is slower but has the same result.
 
 from __future__ import annotations
 
+import ctypes
 import functools
 import mmap
+import os
 import re
 import struct
 from collections.abc import Iterator
@@ -80,6 +82,11 @@ def install_hooks(tracee: Tracee, identities: Identities, mappings: list[Mapping
     tracee.write(pages, (_MARK + _table(identities, 0)).ljust(_CODE_OFFSET, b"\0") + CODE + trampolines)
     for distance, text in patches:
         tracee.write(pages + distance, text)
+
+
+def plan_for_own_library() -> None:
+    """Search this process's C library, which most guests have too, and assemble its hooks.  Takes about 15 ms."""
+    _relocatable(tuple(find_sites(code, ctypes.string_at) for code in library_code(read_layout(os.getpid()))))
 
 
 @functools.lru_cache(maxsize=16)

@@ -7,7 +7,6 @@ Source: Intel's Software Developer's Manual, volume 2, chapter 2.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import re
 from collections.abc import Callable, Iterable
@@ -17,7 +16,7 @@ from migrated.core.syscall_rules import ByOption, is_intercepted, verdicts
 from migrated.core.syscall_table import TABLE
 from migrated.core.x86 import PAGE_BYTES
 from migrated.linux.seccomp_notify import STATS, STATX
-from migrated.probe.maps import Mapping, read_layout
+from migrated.probe.maps import Mapping
 
 Read = Callable[[int, int], bytes]
 """Reads a process's memory: (address, size) -> bytes."""
@@ -125,9 +124,3 @@ def _excerpt(text: bytes, sites: list[Site]) -> Excerpt:
     start, last = sites[0].address, sites[-1]
     end = last.address + len(last.call + last.check)
     return Excerpt(start, text[start:end], tuple(one._replace(address=one.address - start) for one in sites))
-
-
-def search_own_library() -> None:
-    """Search this process's C library, which most guests have too.  Takes a few ms."""
-    for code in library_code(read_layout(os.getpid())):
-        find_sites(code, ctypes.string_at)
