@@ -223,7 +223,7 @@ def children(pid: int) -> list[int]:
         raise ProcessVanished(pid) from gone
     for tid in threads:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread may end, the process goes on
-            found.update(int(word) for word in Path(f"/proc/{pid}/task/{tid}/children").read_text().split())
+            found.update(int(word) for word in read_proc(pid, f"task/{tid}/children").split())
     return sorted(found)
 
 
@@ -303,7 +303,8 @@ def read_rlimits(pid: int, numbers: Iterable[int] = range(len(_LIMITS))) -> dict
 
 def read_lines(path: str) -> list[str]:
     """The lines of a /proc file that contains paths, which may hold any byte except a newline.  Raises OSError."""
-    return os.fsdecode(Path(path).read_bytes()).split("\n")[:-1]
+    with open(path, "rb", buffering=0) as file:
+        return os.fsdecode(file.read()).split("\n")[:-1]
 
 
 def boot_id() -> str:
