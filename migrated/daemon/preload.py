@@ -1,8 +1,8 @@
 """One-time initialization in the zygote, so that the shims forked from it need not repeat it.
 
-It loads libcriu and what OpenSSL needs for a handshake, identifies the processor, compiles the usual seccomp filter,
-fills msgspec's type caches, and runs hot code until the interpreter has specialized it.  Shims then only read these
-pages and keep sharing them with the zygote.
+It loads libcriu and what OpenSSL needs for a handshake and a page stream, identifies the processor, compiles the usual
+seccomp filter, fills msgspec's type caches, and runs hot code until the interpreter has specialized it.  Shims then
+only read these pages and keep sharing them with the zygote.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from migrated.criu.locate import find_criu
 from migrated.linux.cpuid import this_processor
 from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import filter_program
+from migrated.memory.stream import load_algorithms
 from migrated.probe.maps import read_layout
 from migrated.registry.table import RESOURCES
 from migrated.survey.check import survey
@@ -45,6 +46,7 @@ def warm_up() -> None:
     with contextlib.suppress(OSError):  # the daemon reports that
         this_processor()
     filter_program([os.getpid()], range(0), stats=True)  # only its end differs between guests with one thread
+    load_algorithms()
     _resolve_annotations(msgspec.Struct)
     for _ in range(_ROUNDS):
         survey(os.getpid())

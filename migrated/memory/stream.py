@@ -105,6 +105,12 @@ class PageSink(Protocol):
         """Store `data`, the contents of `runs`.  Raises OSError."""
 
 
+def load_algorithms() -> None:
+    """Have OpenSSL load what a page stream needs, as it would for the first one."""
+    key = hmac.digest(b"", b"", "sha256")[:_KEY_BYTES]
+    AESOCB3(key).encrypt(bytes(12), b"", None)
+
+
 class PageStream:
     """One end of one transfer, as a context manager.  `purpose` tells apart the transfers that have the same secret."""
 

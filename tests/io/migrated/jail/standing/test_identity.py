@@ -56,3 +56,21 @@ def test_relocated_hooks_equal_assembled_ones(starts: tuple[int, int]) -> None:
     parts = tuple(zip(starts, excerpts, strict=True))
     assert all(excerpts)
     assert call_hooks._plan(parts) == call_hooks._assemble(parts)
+
+
+def test_the_hooks_for_the_usual_library_are_assembled_in_advance() -> None:
+    call_hooks.plan_for_own_library()
+    assembled = call_hooks._relocatable.cache_info().misses
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as cat:
+        assert cat.stdin is not None
+        assert cat.stdout is not None
+        cat.stdin.write(b"x")
+        assert cat.stdout.read(1) == b"x"  # its library is loaded
+        with open(f"/proc/{cat.pid}/mem", "rb", buffering=0) as memory:
+            found = [
+                (code.start % 2**30, find_sites(code, lambda at, size: os.pread(memory.fileno(), size, at)))
+                for code in library_code(read_layout(cat.pid))
+            ]
+    trampolines, _ = call_hooks._plan(tuple(found))
+    assert trampolines
+    assert call_hooks._relocatable.cache_info().misses == assembled
