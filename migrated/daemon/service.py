@@ -16,6 +16,7 @@ from migrated.catch.description import JobOwner
 from migrated.core.errors import Incompatible
 from migrated.core.hints import Hints
 from migrated.core.lease import LeaseTerms
+from migrated.core.recovery.outlook import LossOutlook
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.daemon.home_shims import HomeShims, ShimExited
 from migrated.daemon.hosting import GUEST_PORTS, MAX_GUESTS, Hosting
@@ -37,6 +38,7 @@ from migrated.wire.requests import (
     MoveReport,
     MoveRequest,
     MovingRequest,
+    RecoverRequest,
     RejoinRequest,
     ReportProgress,
     ShimStatus,
@@ -128,6 +130,23 @@ class MigrationService:
             raise
         if report is None:
             return {"pid": self.root_of(pid), "origin": to, "target": to, "already": True}
+        return as_json(report)
+
+    async def recover(self, pid: int, progress: Callable[[dict[str, Any]], Awaitable[None]]) -> dict[str, Any]:
+        """Bring a process home now, from its recovery point if its host does not answer.  Otherwise like `move`."""
+
+        async def pass_on(step: MoveProgress) -> None:
+            await progress(as_json(step))
+
+        root, report = self.root_of(pid), None
+        if self._placers.entry(root) is not None:
+            report = await self._bring_placed_home(root, pass_on)
+        elif self._homes.entry(root) is not None:
+            if (outlook := (await self._homes.status(root)).outlook) == LossOutlook():
+                raise MosixError("not-recovered", f"Process {pid} cannot be recovered: {outlook.why_lost}.", 255)
+            report = await self._ask_shim(read_facts(root), RecoverRequest(), pass_on)
+        if report is None:
+            raise MosixError("not-away", f"Process {pid} runs at home; there is nothing to recover.", 255)
         return as_json(report)
 
     async def _move(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:

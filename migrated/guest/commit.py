@@ -9,7 +9,7 @@ import asyncio
 import os
 from collections.abc import Awaitable
 
-from migrated.core.compatibility import FIRST_PROTOCOL
+from migrated.core.compatibility import FIRST_PROTOCOL, REVISION
 from migrated.core.lease import GuestLease, LeaseAction
 from migrated.guest.before_resume import adjust
 from migrated.guest.body import BodyMaker
@@ -57,4 +57,4 @@ async def start_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arr
     for kind in guest.kinds:
         kind.resume()
     await guest.at("guest-running")
-    await guest.link.send(Running())
+    await guest.link.send(Running(REVISION))

@@ -105,8 +105,12 @@ class GuestDepartures:
         if self._captured is not None:
             self._captured.kill()
 
-    def resume(self) -> None:
-        """Undo the departure, however far it has got, and let the body run if it has a lease.  Idempotent."""
+    def resume(self, *, keeps_tracking: bool = False) -> None:
+        """Undo the departure, however far it has got, and let the body run if it has a lease.  Idempotent.
+
+        For `keeps_tracking`, see Resume.
+        """
+        is_tracked = keeps_tracking and self.is_captured and self.rounds.precopy.begin_again()
         self._calls.accept()
         self._guest.reattach()
         if self._dump is not None:
@@ -116,7 +120,8 @@ class GuestDepartures:
             self._captured.release()
             self._captured = None
         self.thaw_if_leased()  # also when it was frozen and then not captured
-        self.rounds.end()
+        if not is_tracked:
+            self.rounds.end()
 
     def lease_lapsed(self) -> None:
         """Freeze the body until `lease_renewed`."""

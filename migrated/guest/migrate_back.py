@@ -20,7 +20,7 @@ from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.dfsa_files import read_dfsa_files
 from migrated.inplace.sessions import read_relations
-from migrated.inplace.snapshot import BodySnapshot
+from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
 from migrated.jail.signal_delivery import until_signals_delivered
 from migrated.linux import kernel_features
 from migrated.linux.kernel_features import Feature
@@ -36,10 +36,8 @@ from migrated.probe.reserved_memory import PAGEMAP_LIMIT_BYTES, reserved_reason
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import EXIT_CODE, children_or_empty, is_32_bit
 from migrated.probe.thread_activity import until_asleep
-from migrated.probe.timed_waits import Wait
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.process_state import encode_state
-from migrated.ptrace.restart_registers import with_time_left
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Departure
@@ -84,7 +82,7 @@ class GuestCapture:
         snapshots = BodySnapshot.of_tree(living, jail)
         snapshots[body].state.forked = forked
         snapshots[body].state.kin = kin
-        _set_remaining_timeouts(snapshots, waits)
+        set_remaining_timeouts(snapshots, waits)
         return cls(guest, snapshots, zombies)
 
     async def message(self) -> Captured:
@@ -156,16 +154,6 @@ class GuestCapture:
         for snapshot in self._snapshots.values():
             snapshot.release(kill=kill)
         self._snapshots = {}
-
-
-def _set_remaining_timeouts(snapshots: dict[int, BodySnapshot], waits: list[Wait]) -> None:
-    """Set the remaining timeout of each interrupted system call, for its restart at home or here."""
-    by_thread = {(wait.pid, wait.own_tid): wait for wait in waits}
-    for pid, snapshot in snapshots.items():
-        snapshot.waits = waits
-        for thread in snapshot.state.threads:
-            if (wait := by_thread.get((pid, thread.tid))) is not None:
-                thread.registers = with_time_left(thread.registers, wait)
 
 
 def _zombies(living: list[int]) -> dict[int, int]:

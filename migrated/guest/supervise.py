@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import signal
 from collections.abc import Callable
@@ -16,10 +17,12 @@ from migrated.guest.standing.exec_report import report_running
 from migrated.guest.state import GuestState
 from migrated.guest.usage import usage_of
 from migrated.jail.signal_delivery import pass_signal
+from migrated.probe.thread_activity import until_idle
 from migrated.resources.interface.guest_side import GuestSide
 from migrated.wire.memory_messages import InspectMemory, StartRounds
 from migrated.wire.messages import (
     BadMessage,
+    BodyAsleep,
     Capture,
     Finish,
     LeaseGranted,
@@ -31,6 +34,7 @@ from migrated.wire.messages import (
     SendOn,
     Signal,
     WantPages,
+    WatchSleep,
 )
 from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallDeclined
@@ -55,6 +59,7 @@ class GuestSupervisor:
         self._orphaned = self._was_killed = False
         self._leaving: asyncio.Task[None] | None = None
         self._reporting: asyncio.Task[None] | None = None
+        self._sleep_watch: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
         """Serve the guest until it has ended or left.  Raises LinkLost, BadMessage, MosixError, OSError."""
@@ -84,7 +89,7 @@ class GuestSupervisor:
                         return
                     order = asyncio.create_task(dispatcher.order(), name="order")
         finally:
-            tasks |= {task for task in (order, event, self._leaving, self._reporting) if task is not None}
+            tasks |= set(filter(None, (order, event, self._leaving, self._reporting, self._sleep_watch)))
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
@@ -145,6 +150,10 @@ class GuestSupervisor:
                 await self._link.send(await self._departures.rounds.inspect())
             case StartRounds():
                 await self._departures.start_rounds(message)
+            case WatchSleep(within_s=within_s):
+                if self._sleep_watch is not None:
+                    self._sleep_watch.cancel()
+                self._sleep_watch = asyncio.create_task(self._report_sleep(within_s), name="sleep watch")
             case Capture():
                 await self._departures.capture()
             case WantPages() if self._departures.is_captured:
@@ -152,13 +161,20 @@ class GuestSupervisor:
             case SendOn():
                 await self._departures.send_on(message)
             case Resume():
-                self._departures.resume()
+                self._departures.resume(keeps_tracking=message.keeps_tracking)
                 await self._link.send(Resumed())
             case Finish() | Refuse():
                 return False
             case _:
                 raise BadMessage(f"{type(message).__name__} out of turn")
         return True
+
+    async def _report_sleep(self, within_s: float | None) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                await until_idle(self._guest.jail.pids)
+        await self._guest.at("guest-asleep")
+        self._link.post(BodyAsleep())
 
     def _lease_granted(self, lease: LeaseGranted) -> None:
         if self._on_lease is not None:

@@ -6,6 +6,7 @@ from migrated.core.commit_states import State
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy, make_deputies
 from migrated.deputy.pending_signals import PendingFilter
+from migrated.home.recovery.first_point import check_first_point, take_first_point
 from migrated.home.state import HomeState
 from migrated.home.stopped_tasks import after_deputies_made
 from migrated.ptrace.freezer import Freezer
@@ -13,8 +14,14 @@ from migrated.wire.fault_points import fault_point_blocking
 
 
 def become_deputies(home: HomeState, freezer: Freezer) -> None:
-    """Turn the originals in `freezer` into deputies.  They can never resume afterwards, even if this fails."""
+    """Turn the originals in `freezer` into deputies.  They can never resume afterwards, even if this fails.
+
+    They are first saved as a recovery point.
+    """
+    session = home.sessions[-1]
+    take_first_point(home, session, freezer)
     record_deputies(home, make_originals_deputies(home, freezer))
+    check_first_point(home, session)
 
 
 def make_originals_deputies(home: HomeState, freezer: Freezer | None) -> dict[int, Deputy]:

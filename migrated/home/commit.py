@@ -8,6 +8,7 @@ to the previous copy only if it has had none.  See docs/dev/commit-protocol.md.
 from __future__ import annotations
 
 from migrated.core.commit_states import State
+from migrated.core.compatibility import POINTS_REVISION
 from migrated.core.lease import certain_after_s
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.outcome_query import ask_outcome
@@ -63,10 +64,12 @@ async def until_running(home: HomeState, dispatcher: HomeDispatcher) -> None:
     A timeout is no error if the body has had an effect at home, since that proves that it has run.
     """
     try:
-        await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(home.spec.lease_s)))
+        running = await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(home.spec.lease_s)))
     except TimeoutError:
         if not home.lock.had_effect:
             raise
+        running = Running()
+    home.points.confirm(is_supported=running.revision >= POINTS_REVISION)
 
 
 async def revoke(home: HomeState, session: HostSession) -> bool:

@@ -20,7 +20,9 @@ from migrated.resources.interface.home import Session
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
     BadMessage,
+    BodyAsleep,
     BodyEnded,
+    Captured,
     ChildForked,
     Failed,
     LeaseGranted,
@@ -66,7 +68,7 @@ class HomeDispatcher:
             self._add(kind.handles, partial(kind.handle, session=session))
         self._add(home.relays.handles, home.relays.handle)
         self._add(_BODY_EVENTS, home.events.put_nowait)
-        self._add((BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
+        self._add((BodyAsleep, BodyEnded, ChildForked, RecallWanted, LeaseRequest, UsageReport, Resumed), self._handle)
 
     def _steered_pids(self) -> set[int]:
         """The deputies whose changed settings go with each lease on this link."""
@@ -151,11 +153,17 @@ class HomeDispatcher:
         """
         if self.lost.is_set():
             raise LinkLost(self.why_lost)
+        self.post_resume()
+
+    def post_resume(self, *, keeps_tracking: bool = False) -> None:
+        """Like `resume_guest`, but does nothing if the link is lost.  See Resume for `keeps_tracking`."""
+        if self.lost.is_set():
+            return
         self._resuming += 1
         dropped, self._answers = self._answers, asyncio.Queue(_QUEUE_LENGTH)
         while not dropped.empty():
             dropped.get_nowait()
-        self._link.post(Resume())
+        self._link.post(Resume(keeps_tracking))
 
     def _take_at_once(self, message: Message) -> bool:
         """While silence is limited, every message must reach `run`, which restarts the timer."""
@@ -164,16 +172,24 @@ class HomeDispatcher:
     def _call_handlers(self, message: Message) -> bool:
         """Returns whether the message has any."""
         handlers = self._handlers.get(type(message), ())
-        if handlers and message.is_effect:  # before any handler, so that a process can never run twice
+        if not handlers:
+            return False
+        if message.is_effect:  # before any handler, so that a process can never run twice
             self._home.lock.effect()
-        for handler in handlers:
+        if not self._home.points.intercepts(message, self._deliver):
+            self._deliver(message)
+        return True
+
+    def _deliver(self, message: Message) -> None:
+        for handler in self._handlers[type(message)]:
             handler(message)
-        return bool(handlers)
 
     async def _take(self, message: Message) -> None:
         if not self._call_handlers(message) and not self._resuming:
             if isinstance(message, Failed):
                 self._failed = message
+            elif isinstance(message, Captured):
+                self._home.points.note_captured()
             await self._answers.put(message)
 
     def _handle(self, message: Message) -> None:

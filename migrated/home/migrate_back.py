@@ -4,6 +4,8 @@ The whole tree returns together.  The body stays stopped on its host until the r
 journaled, the process released and the body killed.  After an earlier failure the process becomes a deputy again, and
 the body resumes on its host in the same epoch.  The commit is never in doubt, since the node that decides is also the
 one that will run the process.
+
+A recovery point is the first half of this, and a recovery the second (recovery/).
 """
 
 from __future__ import annotations
@@ -11,12 +13,17 @@ from __future__ import annotations
 import contextlib
 import os
 import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 
 import msgspec
 
 from migrated.core.commit_states import State
 from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.page_runs import Run
+from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.deputy.create import Deputy
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.receive_memory import receive_memory
@@ -40,6 +47,44 @@ OUTPUT_TIMEOUT_S = scaled(0.5)
 """How long to wait for slow readers of the body's output.  After that their pipes are enlarged, permanently."""
 
 
+@dataclass
+class PlannedReturn:
+    """A restore in place that has been found possible.  Call `begin`, write the memory, and call `commit`."""
+
+    home: HomeState
+    back: Return
+    sides: list[ReturnSide]
+    restore: TreeRestore
+    new_children: NewChildren
+
+    @property
+    def deputies(self) -> dict[int, Deputy]:
+        return self.home.deputies | self.new_children.deputies
+
+    def begin(self, precopied: Mapping[int, Sequence[Run]]) -> None:
+        """Give the deputies the threads and the memory layout of the tree."""
+        self.new_children.send(self.home.remote_children.last_signals(), os.getpgid(self.home.pid))
+        self.restore.begin(precopied)
+
+    async def commit(self) -> None:
+        """Complete the restore, journal HOME, and let the tree run."""
+        home, sides = self.home, self.sides
+        groups = {one.facts.pgid for one in home.tree.all_processes} | set(self.new_children.groups.values())
+        for side in sides:
+            side.fill(self.restore, groups)
+        await home.at("home-refilled")
+        home.cancellation.check()
+        home.step(State.HOME)
+        await home.at("home-home")
+        for side in sides:
+            side.configure()
+        for side in sides:
+            side.requeue()
+        self.restore.finish()
+        self.new_children.close()
+        self.back.is_home = True
+
+
 async def migrate_back(
     home: HomeState,
     dispatcher: HomeDispatcher,
@@ -60,38 +105,28 @@ async def migrate_back(
     received = session.link.bytes_received
     home.step(State.RETURNING)
     home.relays.pause_input()
-    restore: TreeRestore | None = None
-    returning = KindContexts()
-    new_children = NewChildren()
     try:
         await progress(MoveProgress("freeze"))
-        back = await _capture(home, session, dispatcher)
-        sides = returning.enter(kind.returning(back) for kind in home.kinds)
-        _give_all_deputies(home, back, new_children if with_new_children else None)
-        planned = plan_restore(home, back, sides, new_children)
-        if reasons := planned.plan():
-            raise NotInPlace(home.pid, reasons)
-        restore = planned
-        if not (await home.relays.written(OUTPUT_TIMEOUT_S) or home.relays.widen()):
-            raise NotInPlace(home.pid, [WhyNotBack.OUTPUT_UNREAD()])
-        await progress(MoveProgress("copy"))
-        await home.at("home-captured")
-        new_children.send(home.remote_children.last_signals(), os.getpgid(home.pid))
-        restore.begin(memory.areas)
-        await home.at("home-refilling")
-        deputies = home.deputies | new_children.deputies
-        streamed_bytes = await home.cancellation.during(receive_memory(session, dispatcher, restore, memory, deputies))
-        groups = {one.facts.pgid for one in home.tree.all_processes} | set(new_children.groups.values())
-        for side in sides:
-            side.fill(restore, groups)
-        await _commit(home, back, sides, restore, new_children)
-        if session.file_server is not None:
-            session.file_server.kill()  # it holds open, and may have locked, the process's files
-        returning.close()
-        sync_attributes([*home.pids, *new_children.deputies], back.captured.attributes, back.captured.processors)
+        await home.at("home-returning")
+        back = await capture(home, session, dispatcher)
+        if home.points.is_holding:
+            home.points.void(WhyLost.VOID_MOVE())
+        with planned_return(home, back, with_new_children=with_new_children) as planned:
+            await deliver_output(home)
+            await progress(MoveProgress("copy"))
+            await home.at("home-captured")
+            planned.begin(memory.areas)
+            await home.at("home-refilling")
+            receiving = receive_memory(session, dispatcher, planned.restore, memory, planned.deputies)
+            streamed_bytes = await home.cancellation.during(receiving)
+            home.points.void(WhyLost.VOID_MOVE())
+            await planned.commit()
+            if session.file_server is not None:
+                session.file_server.kill()  # it holds open, and may have locked, the process's files
+        sync_attributes([*home.pids, *planned.deputies], back.captured.attributes, back.captured.processors)
         await home.at("home-finished")
     except BaseException as failure:
-        await _stay_away(home, restore, new_children, dispatcher)
+        await _stay_away(home, dispatcher)
         if isinstance(failure, TimeoutError):
             raise MosixError(
                 "timeout", f"The guest's node took too long; process {home.pid} goes on there.", 5
@@ -99,8 +134,6 @@ async def migrate_back(
         if isinstance(failure, InPlaceRestoreFailed):  # it can still come home as a local guest
             raise NotInPlace(home.pid, [WhyNotBack.RESTORE_FAILED(error=failure.why)]) from failure
         raise
-    finally:
-        returning.close()
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
     report.bytes = session.link.bytes_received - received + streamed_bytes
     report.fed, report.terminal = back.needs_shim, home.job_control.device
@@ -108,45 +141,68 @@ async def migrate_back(
     return report
 
 
-async def _capture(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> Return:
-    await home.at("home-returning")
+async def capture(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> Return:
+    """Have the host stop the body and send its state.  Input must be paused.  Raises MosixError, TimeoutError."""
     await home.before_freeze(session, is_dumped=False)
     session.link.post(Capture())
     captured = await dispatcher.answer(Captured, CAPTURE_TIMEOUT_S)
     return Return(session, captured, [_decoded(home.pid, raw) for raw in (captured.state, *captured.members)])
 
 
-async def _commit(
-    home: HomeState, back: Return, sides: list[ReturnSide], restore: TreeRestore, new_children: NewChildren
-) -> None:
-    await home.at("home-refilled")
-    home.cancellation.check()
-    home.step(State.HOME)
-    await home.at("home-home")
-    for side in sides:
-        side.configure()
-    for side in sides:
-        side.requeue()
-    restore.finish()
-    new_children.close()
-    back.is_home = True
+async def deliver_output(home: HomeState) -> None:
+    """Write all output that has reached the relays.  Raises NotInPlace if a reader does not take it."""
+    if not (await home.relays.written(OUTPUT_TIMEOUT_S) or home.relays.widen()):
+        raise NotInPlace(home.pid, [WhyNotBack.OUTPUT_UNREAD()])
 
 
-def _give_all_deputies(home: HomeState, back: Return, new_children: NewChildren | None) -> None:
-    """Fork deputies for the children forked on the host.
+@contextlib.contextmanager
+def planned_return(home: HomeState, back: Return, *, with_new_children: bool) -> Iterator[PlannedReturn]:
+    """Plan the restore of `back`.  Unless that is committed in the context, the processes are deputies again after it.
 
-    Raises NotInPlace first if the tree cannot be restored in place, or has such children and `new_children` is None.
+    Raises NotInPlace, another MosixError or OSError.
     """
+    new_children = NewChildren()
+    restore: TreeRestore | None = None
+    with contextlib.closing(KindContexts()) as returning:
+        try:
+            sides = returning.enter(kind.returning(back) for kind in home.kinds)
+            born = _new_children(home, back, are_allowed=with_new_children)
+            new_children.create_deputies(born, back.states[0].kin, home.deputies)
+            restore = _plan(home, back, sides, new_children)
+            yield PlannedReturn(home, back, sides, restore, new_children)
+        finally:
+            if not back.is_home:
+                if restore is not None:
+                    restore.abort()
+                new_children.give_up()
+
+
+def rehearse_return(home: HomeState, back: Return) -> None:
+    """Raise like `planned_return`, but fork no deputies: a tree with new children is checked only in part."""
+    with contextlib.closing(KindContexts()) as returning:
+        sides = returning.enter(kind.returning(back) for kind in home.kinds)
+        if not _new_children(home, back, are_allowed=True):
+            _plan(home, back, sides, NewChildren())
+
+
+def _plan(home: HomeState, back: Return, sides: list[ReturnSide], new_children: NewChildren) -> TreeRestore:
+    restore = plan_restore(home, back, sides, new_children)
+    if reasons := restore.plan():
+        raise NotInPlace(home.pid, reasons)
+    return restore
+
+
+def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[int]:
+    """The children forked on the host.  Raises NotInPlace if the tree is known not to be restorable in place."""
     born = forked_on_host(home, back)
     reasons = list(back.reasons)
-    if born and new_children is None:
+    if born and not are_allowed:
         reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
     if back.states[0].forked.would_multiply and home.can_be_local_guest:
         reasons.append(WhyNotBack.FORKED_MEMORY_AWAY())
     if reasons:
         raise NotInPlace(home.pid, reasons)
-    if new_children is not None:
-        new_children.create_deputies(born, back.states[0].kin, home.deputies)
+    return born
 
 
 def _decoded(pid: int, raw: bytes) -> BodyState:
@@ -156,13 +212,8 @@ def _decoded(pid: int, raw: bytes) -> BodyState:
         raise NotInPlace(pid, [WhyNotBack.UNREADABLE_STATE(error=str(error))]) from None
 
 
-async def _stay_away(
-    home: HomeState, restore: TreeRestore | None, new_children: NewChildren, dispatcher: HomeDispatcher
-) -> None:
-    """Roll back a failed restore in place: make the process a deputy again, and resume the body."""
-    if restore is not None:
-        restore.abort()
-    new_children.give_up()
+async def _stay_away(home: HomeState, dispatcher: HomeDispatcher) -> None:
+    """After a failed restore in place: resume the body."""
     if home.state is State.HOME:
         home.record.state = State.RETURNING
     home.settle(State.AWAY)

@@ -20,13 +20,13 @@ from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.state import HomeState
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
-from migrated.memory.stream import STALL_S, PageStream
+from migrated.memory.stream import STALL_S, PageSink, PageStream
 from migrated.memory.tracking import needs_freeze
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.wire.link import LinkLost
-from migrated.wire.memory_messages import InspectMemory, MemoryLayout, RoundsStatus, StartRounds
+from migrated.wire.memory_messages import Area, InspectMemory, MemoryLayout, RoundsStatus, StartRounds
 from migrated.wire.offer import Reservation
 from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
@@ -112,21 +112,29 @@ async def precopy_back(
         return Rounds(layout.why_not)
     if layout.would_multiply or not home.deputies.keys() >= set(layout.pids):
         return Rounds(policy.NOT_IN_PLACE)
-    began, secret = _begin(home), secrets.token_hex(16)
+    began = _begin(home)
     if not (areas := memory.map_areas(layout.areas, home.deputies)):
         return Rounds(policy.NOT_IN_PLACE)
+    return _outcome(await receive_rounds(home, dispatcher, areas, memory, progress), began)
 
+
+async def receive_rounds(
+    home: HomeState, dispatcher: HomeDispatcher, areas: dict[int, list[Area]], sink: PageSink, progress: ReportProgress
+) -> RoundsStatus:
+    """Have the host send `areas` in rounds, into `sink`.  Raises MosixError."""
+    session, secret = home.session, secrets.token_hex(16)
+    assert session is not None
     with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, f"on node {session.node}"):
         await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
         session.link.post(StartRounds(areas, secret))
-        receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(memory)), name="rounds")
+        receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(sink)), name="rounds")
         try:
             status = await home.cancellation.during(_follow(home, dispatcher, progress))
             await receiving
         finally:
             receiving.cancel()
             await asyncio.gather(receiving, return_exceptions=True)
-    return _outcome(status, began)
+    return status
 
 
 @contextlib.asynccontextmanager

@@ -1,7 +1,8 @@
 """The last pass of a return, at home: writes into the deputies what the rounds have not sent, or is out of date.
 
 Private memory comes by the page stream, and shared memory over the link.  The link survives an outage and the page
-stream does not, so if that breaks, all memory is requested again over the link.
+stream does not, so if that breaks, all memory is requested again over the link.  The last pass of a
+recovery point goes into its log instead.
 """
 
 from __future__ import annotations
@@ -10,23 +11,26 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 
 from migrated.core.errors import InPlaceRestoreFailed
-from migrated.core.page_runs import largest, union, without
+from migrated.core.page_runs import Run, largest, union, without
 from migrated.deputy.create import Deputy
 from migrated.home.dispatch import GuestFailed, HomeDispatcher
+from migrated.home.recovery.page_log import PageLog
 from migrated.home.state import HostSession
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.memory.last_pass import LAST_PASS, RETURN_STALL_S
-from migrated.memory.stream import PageStream
+from migrated.memory.stream import RECORD_BYTES, PageSink, PageStream, StreamBroken
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE
 from migrated.wire.messages import Pages, PagesEnd, WantPages
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 PAGE_TIMEOUT_S = scaled(30.0)
+_Write = Callable[[Pages], None]
 
 
 async def receive_memory(
@@ -42,27 +46,49 @@ async def receive_memory(
     """
     root, mains = next(iter(restore.held)), restore.held
     held = {pid: without(runs, restore.replaced(pid)) for pid, runs in memory.take_written().items() if pid in mains}
-    order = WantPages(
-        secrets.token_hex(16), {pid: largest(runs, RUNS_PER_MESSAGE // len(held)) for pid, runs in held.items()}
-    )
+    order, write = _order(held), partial(_write_pages, restore.write_pages, root)
     with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream, _as_restore_failure(root):
         memory.allow_all({pid: deputies[pid] for pid in mains})
-        end = await _by_stream(session, dispatcher, restore, memory, stream, order)
+        end = await _by_stream(session, dispatcher, write, memory, stream, order)
         written = memory.take_written()
         for pid, runs in held.items():
             current = union(end.kept.get(pid, ()), written.get(pid, ())) if end is not None else []
             memory.discard(mains[pid], without(runs, current))
     if end is None:
         session.link.post(WantPages())
-        await _by_link(dispatcher, restore, None)
+        await _by_link(dispatcher, write, None)
     return stream.carried_bytes
+
+
+async def receive_last_pass(
+    session: HostSession, dispatcher: HomeDispatcher, log: PageLog, root: int, held: Mapping[int, list[Run]]
+) -> dict[int, list[Run]]:
+    """Append the memory of a captured tree to `log`.  Returns the pages among `held` that are still current.
+
+    Raises MosixError, OSError, TimeoutError.
+    """
+    order, write = _order(held), partial(_write_pages, log.write_pages, root)
+    with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream:
+        if (end := await _by_stream(session, dispatcher, write, log, stream, order)) is None:
+            log.check_room(RECORD_BYTES)
+            raise StreamBroken("its memory has not arrived")
+    return end.kept
+
+
+def _order(held: Mapping[int, list[Run]]) -> WantPages:
+    most = {pid: largest(runs, RUNS_PER_MESSAGE // len(held)) for pid, runs in held.items()}
+    return WantPages(secrets.token_hex(16), most)
+
+
+def _write_pages(write: Callable[[int, int, bytes], None], root: int, pages: Pages) -> None:
+    write(pages.pid or root, pages.address, pages.data)
 
 
 async def _by_stream(
     session: HostSession,
     dispatcher: HomeDispatcher,
-    restore: TreeRestore,
-    memory: DeputyMemory,
+    write: _Write,
+    memory: PageSink,
     stream: PageStream,
     order: WantPages,
 ) -> PagesEnd | None:
@@ -76,7 +102,7 @@ async def _by_stream(
     session.link.post(order)
     receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(memory)), name="last pass")
     try:
-        end = await _by_link(dispatcher, restore, receiving)
+        end = await _by_link(dispatcher, write, receiving)
         await receiving
     except TimeoutError:
         raise
@@ -89,9 +115,8 @@ async def _by_stream(
     return end
 
 
-async def _by_link(dispatcher: HomeDispatcher, restore: TreeRestore, receiving: asyncio.Task[None] | None) -> PagesEnd:
+async def _by_link(dispatcher: HomeDispatcher, write: _Write, receiving: asyncio.Task[None] | None) -> PagesEnd:
     """Write the Pages that arrive.  The link may be silent for as long as `receiving` runs."""
-    root = next(iter(restore.held))
     while True:
         is_streaming = receiving is not None and not receiving.done()
         try:
@@ -103,7 +128,7 @@ async def _by_link(dispatcher: HomeDispatcher, restore: TreeRestore, receiving: 
         if isinstance(part, PagesEnd):
             return part
         if isinstance(part, Pages):
-            restore.write_pages(part.pid or root, part.address, part.data)
+            write(part)
 
 
 @contextlib.contextmanager

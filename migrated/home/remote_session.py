@@ -14,11 +14,13 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.recovery.terms import has_opted_out
 from migrated.home.reconnect import dial_again
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
+from migrated.mfs.dfsa.mount_point import mounted_here
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.export import Export
@@ -26,7 +28,9 @@ from migrated.mfs.server.lookup_prefetch import JAIL_PATHS
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.server.undo.control import UndoControl
 from migrated.probe.status import descendants
+from migrated.probe.tree import Survey
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.wire.link import connect
 from migrated.wire.messages import Hello
@@ -66,13 +70,34 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     for_server = [end for part in parts for end in part.sockets]
     if session.has_file_server:
         keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
+        if (undo := _begin_undo_log(home)) is not None:
+            session.undo, keep = undo, keep | undo.for_server
         session.file_server = fork_child("files", keep, partial(_serve_files, home, session, hello, parts))
+        if undo is not None:
+            undo.forked()
         invalidations.server_pid = session.file_server_pid = session.file_server.pid
     for end in for_server:
         end.close()
     os.close(invalidations.tell)
     home.sessions = [*(other for other in home.sessions if other.is_open), session]
     return session
+
+
+def _begin_undo_log(home: HomeState) -> UndoControl | None:
+    """None if the job gets no recovery points."""
+    if home.points.terms.is_on and not home.deputies and any(map(_has_opted_out, home.tree.all_processes)):
+        home.points.switch_off()
+    if not home.points.terms.is_on:
+        return None
+    undo = UndoControl(Path(home.spec.state_dir), mounted_here(home.run_dir))
+    undo.begin()
+    return undo
+
+
+def _has_opted_out(process: Survey) -> bool:
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the freeze finds that it has ended
+        return has_opted_out(Path(f"/proc/{process.facts.pid}/environ").read_bytes().split(b"\0"))
+    return False
 
 
 async def while_served(session: HostSession, waiting: Coroutine[Any, Any, _Answer]) -> _Answer:
@@ -98,6 +123,8 @@ def close_session(home: HomeState, session: HostSession) -> None:
     """Drop the connections and the file server: from now on nothing of this epoch has any effect at home."""
     if session.file_server is not None:
         session.file_server.kill()
+    if session.undo is not None:
+        session.undo.close()
     session.serving.close()
     session.link.close()
     session.invalidations.close()
@@ -121,6 +148,8 @@ def _serve_files(home: HomeState, session: HostSession, hello: Hello, parts: lis
     in_use = [use for pid in (facts.pid, *descendants(facts.pid), *home.local_pids()) for use in uses_of(pid)]
     grants = Grants.collect(in_use, credentials.uid, credentials.gid, credentials.groups, file_server_of(home))
     paths = [use.path for use in in_use if not use.path.endswith(DELETED)]
+    if session.undo is not None:
+        session.undo.note_paths(paths)
     foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
     options = ServerOptions(
         heartbeat_s=home.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True, may_tag_devices=True
@@ -137,6 +166,7 @@ def _serve_files(home: HomeState, session: HostSession, hello: Hello, parts: lis
         grants,
         news=session.invalidations,
         digests=DigestTable(Path(home.spec.run_dir)),
+        undo=session.undo,
         **arguments,
     )
     return 0

@@ -196,6 +196,7 @@ class HomeShim:
             shim_pid=os.getpid(),
             protocol=PROTOCOL,
             waiting=home.is_waiting,
+            outlook=home.outlook,
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[session.migration_id for session in home.sessions if session.is_open],
         )

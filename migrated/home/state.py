@@ -20,7 +20,9 @@ from migrated.core.commit_states import State, advance, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
+from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
+from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
@@ -32,6 +34,7 @@ from migrated.home.cancellation import Cancellation
 from migrated.home.descendants import Descendants
 from migrated.home.journal import Journal, Record
 from migrated.home.kind_contexts import KindContexts
+from migrated.home.recovery.ledger import PointLedger
 from migrated.home.remote_children import RemoteChildren
 from migrated.home.tree_locks import TreeLocks
 from migrated.jail.guest_records import known_guests, read_guests
@@ -40,6 +43,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
 from migrated.linux.fork_with_pid import unused_pid_range
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.server.undo.control import UndoControl
 from migrated.probe.status import ProcessVanished, descendants, parent_of
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
@@ -82,7 +86,8 @@ class HomeSpec(msgspec.Struct):
 class HostSession(Session):
     """A Session with the additional fields that only the moves need.
 
-    `file_server` is None unless the server is this session's own; placed jobs share theirs.
+    `file_server` is None unless the server is this session's own; placed jobs share theirs.  `undo` is None
+    unless the job gets recovery points there.
     """
 
     destination: Destination
@@ -95,6 +100,7 @@ class HostSession(Session):
     streamed: bool = False
     serving: KindContexts = field(default_factory=KindContexts)
     file_server: Child | None = field(default=None, init=False)
+    undo: UndoControl | None = field(default=None, init=False)
 
     @property
     def is_open(self) -> bool:
@@ -130,6 +136,7 @@ class HomeState:
     sessions: list[HostSession] = field(default_factory=list)
     """The current session, and the one opened by a move in progress."""
     lease: HomeLease = field(init=False)
+    points: PointLedger = field(init=False)
     stop_state: StopState = field(default_factory=StopState)
     stopped_in_image: set[int] = field(default_factory=set)
     signals_in_image: list[int] = field(default_factory=list)
@@ -157,6 +164,7 @@ class HomeState:
         self.tree_locks = TreeLocks(self.pid, self.work_dir.parent)
         self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
+        self.points = PointLedger(self.spec.recovery, self.relays)
         self.remote_children = RemoteChildren(lambda: self.deputies)
         self.kinds = self._make_kinds()
 
@@ -214,6 +222,11 @@ class HomeState:
         return self.session is not None and self.lease.has_lapsed(now())
 
     @property
+    def outlook(self) -> LossOutlook:
+        """What the loss of its host would mean for the tree now."""
+        return self.points.outlook(min(now(), self.lease.answered_at_s + self.spec.lease_s))
+
+    @property
     def work_dir(self) -> Path:
         """This shim's directory, on a tmpfs."""
         return self.run_dir / "away" / str(self.pid)
@@ -248,6 +261,7 @@ class HomeState:
 
     def mark_effect(self) -> None:
         self.lock.effect()
+        self.points.void(WhyLost.VOID_LOCK())
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         self.events.put_nowait(job)
@@ -264,9 +278,17 @@ class HomeState:
     def switching(self, session: HostSession, move: Move | None) -> Iterator[None]:
         """Accept the output of the body at `session`.  The context spans its start; see `HomeSide.switching`."""
         self.relays.attach(session.link.post, None if session.is_local else self.recall_needed.set)
+        if session.undo is not None:
+            is_from_home = move is not None and move.source is None
+            self.points.arrive(session.link, session.undo, self._rss_bytes(), is_from_home=is_from_home)
+        elif self.points.terms.is_on:
+            self.points.leave(WhyLost.RECOVERY_NOT_AWAY())
         with KindContexts() as contexts:
             contexts.enter(kind.switching(session, move) for kind in self.kinds)
             yield
+
+    def _rss_bytes(self) -> int:
+        return max(self.usage.rss_bytes, sum(one.facts.rss_bytes for one in self.tree.all_processes))
 
     async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
         """The tree is about to be frozen, at home or on the host `source`; see `HomeSide.before_freeze`."""
@@ -282,6 +304,7 @@ class HomeState:
 
     def close_resources(self) -> None:
         """Close all resources and relays, so that the body can have no more effects at home."""
+        self.points.void(WhyLost.NO_POINT_YET())
         self.holding.close()
         self.relays.close()
         self.remote_children.close()
@@ -307,6 +330,7 @@ class HomeState:
 
     def descendant_gone(self, pid: int) -> None:
         """Forget a descendant whose body has been reaped on the host."""
+        self.points.void_for(pid)
         self.descendants.body_gone(pid, self.deputies)
         left = [one for one in self.tree.members if one.facts.pid != pid]
         self.survey = msgspec.structs.replace(self.tree, members=left)

@@ -1,7 +1,8 @@
 """Supervises a process from home while its body is away.
 
 Forwards signals from the deputy to the body, mirrors the body's stops and exit in the deputy, and polls the resource
-kinds.  Ends when the body has ended, the deputy was killed or the guest is certainly gone.  A move cancels it.
+kinds.  Ends when the body has ended, the deputy was killed or the guest is certainly gone and cannot be recovered.
+A move or a recovery point cancels it.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from migrated.home.descendants import is_ours
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
+from migrated.home.recovery.notices import announce_loss
 from migrated.home.state import HomeState, SupervisedEvent
 from migrated.linux.clock import now
 from migrated.probe.status import state_of
@@ -86,7 +88,8 @@ class Supervisor:
         try:
             while True:
                 event = event or asyncio.create_task(self._next_event(), name="body event")
-                await asyncio.wait({lost, killed, event}, timeout=_WATCH_S, return_when=asyncio.FIRST_COMPLETED)
+                awaited = {killed, event} if lost.done() and self._is_recoverable else {lost, killed, event}
+                await asyncio.wait(awaited, timeout=_WATCH_S, return_when=asyncio.FIRST_COMPLETED)
                 if killed.done():
                     return await self._original_killed(dispatcher)
                 if event.done():
@@ -94,7 +97,7 @@ class Supervisor:
                     event = self._begun = None
                     if is_over:
                         return None
-                elif self._begun is None and (lost.done() or self._home.lease.certainly_gone(now())):
+                elif self._begun is None and self._is_gone(dispatcher) and not self._is_recoverable:
                     return await self._guest_lost(dispatcher.why_lost)
                 self._log_waiting()
                 await self._watch_original()
@@ -103,6 +106,14 @@ class Supervisor:
             for task in (lost, killed, event):
                 if task is not None:
                     task.cancel()
+
+    def _is_gone(self, dispatcher: HomeDispatcher) -> bool:
+        return dispatcher.lost.is_set() or self._home.lease.certainly_gone(now())
+
+    @property
+    def _is_recoverable(self) -> bool:
+        """If so, the loss of the guest is left to the PointKeeper."""
+        return self._home.points.point is not None
 
     def _log_waiting(self) -> None:
         if self._home.is_waiting != self._was_waiting:
@@ -243,7 +254,7 @@ class Supervisor:
         """Keep serving the pipes, files and deputies of the root's orphans on the host until they have ended."""
         if not self._home.descendants.members:
             self._home.journal.remove(self._home.pid)
-        while not (dispatcher.lost.is_set() or self._home.lease.certainly_gone(now())):
+        while not self._is_gone(dispatcher):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_WATCH_S):
                     event = await self._home.events.get()
@@ -270,14 +281,7 @@ class Supervisor:
     async def _guest_lost(self, why: str) -> None:
         session = self._home.session
         assert session is not None
-        _log.error(
-            "process.lost",
-            extra={
-                "pid": self._home.pid,
-                "node": session.destination.node,
-                "why": why or "no sign of life",
-            },
-        )
+        announce_loss(self._home, self._home.points.why_none, why or "no sign of life")
         await self._home.relays.written(_LAST_OUTPUT_S)
         self._home.settle(State.DEAD)
         if session.file_server is not None:

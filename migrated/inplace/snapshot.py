@@ -33,6 +33,7 @@ from migrated.ptrace.guard_regions import read_guards
 from migrated.ptrace.madvise import MemorySettings, read_memory_settings
 from migrated.ptrace.posix_timers import capture_timers
 from migrated.ptrace.process_state import BodyState, ThreadState, Timer, decode_state, encode_state
+from migrated.ptrace.restart_registers import with_time_left
 from migrated.ptrace.resume_syscall import resume_interrupted_call
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.seize import Freezable, release_all, seize_tree
@@ -235,6 +236,16 @@ class BodySnapshot:
     def _namespace_tid(self, tid: int) -> int:
         """Translate a thread ID from the caller's PID namespace into the body's."""
         return int(read_status(tid).get("NSpid", str(tid)).split()[-1])
+
+
+def set_remaining_timeouts(snapshots: dict[int, BodySnapshot], waits: list[Wait]) -> None:
+    """Set the remaining timeout of each interrupted system call, for its restart on either node."""
+    by_thread = {(wait.pid, wait.own_tid): wait for wait in waits}
+    for pid, snapshot in snapshots.items():
+        snapshot.waits = waits
+        for thread in snapshot.state.threads:
+            if (wait := by_thread.get((pid, thread.tid))) is not None:
+                thread.registers = with_time_left(thread.registers, wait)
 
 
 def _prctl_int(tracee: Tracee, option: int, scratch: int) -> int:

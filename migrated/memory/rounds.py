@@ -109,6 +109,17 @@ class Precopy:
         unchanged = process.tracker.unchanged()
         return Current(within(process.held, unchanged), within(process.zeros, unchanged))
 
+    def begin_again(self) -> bool:
+        """The receiver has all of the stopped tree: track the writes from here on.  False if that is not possible."""
+        if not all(process.tracker.repeats for process in self._processes.values()):
+            return False
+        for process in self._processes.values():
+            process.held, process.zeros = [], []
+            with contextlib.suppress(OSError):  # it has ended
+                process.tracker.take()
+                process.held = process.areas
+        return True
+
     def close(self) -> None:
         """Stop tracking.  That takes 16 ms per GiB, so do it outside the freeze.  Idempotent."""
         processes, self._processes = self._processes, {}

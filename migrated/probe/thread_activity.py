@@ -6,14 +6,20 @@ Source of the format: Documentation/scheduler/sched-stats.rst.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
+from migrated.core.errors import ProcessGone
+from migrated.probe.maps import read_threads
 from migrated.probe.status import is_computing, read_schedstat, state_of
 
 _ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
+_IDLE_LOOKS = 4
+"""So many in a row must find no thread running: a guest's request for a file is a short sleep too."""
+_SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
 
 
 class Activity:
@@ -49,3 +55,17 @@ def until_asleep(pids: Iterable[int]) -> None:
     for pid in pids:
         while state_of(pid) == "R" and time.monotonic() < deadline:
             time.sleep(_ASLEEP_LOOK_S)
+
+
+async def until_idle(pids: Callable[[], Iterable[int]]) -> None:
+    """Return once no thread of the processes `pids` has been seen running for some milliseconds."""
+    looks, pause_s = 0, _SHORTEST_PAUSE_S
+    while (looks := 0 if any(map(_has_running_thread, pids())) else looks + 1) < _IDLE_LOOKS:
+        pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+        await asyncio.sleep(_SHORTEST_PAUSE_S if looks else pause_s)
+
+
+def _has_running_thread(pid: int) -> bool:
+    with contextlib.suppress(ProcessGone):
+        return any(state_of(tid) == "R" for tid in read_threads(pid))
+    return False

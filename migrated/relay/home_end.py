@@ -93,6 +93,11 @@ class HomeRelay:
         if self.inward and not (self.is_shared or self._readers or self.packets):
             self._copied = b"".join(packets_in(f"/proc/self/fd/{self.fd}")[1])[:_AHEAD_BYTES]
 
+    @property
+    def copied(self) -> bytes:
+        """The input that has gone to the host in the RelaySpec, and that `drop_copied` will remove from the pipe."""
+        return self._copied
+
     def drop_copied(self) -> None:
         """Once the body runs, remove from the pipe the bytes that were copied into the RelaySpec.
 

@@ -65,6 +65,8 @@ class Link:
         self._behind = WriteBarrier(order, self._write) if order is not None else None
         self.updates: Callable[[], Iterable[Message]] = tuple
         """Returns the messages that must precede every observable message."""
+        self.on_post: Callable[[Message], None] | None = None
+        """Sees each message that is posted, even to a closed link."""
         self.bytes_sent = 0
         self.bytes_received = 0
         self.received = 0
@@ -125,6 +127,8 @@ class Link:
         A closed link drops it silently: the peer's last messages may still be unread, so only `receive` reports the
         loss.
         """
+        if self.on_post is not None:
+            self.on_post(message)
         if self.is_closed:
             return
         for first in self.updates() if message.is_observable else ():

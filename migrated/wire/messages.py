@@ -165,7 +165,9 @@ class Go(Message, tag="Go"):
 
 
 class Running(Message, tag="Running"):
-    """From the host: the copy runs."""
+    """From the host: the copy runs.  `revision`: see `core.compatibility.REVISION`."""
+
+    revision: int = 0
 
 
 class Refuse(Message, tag="Refuse"):
@@ -362,12 +364,31 @@ class Dumped(Sectioned, tag="Dumped"):
 
 
 class Resume(Message, tag="Resume"):
-    """From home: the move back or onward has failed.  Let the body run on where it is."""
+    """From home: a move has failed, or a recovery point is complete.  Let the body run on where it is.
+
+    `keeps_tracking`: home has all of the captured memory; track the writes from here on, for the next point.
+    """
 
     holds_packets = True  # the network of a stopped body drops them
+    keeps_tracking: bool = False
 
 
 class Resumed(Message, tag="Resumed"):
     """From the host: the body runs again, and all answers to earlier orders have been sent."""
+
+    is_effect = False
+
+
+class WatchSleep(Message, tag="WatchSleep"):
+    """From home, which holds the body's output: send BodyAsleep once none of its threads computes.
+
+    With `within_s`, send it then at the latest.  The host keeps this time, so that its silence releases nothing.
+    """
+
+    within_s: float | None = None
+
+
+class BodyAsleep(Message, tag="BodyAsleep"):
+    """From the host: the answer to WatchSleep."""
 
     is_effect = False

@@ -45,6 +45,10 @@ class RejoinRequest(msgspec.Struct, frozen=True, tag_field="op", tag="rejoin"):
     """Restore the tree in place, with the children forked on the host, or fail.  The result is a MoveReport."""
 
 
+class RecoverRequest(msgspec.Struct, frozen=True, tag_field="op", tag="recover"):
+    """Restore the tree from its recovery point or, if its host answers, in place.  The result is a MoveReport."""
+
+
 class StatusRequest(msgspec.Struct, frozen=True, tag_field="op", tag="status"):
     """The result is a ShimStatus, also during a move."""
 
@@ -53,7 +57,7 @@ class CancelRequest(msgspec.Struct, frozen=True, tag_field="op", tag="cancel"):
     """Call off the move in progress, unless it has committed.  The result is NoResult.  Unknown to release 0.1.0."""
 
 
-MovingRequest = MoveRequest | HomeRequest | RejoinRequest
+MovingRequest = MoveRequest | HomeRequest | RejoinRequest | RecoverRequest
 ShimRequest = MovingRequest | StatusRequest | CancelRequest
 
 
@@ -74,7 +78,8 @@ class MoveReport(msgspec.Struct):
 
     `members`: the descendants that moved too, PID -> start time in ticks.  `terminal`: the path of the process's
     terminal, after a return home.  `rounds`, `transfer_ms`: the pre-copy, during which the process ran.
-    `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.
+    `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.  `repeated_s`: after a
+    recovery, the work that the process repeats.
     """
 
     pid: int
@@ -90,6 +95,7 @@ class MoveReport(msgspec.Struct):
     rounds: int = 0
     transfer_ms: float = 0.0
     stop_and_copy: str = ""
+    repeated_s: float | None = None
 
 
 class ShimStatus(msgspec.Struct):

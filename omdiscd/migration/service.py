@@ -131,6 +131,7 @@ class Migration:
         """Add the verbs of migration."""
         verbs.add("migrate", self._migrate, "owner")
         verbs.add("migrate-cancel", self._cancel, "owner")
+        verbs.add("recover", self._recover, "owner")
         verbs.add("where", self._where, "anyone")
         verbs.add("cantmove", self._cantmove, "anyone")
         verbs.add("away", self._list_away, "anyone")
@@ -278,6 +279,14 @@ class Migration:
             report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
         if recall is not None and (report.get("in_place") or report["origin"] != report["target"]):
             self._note_recall(facts.pid, recall)
+        return report
+
+    async def _recover(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        pid = _own_process(caller, args).pid
+        async with self._turns.turn(self.service.root_of(pid), Rank.HOME):
+            report = await self.service.recover(pid, caller.progress)
+        for listener in self._moved:
+            listener(pid, report)
         return report
 
     @contextlib.contextmanager

@@ -79,6 +79,11 @@ FORMS = {
     "migrate-cancel": VerbForm(
         "Cancels a `migrate` if it still can, and waits for its end.", CancelResult, {"pid": PID}
     ),
+    "recover": VerbForm(
+        "Brings a process tree home at once: from its recovery point, unless its host answers.",
+        MoveReport,
+        {"pid": PID},
+    ),
     "where": VerbForm("Where a process runs.", WhereResult, {"pid": PID}),
     "cantmove": VerbForm("Why a process cannot move.", CantmoveResult, {"pid": PID}),
     "away": VerbForm("This node's process trees that are away.", AwayResult),

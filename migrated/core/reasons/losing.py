@@ -14,6 +14,7 @@ class WhyLost(Catalog):
     # It gets no point.
     RECOVERY_OFF = "recovery is switched off for it"
     RECOVERY_UNKNOWN = "its shim or its host is of a release without recovery"
+    RECOVERY_NOT_AWAY = "it is a guest of its own home"
     NO_POINT_YET = "it has no recovery point yet"
     POINT_LACKS = "a recovery point cannot hold its {what}"
     POINT_NOT_RESTORABLE = "it could not be restored at home: {why}"
@@ -31,5 +32,6 @@ class WhyLost(Catalog):
     VOID_EFFECT = "it has done something that cannot be taken back ({what})"
 
     # The recovery cannot begin, or has failed.
+    RECOVERY_BEGUN = "its recovery has begun"
     RECOVERY_NO_MEMORY = "home has too little free memory for it"
     RECOVERY_FAILED = "its recovery has failed: {why}"

@@ -10,6 +10,7 @@ from typing import Final, Generic, TypeVar
 HELD_BYTES_MAX: Final = 192 << 10
 """Held output is not acknowledged.  This stays below the window of a relay, so that holding never blocks the writer."""
 HELD_ITEMS_MAX: Final = 16384
+_SETTLING_S: Final = 0.1
 _ANSWER_S: Final = 1.0
 _Item = TypeVar("_Item")
 
@@ -35,6 +36,10 @@ class HeldOutput(Generic[_Item]):
         self._items.append(item)
         self._size_bytes += size_bytes
         return True
+
+    def wants_point(self, now_s: float) -> bool:
+        """Whether to take a point for it.  Not at once: a job that has printed is often about to exit, or to sleep."""
+        return bool(self._items) and now_s - self._since_s >= _SETTLING_S
 
     def take(self, now_s: float) -> list[_Item]:
         """Return all items, to be passed on or dropped."""

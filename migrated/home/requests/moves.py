@@ -1,6 +1,6 @@
 """Carries out a request to move: chooses among the moves out, on and back, and retries.
 
-Between two moves it runs the supervisor of the body.
+Between two moves it runs the supervisor of the body, and the keeper of its recovery point.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import AsyncIterator
 
 from migrated.core.commit_states import State
 from migrated.core.reasons.staying import Why, is_transient
@@ -16,6 +17,8 @@ from migrated.home.migrate_back import migrate_back
 from migrated.home.migrate_on import migrate_on, prepare_onward
 from migrated.home.migrate_out import NotNow, migrate_out_once
 from migrated.home.precopy import precopy_back, resuming_on_failure
+from migrated.home.recovery.keeper import PointKeeper
+from migrated.home.recovery.recover import recover
 from migrated.home.requests.retries import Retries, RetryRule
 from migrated.home.reservation import cancelling_on_failure, offering_early
 from migrated.home.state import HomeState, HostSession
@@ -27,6 +30,7 @@ from migrated.wire.requests import (
     HomeRequest,
     MoveReport,
     MovingRequest,
+    RecoverRequest,
     RejoinRequest,
     ReportProgress,
 )
@@ -34,6 +38,7 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
+_ANSWER_S = scaled(2.0)
 _BY_CRIU_ONLY = Why.STARTED_32_BIT, Why.SHARES_PASSED_FILE
 """Why a host may be unable to capture a process for a restore in place, although it can dump it."""
 _RULES = (
@@ -60,6 +65,8 @@ class HomeMoves:
         self._supervisor = Supervisor(home)
         self._supervising: asyncio.Task[None] | None = None
         self._dispatcher: HomeDispatcher | None = None
+        self._keeper: PointKeeper | None = None
+        self._keeping: asyncio.Task[None] | None = None
 
     @property
     def is_supervising(self) -> bool:
@@ -73,9 +80,20 @@ class HomeMoves:
 
     async def carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         """Make the requested move.  One call at a time.  Raises a MosixError that says where the process is."""
+        await self._stop_keeper()
+        try:
+            return await self._carry_out(request, progress, is_recall=is_recall)
+        finally:
+            self._start_keeper()
+
+    async def _carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         home = self._home
         home.cancellation.reset()
         home.is_recalled, home.precopies = is_recall, 0
+        if isinstance(request, RecoverRequest):
+            if not await self._host_answers():
+                return await self._recover(progress)
+            request = RejoinRequest()
         if isinstance(request, RejoinRequest) or (isinstance(request, HomeRequest) and request.hints.with_children):
             retries = Retries(_MUST_BE_IN_PLACE, *_RULES)
             return await retries.run(lambda: self._in_place(progress, with_new_children=True))
@@ -143,6 +161,22 @@ class HomeMoves:
                 raise
         return rounds.add_to(report)
 
+    async def _host_answers(self) -> bool:
+        home, dispatcher = self._home, self._dispatcher
+        if not home.is_away or home.session is None or dispatcher is None or dispatcher.has_body_ended:
+            return True  # the move home says what is the matter
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_ANSWER_S):
+                if not home.is_waiting:
+                    await home.session.link.delivered()
+                    return not home.session.link.is_closed
+        return False
+
+    async def _recover(self, progress: ReportProgress) -> MoveReport:
+        async with self._unsupervised():
+            self._home.is_recalled = True  # so it cannot be called off
+            return await recover(self._home, progress)
+
     async def _home_as_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
         """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""
         if self._home.record.node == here.node:
@@ -169,7 +203,31 @@ class HomeMoves:
 
     async def _supervise(self, dispatcher: HomeDispatcher) -> None:
         await self._supervisor.run(dispatcher)
+        if self._keeping is not None:
+            self._keeping.cancel()
         self._over.set()
+
+    @contextlib.asynccontextmanager
+    async def _unsupervised(self) -> AsyncIterator[None]:
+        try:
+            await self._stop_supervisor()
+            yield
+        finally:
+            if self._home.state is not State.HOME:
+                self._start_supervisor()
+
+    def _start_keeper(self) -> None:
+        home, dispatcher = self._home, self._dispatcher
+        if home.is_away and home.points.terms.is_on and dispatcher is not None:
+            if self._keeper is None or self._keeper.dispatcher is not dispatcher:
+                self._keeper = PointKeeper(home, dispatcher, self._unsupervised)
+            self._keeping = self._tasks.create_task(self._keeper.run(), name="recovery points")
+
+    async def _stop_keeper(self) -> None:
+        if self._keeping is not None:
+            self._keeping.cancel()
+            await asyncio.wait({self._keeping})
+            self._keeping = None
 
     async def _stop_supervisor(self) -> None:
         if self._supervising is not None:

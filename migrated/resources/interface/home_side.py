@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import ClassVar
 
 from migrated.criu.dump import DumpRequest
 from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.process_state import BodyState
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.return_side import Return, ReturnSide
-from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
+from migrated.wire.messages import BodyEnded, Captured, Dumped, Message, Prepare
 
 Images = dict[str, bytes]
 """CRIU's images of a tree, without its pages, by file name."""
@@ -97,6 +99,13 @@ class HomeSide:
         location; that must not fail.  `move` is None if the body goes back to `session` after a revoked commit.
         """
         return contextlib.nullcontext()
+
+    def save_originals(self, captured: Captured, states: Mapping[int, BodyState]) -> str:
+        """While `switching` out: the stopped originals, with these `states` by PID, become a recovery point.
+
+        Add to `captured` what this kind's guest side would.  Returns what the tree has that rules that out, or "".
+        """
+        return ""
 
     def resume(self) -> None:
         """The body runs, after a move or after a failed one: send it input."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.probe.tree import PIPES
+from migrated.ptrace.process_state import BodyState
 from migrated.relay.messages import Broken, PipeResized
 from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import packet_pipes_at_home, without_packet_mode
@@ -19,11 +20,18 @@ from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.pipes.fifo_home import HomeFifos
 from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
-from migrated.resources.pipes.internal import copied_fifos, discard_contents
-from migrated.resources.pipes.messages import FifoFound, FifoOpened, FifoWaitEnded, FifoWanted, PacketPipes
+from migrated.resources.pipes.internal import copied_fifos, discard_contents, filled_pipes, read_pipes
+from migrated.resources.pipes.messages import (
+    FifoFound,
+    FifoOpened,
+    FifoWaitEnded,
+    FifoWanted,
+    InternalPipes,
+    PacketPipes,
+)
 from migrated.resources.pipes.return_side import ReturningPipes
 from migrated.resources.pipes.unread_input import Feed
-from migrated.wire.messages import Message, Prepare
+from migrated.wire.messages import Captured, Message, Prepare
 
 
 class HomePipes(HomeSide):
@@ -75,6 +83,13 @@ class HomePipes(HomeSide):
         yield
         if move is not None:
             self._discard_copied()
+
+    def save_originals(self, captured: Captured, states: Mapping[int, BodyState]) -> str:
+        files = {pid: state.files for pid, state in states.items()}
+        filled = {link for pid, entries in files.items() for link in filled_pipes(pid, entries)}
+        captured.add(InternalPipes(read_pipes(files, captured.links.values()), sorted(filled)))
+        captured.unread |= {relay.number: relay.copied for relay in self.home.relays.of(*PIPES) if relay.copied}
+        return ""
 
     def _discard_copied(self) -> None:
         """Remove from home's FIFOs the data that moved in the images.  What other processes wrote later stays."""

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.process_state import BodyState
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.sysv.messages import ObjectsInUse, SemaphoreUndo
 from migrated.resources.sysv.objects import PrivateObjects
 from migrated.resources.sysv.sem_undo import read_undo
-from migrated.wire.messages import Prepare
+from migrated.wire.messages import Captured, Prepare
 from omprotocol.timeouts import scaled
 
 _FREEZE_TIMEOUT_S = scaled(10.0)
@@ -44,6 +45,9 @@ class HomeSystemV(HomeSide):
         yield
         if move is not None and move.source is None:
             self._objects.remove()
+
+    def save_originals(self, captured: Captured, states: Mapping[int, BodyState]) -> str:
+        return "System V objects" if self._objects else ""
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
         if back.captured.section(ObjectsInUse).system_v:

@@ -23,6 +23,7 @@ class InternalTerminal(msgspec.Struct):
 class TerminalSet(Message, tag="TerminalSet"):
     """The home terminal changed: its size, its modes, or whether the body's group is in the foreground."""
 
+    is_effect = False
     size: list[int] | None = None
     modes: TerminalState | None = None
     foreground: bool | None = None

@@ -83,6 +83,12 @@ def test_held_output_keeps_its_order_and_never_fills_the_window() -> None:
     assert HELD_BYTES_MAX < BULK_WINDOW_BYTES
 
 
+def test_the_last_words_of_a_job_cause_no_point() -> None:
+    held = HeldOutput[str]()
+    held.add("done", 5, 7.0)
+    assert [held.wants_point(now_s) for now_s in (7.01, 7.2)] == [False, True]
+
+
 @pytest.mark.parametrize(
     ("inputs_s", "lost_s"), [([3.1], 3.0), ([9.0], 0.0), ([1.0, 3.1], 0.0)], ids=["answer", "late", "stream"]
 )

@@ -1,0 +1,141 @@
+"""Looks after a job between two moves: takes its recovery points, and starts a recovery when its host is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+from migrated.core.lease import certain_after_s
+from migrated.home.dispatch import HomeDispatcher
+from migrated.home.recovery.host_points import HostPoints
+from migrated.home.recovery.notices import announce_wait
+from migrated.home.recovery.obstacles import reason_of
+from migrated.home.state import HomeState
+from migrated.linux.clock import now
+from migrated.wire.link import LinkLost
+from migrated.wire.request_socket import send_request
+from migrated.wire.requests import MoveReport, RecoverRequest
+from omprotocol import control
+from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
+from omprotocol.timeouts import scaled
+
+_log = logging.getLogger(__name__)
+_POLL_S, _HOLDING_POLL_S = 0.25, 0.02
+_RETRY_S: Final = 2.0
+_DAEMON_TIMEOUT_S: Final = scaled(60.0)
+_WITHOUT_DAEMON: Final = frozenset({"no-daemon", "bad-answer", "timeout", "unknown-verb", "not-away"})
+
+
+class PointKeeper:
+    """Serves one stay on a host.  Within `unsupervised`, no signal is forwarded and no event of the body is handled."""
+
+    def __init__(
+        self,
+        home: HomeState,
+        dispatcher: HomeDispatcher,
+        unsupervised: Callable[[], AbstractAsyncContextManager[None]],
+    ) -> None:
+        assert home.session is not None
+        self._home = home
+        self._link = home.session.link
+        self.dispatcher = dispatcher
+        self._unsupervised = unsupervised
+        self._points = HostPoints(home, home.session, dispatcher)
+        self._waiting_since_s = math.inf
+        self._retry_s = 0.0
+        self._has_told = False
+
+    async def run(self) -> None:
+        """Serve until cancelled.  The body is then running, or stopped by its lease only, and is not tracked."""
+        home = self._home
+        try:
+            while home.is_away and not self.dispatcher.has_body_ended:
+                home.points.wanted.clear()
+                if self._is_host_lost():
+                    await self._ask_for_recovery()
+                elif self._is_in_touch and home.points.is_due():
+                    await self._take_point()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_HOLDING_POLL_S if home.points.is_holding else _POLL_S):
+                        await home.points.wanted.wait()
+        finally:
+            self._points.end()
+
+    @property
+    def _is_in_touch(self) -> bool:
+        return self._link.is_connected and not (self._home.is_waiting or self.dispatcher.lost.is_set())
+
+    def _is_host_lost(self) -> bool:
+        """Silence counts from when it is noticed: after home has been suspended, the host has yet to be heard."""
+        home = self._home
+        if not home.is_waiting:
+            self._waiting_since_s, self._has_told = math.inf, False
+        else:
+            self._waiting_since_s = min(self._waiting_since_s, now())
+        silent_s = now() - self._waiting_since_s + home.spec.lease_s
+        patience_s = home.points.terms.patience_s(certain_after_s(home.spec.lease_s))
+        return self.dispatcher.lost.is_set() or silent_s >= patience_s or home.lease.certainly_gone(now())
+
+    async def _take_point(self) -> None:
+        home, began_s = self._home, now()
+        schedule = home.points.schedule
+        assert schedule is not None
+        taking = asyncio.create_task(self._store_point(), name="recovery point")
+        try:
+            while not taking.done():
+                await asyncio.wait({taking}, timeout=_POLL_S)
+                if not taking.done() and (home.is_waiting or self.dispatcher.has_body_ended):
+                    raise LinkLost("the host does not answer")
+            taking.result()
+        except Exception as error:
+            await _cancel(taking)
+            self._points.end()
+            why = reason_of(error)
+            if self._is_in_touch:  # or the reason would be the loss itself
+                home.points.fail(why)
+            schedule.note_failure(now(), min(now() - began_s, home.spec.lease_s))
+        else:
+            schedule.note_point(now(), now() - began_s)
+        finally:
+            await _cancel(taking)
+
+    async def _store_point(self) -> None:
+        await self._points.prepare()
+        if self.dispatcher.has_body_ended or not self._home.is_away:
+            return
+        async with self._unsupervised():
+            try:
+                await self._points.take()
+            except BaseException:
+                self._points.end()
+                raise
+            finally:
+                self._home.resume()
+
+    async def _ask_for_recovery(self) -> None:
+        """A request that is carried out cancels this task."""
+        home = self._home
+        if why := home.points.why_none:
+            if not (self._has_told or self.dispatcher.lost.is_set()):
+                self._has_told = True
+                announce_wait(home, why)
+        elif now() >= self._retry_s:
+            self._retry_s = now() + _RETRY_S
+            try:  # by way of the daemon, so that it knows where the job is
+                arguments = "recover", {"pid": home.pid}, None, _DAEMON_TIMEOUT_S, Paths(run_dir=home.run_dir)
+                await asyncio.to_thread(control.request, *arguments)
+            except MosixError as error:
+                _log.info("recovery.not_by_daemon", extra={"pid": home.pid, "why": error.message})
+                if error.code in _WITHOUT_DAEMON:
+                    await send_request(home.work_dir, RecoverRequest(), MoveReport)
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)

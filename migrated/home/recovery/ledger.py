@@ -1,0 +1,255 @@
+"""Follows a moved job's traffic, and knows whether its recovery point is valid.
+
+It holds the job's output, logs its input, and voids the point before any other effect.  The file server does the same
+for files (`migrated.mfs.server.undo`).  Nothing here waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+
+from migrated.core.reasons.losing import WhyLost
+from migrated.core.recovery.held_output import HeldOutput
+from migrated.core.recovery.outlook import LossOutlook
+from migrated.core.recovery.schedule import PointSchedule, expected_cost_s
+from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
+from migrated.core.recovery.validity import PointValidity
+from migrated.home.recovery.point import RecoveryPoint, SavedTree
+from migrated.home.recovery.traffic import Treatment, treatment_from_body, treatment_to_body
+from migrated.linux.clock import now
+from migrated.mfs.server.undo.control import UndoControl
+from migrated.relay.home_table import HomeRelays
+from migrated.relay.messages import Data
+from migrated.wire.link import Link
+from migrated.wire.messages import BodyAsleep, Message, WatchSleep
+from omprotocol.reason import NO_REASON, Reason
+
+Deliver = Callable[[Message], None]
+_Held = tuple[Deliver, Message]
+
+
+@dataclass
+class PendingPoint:
+    """A point that is being taken.  `why_spoiled`: something has passed that the captured state does not include."""
+
+    is_captured: bool = False
+    why_spoiled: Reason = NO_REASON
+
+
+@dataclass
+class _Stay:
+    """One stay on a host."""
+
+    link: Link
+    undo: UndoControl
+    schedule: PointSchedule
+    is_confirmed: bool = False
+
+
+class PointLedger:
+    """The recovery point of one job.  `wanted` is set when a new one should be considered at once."""
+
+    def __init__(self, terms: RecoveryTerms, relays: HomeRelays) -> None:
+        self.terms = terms
+        self.wanted = asyncio.Event()
+        self._relays = relays
+        self._validity = PointValidity[RecoveryPoint](None if terms.is_on else WhyLost.RECOVERY_OFF())
+        self._held = HeldOutput[_Held]()
+        self._stay: _Stay | None = None
+        self._pending: PendingPoint | None = None
+        self._sealed: list[_Held] | None = None
+
+    # The stay on a host.
+
+    def arrive(self, link: Link, undo: UndoControl, rss_bytes: int, *, is_from_home: bool) -> None:
+        """The body is about to run at the other end of `link`.  From home, the frozen originals are its first point."""
+        self.leave(WhyLost.NO_POINT_YET())
+        self._stay = _Stay(link, undo, PointSchedule(self.terms, now(), expected_cost_s(rss_bytes)))
+        link.on_post = partial(self._sent, link)
+        if is_from_home:
+            self._validity.begin(RecoveryPoint(), now())
+        else:
+            undo.end()
+
+    def confirm(self, *, is_supported: bool) -> None:
+        """The body runs.  `is_supported`: its host knows the messages of points."""
+        if self._stay is not None and not is_supported:
+            self.leave(WhyLost.RECOVERY_UNKNOWN())
+        elif self._stay is not None:
+            self._stay.is_confirmed = True
+            self._limit_holding(self.terms.hold_s)
+
+    def switch_off(self) -> None:
+        """The job has asked to run without points."""
+        self.terms = NO_RECOVERY
+        self.leave(WhyLost.RECOVERY_OFF())
+
+    def leave(self, why: Reason) -> None:
+        """There is no point, and will be none before the next `arrive`."""
+        self.void(why)
+        self._validity.explain(why)
+        self._stay = None
+
+    @property
+    def schedule(self) -> PointSchedule | None:
+        """None if the job gets no points where it is."""
+        return self._stay.schedule if self._stay is not None and self._stay.is_confirmed else None
+
+    # The point.
+
+    @property
+    def point(self) -> RecoveryPoint | None:
+        """The point, if it is valid now."""
+        if self._stay is not None and self._validity.point is not None and (why := self._stay.undo.why_void()):
+            self.void(why)
+        return self._validity.point
+
+    @property
+    def taken_s(self) -> float:
+        return self._validity.taken_s
+
+    @property
+    def why_none(self) -> Reason:
+        """NO_REASON while the point is valid."""
+        return NO_REASON if self.point is not None else self._validity.why_none
+
+    @property
+    def is_holding(self) -> bool:
+        return bool(self._held)
+
+    def outlook(self, worked_until_s: float) -> LossOutlook:
+        """What the loss of the host would mean now."""
+        return LossOutlook.losing(why) if (why := self.why_none) else self._validity.outlook(worked_until_s)
+
+    def is_due(self) -> bool:
+        """Whether to take a point now."""
+        point, schedule = self.point, self.schedule
+        is_wanted = point is not None and (self._held.wants_point(now()) or point.is_filling_up)
+        taken_s = None if point is None else self.taken_s
+        return schedule is not None and schedule.is_due(now(), taken_s, is_wanted=is_wanted)
+
+    def void(self, why: Reason) -> None:
+        """Call this before an effect that cannot be taken back.  Passes the held output on."""
+        if self._stay is None:
+            return
+        self._stay.schedule.note_effect(now())
+        if (point := self._validity.void(why)) is not None:
+            point.close()
+            if self._pending is None:  # otherwise the new point may have begun its log
+                self._stay.undo.end()
+            self._stay.schedule.note_end(now(), now() - self.taken_s)
+            self._release()
+
+    def void_for(self, pid: int) -> None:
+        """The deputy `pid` is about to be ended."""
+        if (point := self.point) is not None and (point.tree is None or pid in point.tree.pids):
+            self.void(WhyLost.VOID_CHILD())
+
+    def fail(self, why: Reason) -> None:
+        """No new point could be taken.  The old one stays valid."""
+        self._validity.explain(why)
+
+    @contextlib.contextmanager
+    def taking(self) -> Iterator[PendingPoint]:
+        """Spans a new point, from before Capture is sent."""
+        self._pending = PendingPoint()
+        try:
+            yield self._pending
+        finally:
+            self._pending = None
+            if self._stay is not None and self._validity.point is None:
+                self._stay.undo.end()
+            self._limit_holding(0.0)  # what is still held has waited in vain
+
+    def note_captured(self) -> None:
+        """Captured has arrived: all later messages come after the state in it."""
+        if self._pending is not None:
+            self._pending.is_captured = True
+
+    def renew(self, tree: SavedTree) -> None:
+        """While `taking`: `tree` is the new point.  Passes on the output that came before it."""
+        assert self._stay is not None
+        if (old := self._validity.point) is not None:
+            old.close()
+            self._stay.schedule.note_end(now(), now() - self.taken_s)
+        self._validity.begin(RecoveryPoint(tree), now())
+        self._release()
+
+    # A recovery.
+
+    @contextlib.contextmanager
+    def sealed(self) -> Iterator[None]:
+        """No message of the body has an effect in this context.  They are handled after it, unless `take` is called."""
+        self._sealed = []
+        try:
+            yield
+        finally:
+            late, self._sealed = self._sealed, None
+            for deliver, message in late:
+                if not self.intercepts(message, deliver):
+                    deliver(message)
+
+    def take(self) -> RecoveryPoint:
+        """While sealed: drop all that the body has done since the point, and hand the point over."""
+        point = self._validity.void(WhyLost.RECOVERY_BEGUN())
+        assert point is not None
+        self._stay, self._sealed = None, []
+        self._held.take(now())
+        return point
+
+    # The link.
+
+    def intercepts(self, message: Message, deliver: Deliver) -> bool:
+        """Look at a message from the host.  Returns True if it is not to be handled now; `deliver` does that later."""
+        if self._sealed is not None and message.is_effect:
+            self._sealed.append((deliver, message))
+            return True
+        if self._stay is None:
+            return False
+        if isinstance(message, BodyAsleep) and self._held and self._pending is None:
+            self.void(WhyLost.VOID_OUTPUT())
+        if (treatment := treatment_from_body(message, self._relays)) is Treatment.PASS:
+            return False
+        why = treatment if isinstance(treatment, Reason) else WhyLost.VOID_OUTPUT()
+        if self._pending is not None and self._pending.is_captured:
+            self._pending.why_spoiled = why
+        if treatment is Treatment.HOLD and self._hold(message, deliver):
+            return True
+        self.void(why)
+        return False
+
+    def _sent(self, link: Link, message: Message) -> None:
+        if self._stay is None or self._stay.link is not link:
+            return
+        if (treatment := treatment_to_body(message, self._relays)) is Treatment.PASS:
+            return
+        why = treatment if isinstance(treatment, Reason) else WhyLost.VOID_INPUT()
+        if self._pending is not None:
+            self._pending.why_spoiled = why
+        if held_s := self._held.note_input(now()):
+            self._stay.schedule.note_answer(now(), held_s)
+        if treatment is not Treatment.LOG or ((point := self._validity.point) is not None and not point.log(message)):
+            self.void(why)
+
+    def _hold(self, message: Message, deliver: Deliver) -> bool:
+        assert self._stay is not None
+        size_bytes = len(message.data) if isinstance(message, Data) else 0
+        may_hold = self.point is not None and self._stay.schedule.may_hold(now())
+        if not (may_hold and self._held.add((deliver, message), size_bytes, now())):
+            return False
+        if len(self._held) == 1:
+            self.wanted.set()
+            self._limit_holding(self.terms.hold_s)
+        return True
+
+    def _limit_holding(self, within_s: float) -> None:
+        if self._held and self._stay is not None and self._stay.is_confirmed:
+            self._stay.link.post(WatchSleep(within_s))
+
+    def _release(self) -> None:
+        for deliver, message in self._held.take(now()):
+            deliver(message)

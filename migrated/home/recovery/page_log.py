@@ -1,0 +1,112 @@
+"""Stores the memory of recovery points in a nameless, append-only file.
+
+A point is a prefix of the file, in which later pages replace earlier ones.  The file needs no sync, since a job does
+not outlive its home, and it disappears with the shim.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from migrated.core.page_runs import Run, size_of, split, union
+
+_RESERVE_BYTES: Final = 2 << 30
+_RESERVE_SHARE: Final = 0.1
+"""A log leaves this share of its file system free, or _RESERVE_BYTES if that is less: jobs and the journal need it."""
+NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+
+
+class _Record(NamedTuple):
+    pid: int
+    runs: Sequence[Run]
+    offset: int
+
+
+class StoredPages:
+    """The memory of one point.  `valid`: by PID, the pages that it has; all others are zeros, or those of a file."""
+
+    def __init__(self, fd: int, records: Sequence[_Record], valid: Mapping[int, list[Run]]) -> None:
+        self._fd = fd
+        self._records = records
+        self.valid = valid
+        self.size_bytes = sum(map(size_of, valid.values()))
+        self.file_bytes = os.fstat(fd).st_size
+
+    def read(self) -> Iterator[tuple[int, int, bytes]]:
+        """Yield PID, address and data, in the order in which to write them.  Raises OSError."""
+        for pid, runs, offset in self._records:
+            for run in runs:
+                for start, length, is_valid in split(*run, self.valid.get(pid, [])):
+                    if is_valid:
+                        yield pid, start, self._read(offset + start - run[0], length)
+                offset += run[1]
+
+    def close(self) -> None:
+        """Idempotent."""
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+
+    def _read(self, offset: int, length: int) -> bytes:
+        if len(data := os.pread(self._fd, length, offset)) != length:
+            raise OSError(errno.EIO, "its stored pages are incomplete")
+        return data
+
+
+class PageLog:
+    """A PageSink.  It raises OSError with an errno in NO_ROOM rather than exceed `max_bytes` or fill the disk."""
+
+    def __init__(self, directory: Path, max_bytes: int) -> None:
+        self._fd = os.open(directory, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        self._max_bytes = max_bytes
+        self._lock = threading.Lock()
+        self._records: list[_Record] = []
+        self._written: dict[int, list[Run]] = {}
+        self.size_bytes = 0
+
+    def is_ready(self, pid: int) -> bool:
+        """Always true."""
+        return True
+
+    def check_room(self, more_bytes: int) -> None:
+        """Raise OSError unless the log can grow by so much."""
+        disk = os.fstatvfs(self._fd)
+        reserve_bytes = min(_RESERVE_BYTES, _RESERVE_SHARE * disk.f_blocks * disk.f_frsize)
+        if more_bytes > min(self._max_bytes - self.size_bytes, disk.f_bavail * disk.f_frsize - reserve_bytes):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    def write(self, pid: int, runs: Sequence[Run], data: memoryview) -> None:
+        """Append `data`, the contents of `runs`.  After an OSError the log can give no further point."""
+        with self._lock:
+            self.check_room(len(data))
+            offset, self.size_bytes = self.size_bytes, self.size_bytes + len(data)
+            self._records.append(_Record(pid, tuple(runs), offset))
+            self._written.setdefault(pid, []).extend(runs)
+        if os.pwrite(self._fd, data, offset) != len(data):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    def write_pages(self, pid: int, address: int, data: bytes) -> None:
+        """Like `write` for a single run."""
+        self.write(pid, [(address, len(data))], memoryview(data))
+
+    def take_written(self) -> dict[int, list[Run]]:
+        """By PID, the pages written since the last call."""
+        written, self._written = self._written, {}
+        return {pid: union(runs) for pid, runs in written.items()}
+
+    def cut(self, kept: Mapping[int, list[Run]]) -> StoredPages:
+        """The point that consists of the pages written since `take_written`, and of the earlier pages `kept`."""
+        written = self.take_written()
+        valid = {pid: union(written.get(pid, ()), kept.get(pid, ())) for pid in {*written, *kept}}
+        return StoredPages(os.dup(self._fd), tuple(self._records), valid)
+
+    def close(self) -> None:
+        """The points that were cut from it stay readable.  Idempotent."""
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1

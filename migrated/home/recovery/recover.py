@@ -1,0 +1,148 @@
+"""Recovers a job at home: fences its body, undoes its changes to files, and completes the return that a point began.
+
+Until the files are undone, a failure leaves the job waiting for its host.  After that, the job is lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+
+from migrated.core.commit_states import State
+from migrated.core.lease import certain_after_s
+from migrated.core.reasons.losing import WhyLost
+from migrated.home.migrate_back import deliver_output, planned_return
+from migrated.home.outcome_query import ask_node
+from migrated.home.recovery.notices import announce_recovery
+from migrated.home.recovery.obstacles import NoPoint, as_return, check_restore, reason_of
+from migrated.home.recovery.point import RecoveryPoint
+from migrated.home.remote_session import close_session
+from migrated.home.state import HomeState, HostSession
+from migrated.linux.cgroup_limits import available_bytes
+from migrated.linux.clock import now
+from migrated.probe.sched_attributes import sync_attributes
+from migrated.resources.interface.errors import NotInPlace
+from migrated.resources.interface.return_side import Return
+from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
+from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
+
+_log = logging.getLogger(__name__)
+
+
+class NotRecovered(MosixError):
+    """The recovery has not begun, and the job goes on waiting; or it has failed, and the job is killed."""
+
+    def __init__(self, home: HomeState, why: Reason, *, is_lost: bool) -> None:
+        outcome = "It is lost" if is_lost else f"It goes on waiting for node {home.record.node}"
+        super().__init__("not-recovered", f"Process {home.pid} cannot be recovered: {why}. {outcome}.", 255)
+        self.because(why)
+
+
+async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
+    """Restore the job from its point.  The supervisor must not be running.
+
+    On success the state is HOME.  Raises NotRecovered or JournalUnwritable; the supervisor must then run again.
+    """
+    session, began = home.session, time.monotonic()
+    assert session is not None
+    repeated_s = home.outlook.repeat_s or 0.0
+    home.step(State.RETURNING)
+    home.relays.pause_input()
+    try:
+        with home.points.sealed():
+            point = await _take_point(home, session)
+            close_session(home, session)
+    except BaseException:
+        home.settle(State.AWAY)
+        if not session.link.is_closed:
+            home.resume()
+        raise
+    try:
+        with contextlib.closing(point):
+            await progress(MoveProgress("fence"))
+            await _until_stopped(home, session)
+            await progress(MoveProgress("copy"))
+            back = await _restore(home, session, point)
+    except Exception as error:
+        home.record.state = State.RETURNING
+        home.settle(State.AWAY)
+        home.points.leave(why := _failure(error))
+        raise NotRecovered(home, why, is_lost=True) from error
+    announce_recovery(home, repeated_s)
+    sync_attributes([state.pid for state in back.states], back.captured.attributes, back.captured.processors)
+    report = MoveReport(home.pid, session.node, home.spec.node, fed=back.needs_shim, repeated_s=repeated_s)
+    report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
+    report.terminal = home.job_control.device
+    return report
+
+
+async def _take_point(home: HomeState, session: HostSession) -> RecoveryPoint:
+    """Check that the job can be recovered, and undo its changes to files.  Raises NotRecovered."""
+    await home.at("home-recovering")
+    if (point := home.points.point) is None or point.tree is None or session.undo is None:
+        raise NotRecovered(home, home.points.why_none, is_lost=False)
+    try:  # these two may pass, so the point stays valid
+        await deliver_output(home)
+        if point.tree.pages.size_bytes > available_bytes():
+            raise NoPoint(WhyLost.RECOVERY_NO_MEMORY())
+    except (NotInPlace, NoPoint) as error:
+        raise NotRecovered(home, reason_of(error), is_lost=False) from error
+    try:
+        if home.points.point is point:
+            check_restore(home, as_return(session, *point.thawed(home.deputies)))
+        if why := home.points.why_none:
+            raise NoPoint(why)
+    except (MosixError, OSError) as error:
+        home.points.void(reason_of(error))
+        raise NotRecovered(home, reason_of(error), is_lost=False) from error
+    return await _roll_back(home, session)
+
+
+async def _roll_back(home: HomeState, session: HostSession) -> RecoveryPoint:
+    assert session.undo is not None
+    try:
+        why = await session.undo.roll_back()
+    except MosixError as error:  # the files may be half undone
+        home.points.take().close()
+        home.points.leave(_failure(error))
+        close_session(home, session)
+        raise NotRecovered(home, _failure(error), is_lost=True) from error
+    if why is not None:
+        home.points.void(why)
+        raise NotRecovered(home, why, is_lost=False)
+    return home.points.take()
+
+
+async def _until_stopped(home: HomeState, session: HostSession) -> None:
+    """With the link closed: wait until the host says that the body has ended, or its lease has certainly lapsed."""
+    await home.at("home-undone")
+    left_s = home.lease.answered_at_s + certain_after_s(home.spec.lease_s) - now()
+    if left_s > 0:
+        there = session.destination
+        await ask_node(home.identity, there.address, there.port, there.node, session.migration_id, left_s)
+
+
+async def _restore(home: HomeState, session: HostSession, point: RecoveryPoint) -> Return:
+    assert point.tree is not None
+    session.file_server_pid = None
+    back = as_return(session, *point.thawed(home.deputies))
+    with planned_return(home, back, with_new_children=True) as planned:
+        planned.begin({})
+        await home.at("home-restoring")
+        for pid, address, data in point.tree.pages.read():
+            planned.restore.write_pages(pid, address, data)
+            await asyncio.sleep(0)
+        point.close()  # the journal may need its room
+        await planned.commit()
+    return back
+
+
+def _failure(error: Exception) -> Reason:
+    if isinstance(error, NotInPlace):
+        return reason_of(error)
+    if not isinstance(error, MosixError | OSError):
+        _log.error("recovery.broken", exc_info=error)
+    return WhyLost.RECOVERY_FAILED(why=str(error).rstrip("."))

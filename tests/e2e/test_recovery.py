@@ -1,0 +1,170 @@
+"""A moved job outlives the loss of its host, or is reported killed.
+
+Node 1 takes points often, node 3 keeps its first point, and node 2 is the host.  `make faults`, `make conformance` and
+`make soak` try much more.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+
+import pytest
+
+from omlab.process import PIPE, TERMINAL
+from tests.support.fault_lab import PYTHON, FaultLab, held
+from tests.support.recovery_lab import FREQUENT, Chain, ask, crash_guests, losses, outlook, recovery_lab
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+RARE = "point_share = 0.001\nhold_output_s = 600\nrecover_after_s = 600\n"
+
+
+@pytest.fixture(scope="module")
+def whole_lab(run_label: str) -> Iterator[FaultLab]:
+    with recovery_lab(f"{run_label}-recovery", FREQUENT, "", RARE) as lab:
+        yield lab
+
+
+@pytest.fixture
+def lab(whole_lab: FaultLab) -> Iterator[FaultLab]:
+    yield whole_lab
+    whole_lab.wait_clean()
+
+
+@pytest.fixture
+def rare(lab: FaultLab) -> FaultLab:
+    return lab.at_home_on(3)
+
+
+def test_a_job_is_recovered_from_its_first_point(rare: FaultLab) -> None:
+    recovered, lost = losses(rare.home)
+    with Chain(rare.home, "first") as chain:
+        chain.move()
+        chain.say("logged")
+        chain.goes_on()
+        assert "It would repeat" in rare.home.run(["mosctl", "explain", str(chain.pid)]).stdout
+        crash_guests(rare.host)
+        chain.until_home()
+        chain.ends()
+    assert losses(rare.home) == (recovered + 1, lost)
+
+
+@pytest.mark.parametrize("kind", ["tree", "large"])
+def test_a_job_is_recovered_from_a_later_point(lab: FaultLab, kind: str) -> None:
+    with Chain(lab.home, kind, kind, "silent") as chain:
+        chain.move()
+        for word in ("one", "two", "three"):
+            with held(lab.home, "home-point-stored") as reached:
+                reached()
+                chain.say(word)
+            chain.goes_on()
+        with held(lab.home, "home-point-captured") as reached:
+            reached()
+            crash_guests(lab.host)
+        chain.until_home()
+        chain.ends()
+
+
+def test_a_host_that_was_only_cut_off_never_runs_the_job_again(lab: FaultLab) -> None:
+    with Chain(lab.home, "cut", "silent") as chain:
+        chain.move()
+        chain.until_recoverable()
+        lab.home.kill_daemon()
+        lab.host.link("down")
+        try:
+            lab.home.wait_for(lambda: not lab.home.path_of(f"/run/openmosix/away/{chain.pid}").exists(), "its recovery")
+        finally:
+            lab.host.link("up")
+            lab.home.start_daemon()
+        lab.host.wait_for(lambda: not lab.traces(lab.host), "the end of the old body")
+        chain.ends()
+    lab.wait_for_map()
+
+
+def test_mosctl_recover_does_not_wait_for_a_silent_host(rare: FaultLab) -> None:
+    with Chain(rare.home, "asked") as chain:
+        recover = ["mosctl", "recover", str(chain.pid)]
+        assert "nothing to recover" in rare.home.run(recover, user="om", check=False).stderr
+        chain.move()
+        assert "repeats nothing" in rare.home.run(recover, user="om").stdout
+        chain.move()
+        rare.host.link("down")
+        try:
+            assert "goes on at home, and repeats" in rare.home.run(recover, user="om").stdout
+        finally:
+            rare.host.link("up")
+        chain.ends()
+    rare.wait_for_map()
+
+
+def test_a_job_that_has_opted_out_is_killed(rare: FaultLab) -> None:
+    recovered, lost = losses(rare.home)
+    with Chain(rare.home, "opted", prefix=("mosrun", "--no-recovery")) as chain:
+        chain.move()
+        (row,) = json.loads(rare.home.run(["mps", "--json", "-p", str(chain.pid)]).stdout)["data"]
+        assert (row["repeat_s"], row["why_lost"]) == (None, "recovery is switched off for it")
+        crash_guests(rare.host)
+        chain.was_killed()
+    assert losses(rare.home) == (recovered, lost + 1)
+
+
+def test_an_effect_that_is_not_known_voids_the_point_and_the_user_is_told(rare: FaultLab) -> None:
+    script = "import os, signal; print('ready'); signal.sigwait({10}); os.kill(os.getppid(), 0); signal.pause()"
+    blocked = f"import signal; signal.pthread_sigmask(0, {{10}}); {script}"
+    with rare.home.popen([PYTHON, "-c", blocked], stdin=TERMINAL, stdout=TERMINAL, stderr=TERMINAL) as process:
+        _read_until(process.terminal, b"ready")
+        ask(rare.home, "migrate", pid=process.pid, to=2)
+        assert outlook(rare.home, process.pid)["repeat_s"] is not None
+        process.send_signal(signal.SIGUSR1)
+        rare.home.wait_for(lambda: outlook(rare.home, process.pid)["why_lost_code"] == "void-effect", "the effect")
+        crash_guests(rare.host)
+        _read_until(process.terminal, b"was lost with node 2, and is killed: it has done something that cannot be")
+        assert process.wait() == -signal.SIGKILL
+
+
+def test_a_job_is_not_recovered_with_a_file_that_has_been_replaced(lab: FaultLab) -> None:
+    home = lab.home
+    home.path_of("/tmp/kept").write_text("old")
+    script = "print(flush=True); input(); kept = open('/tmp/kept'); print(flush=True); input()"
+    with home.popen([PYTHON, "-c", script], stdin=PIPE, stdout=PIPE) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        process.stdout.read(1)
+        ask(home, "migrate", pid=process.pid, to=2)
+        process.stdin.write(b"\n")
+        process.stdout.read(1)
+        with held(home, "home-point-stored") as reached:
+            reached()
+        with held(home, "home-point-captured") as reached:
+            reached()
+            home.run(["sh", "-c", "echo new >/tmp/new; mv /tmp/new /tmp/kept"])
+            crash_guests(lab.host)
+        assert process.wait() == -signal.SIGKILL
+    assert "it opened /tmp/kept (deleted)" in home.log()
+
+
+def test_a_full_disk_means_no_point_and_no_harm(lab: FaultLab) -> None:
+    state = "/var/lib/openmosix"
+    lab.home.run(["sh", "-ec", f"mount -t tmpfs -o size=1m full {state}"])
+    try:
+        with Chain(lab.home, "full") as chain:
+            chain.move()
+            assert outlook(lab.home, chain.pid)["why_lost_code"] == "point-no-room"
+            with held(lab.home, "home-point-captured") as reached:
+                reached()
+            chain.say("running")
+            chain.goes_on()
+            assert outlook(lab.home, chain.pid)["why_lost_code"] == "point-no-room"
+            chain.ends()
+        lab.wait_clean()
+    finally:
+        lab.home.run(["umount", "--lazy", state])
+
+
+def _read_until(terminal: int | None, wanted: bytes) -> None:
+    assert terminal is not None
+    seen = b""
+    while wanted not in seen:
+        seen += os.read(terminal, 4096)

@@ -1,0 +1,144 @@
+"""What home keeps of a recovery point, and how the traffic on the link bears on it."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from migrated.core.recovery.terms import RecoveryTerms
+from migrated.home.recovery.ledger import PointLedger
+from migrated.home.recovery.page_log import PageLog
+from migrated.mfs.server.undo.control import UndoControl
+from migrated.probe.fds import Descriptor
+from migrated.relay.home_end import HomeRelay
+from migrated.relay.home_table import HomeRelays
+from migrated.relay.messages import Data, Taken
+from migrated.resources.signals.messages import SendSignal
+from migrated.wire.messages import BodyAsleep, BodyEnded, Message, Orphaned, Signal, WatchSleep
+
+INPUT, OUTPUT, SHARED = range(3)
+
+
+def test_a_point_is_a_prefix_of_the_log_in_which_later_pages_win(tmp_path: Path) -> None:
+    log = PageLog(tmp_path, 1 << 20)
+    log.write(7, [(0, 2), (8, 2)], memoryview(b"aabb"))
+    first = log.cut({})
+    log.write_pages(7, 0, b"c")
+    second = log.cut({7: [(1, 1)]})
+    log.close()
+    assert list(first.read()) == [(7, 0, b"aa"), (7, 8, b"bb")]
+    assert list(second.read()) == [(7, 0, b"aa"), (7, 0, b"c")]
+    assert not list(tmp_path.iterdir())
+    first.close()
+    second.close()
+
+
+def test_a_log_does_not_grow_beyond_its_bound(tmp_path: Path) -> None:
+    log = PageLog(tmp_path, 4)
+    log.write_pages(7, 0, b"aaa")
+    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        log.write_pages(7, 8, b"bb")
+    log.close()
+
+
+class Job:
+    """A ledger with a valid point, and what has passed it in each direction."""
+
+    def __init__(self, undo: UndoControl) -> None:
+        relays = HomeRelays()
+        for number, access in ((INPUT, os.O_RDONLY), (OUTPUT, os.O_WRONLY), (SHARED, os.O_RDONLY)):
+            descriptor = Descriptor(number, "pipe", "", 0, 0, 0, access, 0, 0)
+            relays.relays.append(HomeRelay(number, descriptor, -1, is_shared=number == SHARED))
+        self.link, self.delivered = Mock(), list[Message]()
+        self.ledger = PointLedger(RecoveryTerms(), relays)
+        self.ledger.arrive(self.link, undo, 0, is_from_home=True)
+        self.ledger.confirm(is_supported=True)
+
+    def says(self, *messages: Message) -> None:
+        for message in messages:
+            if not self.ledger.intercepts(message, self.delivered.append):
+                self.delivered.append(message)
+
+
+@pytest.fixture
+def job(tmp_path: Path) -> Iterator[Job]:
+    undo = UndoControl(tmp_path, None)
+    yield Job(undo)
+    undo.close()
+
+
+@pytest.mark.parametrize(
+    ("last", "code"),
+    [
+        (BodyAsleep(), "void-output"),
+        (BodyEnded("exit", 0, {}), "void-effect"),
+        (SendSignal(1, 7, (0, 0), 8, signal.SIGTERM), "void-effect"),
+        (Data(OUTPUT, bytes(200_000)), "void-output"),
+    ],
+    ids=["asleep", "ended", "unknown", "too much"],
+)
+def test_held_output_precedes_what_voids_the_point(job: Job, last: Message, code: str) -> None:
+    output, flow = Data(OUTPUT, b"held"), Taken(INPUT, 1)
+    job.says(output, flow)
+    assert (job.delivered, job.ledger.why_none) == ([flow], "")
+    job.link.post.assert_called_once_with(WatchSleep(10.0))
+    job.says(last)
+    assert (job.delivered, job.ledger.why_none.code) == ([flow, output, last], code)
+
+
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [
+        (Data(INPUT, b"logged"), ""),
+        (Signal(signal.SIGUSR1, b""), ""),
+        (Data(INPUT, bytes(17 << 20)), "void-input"),
+        (Data(SHARED, b"taken from others"), "void-input"),
+        (Signal(signal.SIGSTOP, b""), "void-stop"),
+        (Orphaned(), "void-effect"),
+    ],
+    ids=["input", "signal", "too much", "shared", "stop", "unknown"],
+)
+def test_what_home_sends_is_logged_or_voids_the_point(job: Job, message: Message, code: str) -> None:
+    job.link.on_post(message)
+    assert job.ledger.why_none.code == code
+
+
+def test_a_recovery_drops_all_that_the_body_has_said_since_the_point(job: Job) -> None:
+    job.says(Data(OUTPUT, b"held"))
+    with job.ledger.sealed():
+        job.says(BodyEnded("exit", 0, {}))
+        job.ledger.take()
+    assert job.delivered == []
+
+
+def test_a_recovery_that_does_not_begin_loses_no_message(job: Job) -> None:
+    said = [Data(OUTPUT, b"held"), BodyEnded("exit", 0, {})]
+    with job.ledger.sealed():
+        job.says(*said)
+        assert job.delivered == []
+    assert job.delivered == said
+
+
+def test_a_message_that_the_captured_state_lacks_spoils_the_new_point(job: Job) -> None:
+    with job.ledger.taking() as pending:
+        job.says(Data(OUTPUT, b"before"))
+        job.ledger.note_captured()
+        assert not pending.why_spoiled
+        job.says(Data(OUTPUT, b"after"))
+        assert pending.why_spoiled
+
+
+def test_an_older_host_is_never_sent_a_message_of_recovery(job: Job, tmp_path: Path) -> None:
+    undo = UndoControl(tmp_path, None)
+    job.ledger.arrive(job.link, undo, 0, is_from_home=True)
+    job.says(output := Data(OUTPUT, b"early"))
+    job.ledger.confirm(is_supported=False)
+    assert (job.delivered, job.ledger.why_none.code, job.ledger.is_due()) == ([output], "recovery-unknown", False)
+    job.link.post.assert_not_called()
+    undo.close()
