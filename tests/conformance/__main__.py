@@ -13,13 +13,15 @@ from pathlib import Path
 from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from tests.conformance.conversation import WAYS, Run, Verdict, install
+from tests.conformance.losses import KILLED, LOSS, MODES, RECOVERED, RecoveryRun
 from tests.conformance.old_kernel import oldest_kernel
 from tests.conformance.placed import run_placed
 from tests.conformance.protocol import PLACED
 from tests.conformance.rows import Row, all_rows, build, chosen
 from tests.conformance.table import write_table
-from tests.support.clusters import wait_for_map
+from tests.support.clusters import start_daemons, wait_for_map
 from tests.support.placed_lab import placed_lab
+from tests.support.recovery_lab import FREQUENT
 
 BUILD = Path("build/conformance")
 
@@ -29,6 +31,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.conformance", description=__doc__)
     parser.add_argument("--row", action="append", default=[], metavar="GROUP[/NAME]", help="only these (repeatable)")
     parser.add_argument("--way", action="append", default=[], choices=[*WAYS, PLACED], help="only these ways")
+    parser.add_argument("--mode", choices=MODES, help="in place of the ways: with frequent recovery points, or a loss")
     parser.add_argument("--jobs", type=int, default=2, help="rows at a time (default: 2)")
     parser.add_argument("--write", action="store_true", help="update docs/conformance.md with these rows")
     parser.add_argument("--list", action="store_true", help="list the rows")
@@ -36,6 +39,8 @@ def main() -> int:
     parser.add_argument("--name", default="conf", help="name of the virtual cluster")
     parser.add_argument("--oldest-kernel", action="store_true", help="switch off every feature that Linux 6.1 lacks")
     options = parser.parse_args()
+    if options.mode and (options.way or options.write):
+        parser.error("--mode goes with neither --way nor --write")
     build(BUILD)
     known = all_rows(BUILD)
     rows = chosen(known, options.row)
@@ -44,7 +49,7 @@ def main() -> int:
             print(f"{row.title:32} {row.holds}")
         return 0
     reset_ignored_internal_signals()
-    ways = options.way or [*WAYS, PLACED]
+    ways = [options.mode] if options.mode else options.way or [*WAYS, PLACED]
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
     for some in filter(None, ([way for way in ways if way != PLACED], [way for way in ways if way == PLACED])):
         found = run(rows, some, options.name, options.jobs, logs=options.logs, is_oldest=options.oldest_kernel)
@@ -53,29 +58,34 @@ def main() -> int:
     if options.write:
         write_table(known, verdicts)
     counts = {word: sum(v.result == word for found in verdicts.values() for v in found.values()) for word in WORDS}
-    print(", ".join(f"{count} {word}" for word, count in counts.items()))
+    print(", ".join(f"{count} {word}" for word, count in counts.items() if count or word != KILLED))
+    if options.mode == LOSS:
+        print(f"{sum(found[LOSS].place == RECOVERED for found in verdicts.values())} of them were recovered")
     for row, found in verdicts.items():
         if any(verdict.result == "fail" for verdict in found.values()):
             print(f"failed: {row.title}")
     return 1 if counts["fail"] else 0
 
 
-WORDS = ("pass", "refused", "fail")
+WORDS = ("pass", "refused", KILLED, "fail")
 
 
 def run(
     rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = False, is_oldest: bool = False
 ) -> dict[Row, dict[str, Verdict]]:
-    """Run every row in every way on one cluster.  PLACED cannot be run together with other ways.  Blocks."""
+    """Run every row in every way on one cluster.  PLACED and the MODES must each be the only way.  Blocks."""
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
     with contextlib.ExitStack() as stack:
         lab = stack.enter_context(placed_lab(name, "accept_root = true\n")) if ways == [PLACED] else None
-        cluster = lab.cluster if lab else stack.enter_context(_moving_cluster(name))
+        cluster = (
+            lab.cluster if lab else stack.enter_context(_moving_cluster(name, FREQUENT if ways[0] in MODES else ""))
+        )
         install(cluster.nodes[1], BUILD)
 
         def one(row: Row) -> Row:
             for way in ways:
-                verdicts[row][way] = run_placed(lab, row) if lab else Run(cluster, row, way).verdict()
+                runner = RecoveryRun if way in MODES else Run
+                verdicts[row][way] = run_placed(lab, row) if lab else runner(cluster, row, way).verdict()
             return row
 
         began = time.monotonic()
@@ -88,8 +98,12 @@ def run(
 
 
 @contextlib.contextmanager
-def _moving_cluster(name: str) -> Iterator[Cluster]:
-    with Cluster(4, name=name) as cluster:
+def _moving_cluster(name: str, settings: str) -> Iterator[Cluster]:
+    """`settings`: for the section [migration] at home."""
+    with Cluster(4, name=name, start_daemon=False) as cluster:
+        with cluster.nodes[1].path_of("/etc/openmosix/openmosix.toml").open("a") as config:
+            config.write(f"[migration]\n{settings}")
+        start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
         for node in cluster.nodes.values():
             node.run(["mosctl", "stay"])  # only what the runner asks for is moved

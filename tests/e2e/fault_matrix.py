@@ -5,6 +5,7 @@ contain a word.  If the first word is "tree", a parent and its child are moved.
 
 The expected outcomes follow from docs/dev/commit-protocol.md: before COMMIT the process continues at home; after it
 there is one copy or a reported death.  No process stays frozen, nothing runs twice, nothing is left behind.
+Recovery is off here; recovery_faults.py has its cases.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from dataclasses import dataclass
 
 from omlab.cluster import Cluster
 from omlab.node import Node
+from omlab.process import NodeProcess
 from tests.support.fault_lab import LEASE_S, FaultLab, Program, held, resetting
 
 HOME, AWAY, KILLED, CLEAN = "at home", "away", "killed", "the host is clean"
@@ -134,7 +136,7 @@ def run(lab: FaultLab, case: Case, *, tree: bool = False) -> str:
             assert at, f"the move ended before this step: {mover.result().stderr.strip()}"
             if not tree:
                 lab.wait_for_both_shims(case.step)
-            mend = make(lab, case, program, at)
+            mend = make(lab, case, program.process, at)
         program.message = mover.result().stderr.strip()
         end = settled(lab, program)
         mend()
@@ -147,12 +149,12 @@ def run(lab: FaultLab, case: Case, *, tree: bool = False) -> str:
         return end
 
 
-def make(lab: FaultLab, case: Case, program: Program, at: int) -> Callable[[], None]:
+def make(lab: FaultLab, case: Case, process: NodeProcess, at: int) -> Callable[[], None]:
     """Inject the fault, and return a function that undoes it."""
     nothing = lambda: None  # noqa: E731
     match case.fault:
         case "home shim":
-            lab.kill(lab.home, at if case.step.startswith("home") else lab.home_shim(program.pid))
+            lab.kill(lab.home, at if case.step.startswith("home") else lab.home_shim(process.pid))
         case "guest shim":
             lab.kill(lab.host, at if case.step.startswith("guest") else lab.guest_shim())
         case "home daemon" | "host daemon":
@@ -177,7 +179,7 @@ def make(lab: FaultLab, case: Case, program: Program, at: int) -> Callable[[], N
             lab.host.link("down")
             return _undone_after(lab, OUTAGE_S, lambda: lab.host.link("up"))
         case "process":
-            program.process.send_signal(signal.SIGKILL)
+            process.send_signal(signal.SIGKILL)
     return nothing
 
 

@@ -1,7 +1,8 @@
 """`python -m tests.soak`: everyday programs on three nodes, balanced and placed, with random moves and faults.
 
 Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if something moved
-or was placed, no job was wrong, lost or hung, and nothing is left behind.
+or was placed, no job was wrong, lost or hung, and nothing is left behind.  A job may be killed, if the loss of
+one of its processes with a crashed host is reported.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import time
 import traceback
 from collections import Counter
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from functools import partial
 
 from migrated.placer.host import IDLE_S
 from omlab.cluster import Cluster
@@ -24,12 +26,17 @@ from omlab.kernel import reset_ignored_internal_signals
 from tests.real.__main__ import install
 from tests.soak.disturbances import Disturbances
 from tests.soak.jobs import Jobs, Result
-from tests.soak.workloads import WORKLOADS, Workload
+from tests.soak.workloads import WITH_CRASHES, WORKLOADS, Workload
 from tests.support.fault_lab import FaultLab
 from tests.support.placed_lab import processes_named
+from tests.support.recovery_lab import losses
 
+_GOOD = ("right", "killed")
 _QUOTA_PERCENT = 60
 """Each node's share of one core, so that two jobs are a reason to balance."""
+_IMPATIENT = "[migration]\nlease_s = 3\nrecover_after_s = 1\n"
+_SILENT_S = 6.0
+"""Long enough for a recovery with those settings."""
 _began = time.monotonic()
 
 
@@ -44,16 +51,19 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2, help="jobs at a time (default: 2)")
     parser.add_argument("--only", action="append", choices=[one.name for one in WORKLOADS], help="repeatable")
     parser.add_argument("--place-all", action="store_true", help='set place_at_exec = "all"')
+    parser.add_argument("--losses", type=int, default=0, help="crash hosts often, and end after so many losses")
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
     options = parser.parse_args()
-    workloads = [one for one in WORKLOADS if not options.only or one.name in options.only]
+    only = options.only or (WITH_CRASHES if options.losses else ())
+    workloads = [one for one in WORKLOADS if not only or one.name in only]
     install(sorted({package for one in workloads for package in one.packages}))
     reset_ignored_internal_signals()
     name = f"soak{os.getpid()}"
     with Cluster(3, name=name, start_daemon=False, quota_percent=_QUOTA_PERCENT, real_time=True) as cluster:
-        for node in cluster.nodes.values() if options.place_all else ():
+        for node in cluster.nodes.values():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as settings:
-                settings.write('[balancing]\nplace_at_exec = "all"\n')
+                settings.write('[balancing]\nplace_at_exec = "all"\n' if options.place_all else "")
+                settings.write(_IMPATIENT if options.losses else "")
         is_clean = False
         try:
             is_clean = soak(FaultLab(cluster), workloads, options)
@@ -82,13 +92,17 @@ def soak(lab: FaultLab, workloads: list[Workload], options: argparse.Namespace) 
             workload = rng.choice(workloads)
             result = jobs.run(workload)
             results.append((workload.name, verdict := result.verdict(unmoved[workload])))
-            say(f"{workload.name}: {verdict}" + ("" if verdict == "right" else _details(result)))
+            say(f"{workload.name}: {verdict}" + ("" if verdict in _GOOD else _details(result)))
 
     with ThreadPoolExecutor(options.jobs + 2) as threads:
-        loops = [threads.submit(disturbances.move_at_random), threads.submit(disturbances.make_faults)]
+        faults = partial(disturbances.make_crashes, _SILENT_S) if options.losses else disturbances.make_faults
+        loops = [threads.submit(disturbances.move_at_random, only_away=bool(options.losses)), threads.submit(faults)]
         lanes = [threads.submit(keep_running, lane) for lane in range(options.jobs)]
         try:
-            wait([*loops, *lanes], 60 * options.minutes, FIRST_EXCEPTION)
+            end = time.monotonic() + 60 * options.minutes
+            while not wait([*loops, *lanes], 2.0, FIRST_EXCEPTION).done and time.monotonic() < end:
+                if options.losses and sum(losses(lab.home)) >= options.losses:
+                    break
             is_ending.set()
             wait(lanes)
         finally:
@@ -104,9 +118,11 @@ def soak(lab: FaultLab, workloads: list[Workload], options: argparse.Namespace) 
     happened = f"{moves} moves, {placed} placed starts, {disturbances.faults.total()} faults"
     print(f"seed {options.seed}, {options.minutes:g} minutes: {happened}")
     print(f"faults: {_counts(disturbances.faults)}\nmigrate commands: {_counts(disturbances.commands)}")
-    bad = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("wrong", "lost", "hung"))
+    recovered, killed = losses(lab.home)
+    print(f"{recovered + killed} losses: {recovered} recovered, {killed} killed")
+    bad = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("killed", "wrong", "lost", "hung"))
     print(f"{verdicts.total()} jobs: {bad}; {left or 'nothing left behind'}")
-    if failed := Counter(f"{name} {verdict}" for name, verdict in results if verdict != "right"):
+    if failed := Counter(f"{name} {verdict}" for name, verdict in results if verdict not in _GOOD):
         print(f"not right: {_counts(failed)}")
     return bool(moves or placed) and not (failed or left or errors or disturbances.commands["hung"])
 

@@ -1,19 +1,24 @@
-"""What is done to the cluster while the jobs run: moves, interrupted commands, killed daemons, resets and cuts."""
+"""What is done to the cluster while the jobs run: moves, interrupted commands, killed daemons, cuts and crashes."""
 
 from __future__ import annotations
 
+import contextlib
 import random
+import signal
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable
 from subprocess import TimeoutExpired
 
+from omlab.node import Node
 from tests.real.journey import tree_at
 from tests.soak.jobs import Jobs
 from tests.support.fault_lab import FaultLab, resetting
+from tests.support.recovery_lab import crash, guest_shims
 
 MOVE_EVERY_S, FAULT_EVERY_S = 2.0, 15.0
+CRASHING_MOVE_EVERY_S, CRASH_EVERY_S = 0.2, 2.0
 _MOVE_TIMEOUT_S = 400.0
 
 
@@ -22,17 +27,19 @@ class Disturbances:
 
     def __init__(self, lab: FaultLab, jobs: Jobs, seed: int, say: Callable[[str], None]) -> None:
         self._lab, self._jobs, self._seed, self._say = lab, jobs, seed, say
+        self._hosts = [node for node in lab.cluster.nodes.values() if node is not jobs.home]
         self.over = threading.Event()
         self.faults: Counter[str] = Counter()
         self.commands: Counter[str] = Counter()
 
-    def move_at_random(self) -> None:
+    def move_at_random(self, *, only_away: bool = False) -> None:
         rng, home = random.Random(f"moves {self._seed}"), self._jobs.home
-        while not self.over.wait(rng.expovariate(1 / MOVE_EVERY_S)):
+        every_s, targets = (CRASHING_MOVE_EVERY_S, ["2", "3"]) if only_away else (MOVE_EVERY_S, ["home", "2", "3"])
+        while not self.over.wait(rng.expovariate(1 / every_s)):
             pids = [pid for shell in sorted(self._jobs.running) for pid, _ in tree_at(home, shell)]
             if not pids:
                 continue
-            command = ["migrate", str(rng.choice(pids)), rng.choice(["home", "2", "3"])]
+            command = ["migrate", str(rng.choice(pids)), rng.choice(targets)]
             if rng.random() < 0.2:
                 command = ["timeout", "--signal=INT", f"{rng.uniform(0.1, 1.0):.2f}", *command]
             try:
@@ -46,8 +53,9 @@ class Disturbances:
     def make_faults(self) -> None:
         rng = random.Random(f"faults {self._seed}")
         while not self.over.wait(rng.expovariate(1 / FAULT_EVERY_S)):
-            node = rng.choice(list(self._lab.cluster.nodes.values()))
-            kind, longest_s = rng.choice([("killed daemon", 3.0), ("reset", 6.0), ("cut", 25.0)])
+            self._jobs.end_struck()
+            kind, longest_s = rng.choice([("killed daemon", 3.0), ("reset", 6.0), ("cut", 25.0), ("crash", 25.0)])
+            node = rng.choice(self._hosts if kind == "crash" else list(self._lab.cluster.nodes.values()))
             lasts_s = rng.uniform(0.1, longest_s)
             self._say(f"{kind}, node {node.number}, {lasts_s:.1f} s")
             self.faults[kind] += 1
@@ -58,7 +66,29 @@ class Disturbances:
             elif kind == "reset":
                 with resetting(node):
                     time.sleep(lasts_s)
+            elif kind == "crash":
+                self._crash(node, lasts_s)
             else:
                 node.link("down")
                 time.sleep(lasts_s)
                 node.link("up")
+
+    def make_crashes(self, silent_s: float) -> None:
+        """In place of `make_faults`.  One host in eight stays silent for `silent_s`; the others are back at once."""
+        rng = random.Random(f"crashes {self._seed}")
+        while not self.over.wait(rng.expovariate(1 / CRASH_EVERY_S)):
+            self._jobs.end_struck()
+            self.faults["crash"] += 1
+            self._crash(rng.choice(self._hosts), silent_s if rng.random() < 1 / 8 else 0.0)
+
+    def _crash(self, host: Node, silent_s: float) -> None:
+        """Stop the host's guests dead, and keep it out of reach for `silent_s`."""
+        with contextlib.ExitStack() as mended:
+            shims = guest_shims(host)
+            crash(host, shims, signal.SIGSTOP)
+            if silent_s:
+                host.link("down")
+                mended.callback(host.link, "up")
+            self._jobs.note_crash()
+            crash(host, shims)
+            time.sleep(silent_s)

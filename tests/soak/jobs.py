@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import signal
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from subprocess import TimeoutExpired
@@ -11,7 +12,9 @@ from typing import NamedTuple
 
 from omlab.node import Node
 from omlab.process import PIPE
+from tests.real.journey import tree_at
 from tests.soak.workloads import FILES, Workload
+from tests.support.recovery_lab import reported_losses
 
 HUNG_S = 420.0
 """A job takes seconds, and an outage at most half a minute."""
@@ -24,8 +27,12 @@ class Result(NamedTuple):
     status: int | None
     output: bytes
     errors: bytes
+    is_struck: bool = False
+    """One of its processes was reported killed with its host, after which the job may do anything."""
 
     def verdict(self, unmoved: Result) -> str:
+        if self.is_struck:
+            return "killed"
         if self.status is None:
             return "hung"
         if self.status in (-signal.SIGKILL, 128 + signal.SIGKILL):
@@ -39,6 +46,20 @@ class Jobs:
     def __init__(self, home: Node) -> None:
         self.home = home
         self.running: set[int] = set()
+        self._exposed: defaultdict[int, set[int]] = defaultdict(set)
+
+    def note_crash(self) -> None:
+        """Remember the processes that each job has now."""
+        for shell in sorted(self.running):
+            self._exposed[shell] |= {pid for pid, _ in tree_at(self.home, shell)}
+
+    def end_struck(self) -> None:
+        """Kill the jobs that have lost a process: a pool would wait for it for ever."""
+        for shell in filter(self._is_struck, sorted(self.running)):
+            self.home.run(["kill", "-KILL", "--", f"-{shell}"], check=False)
+
+    def _is_struck(self, shell: int) -> bool:
+        return bool(self._exposed[shell] and self._exposed[shell] & reported_losses(self.home).keys())
 
     def run(self, workload: Workload) -> Result:
         argv = ["bash", "-e", "-o", "pipefail", "-c", workload.script]
@@ -52,10 +73,10 @@ class Jobs:
             except TimeoutExpired:
                 listing = self.home.run(["mps", "-e", "-o", "pid,ppid,stat,wchan:20,args"], check=False).stdout
                 self.home.run(["pkill", "-KILL", "--session", str(process.pid)], check=False)
-                return Result(None, b"", listing.encode())
+                return Result(None, b"", listing.encode(), self._is_struck(process.pid))
             finally:
                 self.running.discard(process.pid)
-            return Result(process.returncode, output, errors)
+            return Result(process.returncode, output, errors, self._is_struck(process.pid))
 
     @contextmanager
     def _directory(self) -> Iterator[str]:

@@ -6,8 +6,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.real.programs import SOURCES
+from tests.support.recovery_lab import CHAIN
 
-FILES = (*(Path(__file__).parent / "programs").glob("*.*"), SOURCES / "Makefile", SOURCES / "part.c.in")
+FILES = (*(Path(__file__).parent / "programs").glob("*.*"), SOURCES / "Makefile", SOURCES / "part.c.in", CHAIN)
 """Copied into the directory of every job."""
 
 
@@ -62,4 +63,16 @@ WORKLOADS = (
     ),
     Workload("descriptors", (), "/usr/bin/python3 passing.py"),
     Workload("trees", (), "bash trees.sh"),
+    *(
+        Workload(
+            f"chain-{kind}",
+            (),
+            "for word in one two three four end; do sleep 1; echo $word; done"
+            f" | {{ /usr/bin/python3 chain.py log {kind} || test $? = 7; }} | tail -n +2 | tee out > /dev/null;"
+            " cmp out log; grep -Eo ' (one|two|three|four)$' log",
+        )
+        for kind in ("plain", "tree", "large")
+    ),
 )
+WITH_CRASHES = ("make", "builds", "xargs", "xz", "pipeline", "trees", "chain-plain", "chain-tree", "chain-large")
+"""The default for --losses: everyday jobs that have neither sockets nor pools."""

@@ -50,9 +50,9 @@ def losses(home: Node) -> tuple[int, int]:
     return sum(row["recovered"] for row in rows), sum(row["lost"] for row in rows)
 
 
-def lost_pids(home: Node) -> set[int]:
-    """The processes that the node's log reports as killed with their host."""
-    return {int(pid) for pid in re.findall(r"process\.lost pid=(\d+)", home.log())}
+def reported_losses(home: Node) -> dict[int, str]:
+    """The processes that the node's log reports as killed with their host, each with the reason."""
+    return {int(pid): why for pid, why in re.findall(r"process\.lost pid=(\d+) .* not_recovered=(.+)", home.log())}
 
 
 def guest_shims(host: Node, pid: int = 0) -> set[int]:

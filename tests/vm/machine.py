@@ -131,6 +131,12 @@ class Machine:
         qemu.monitor(self._files, "cont")
         self.wait_until_booted()
 
+    def reset(self) -> None:
+        """Press the reset button, and wait for systemd."""
+        qemu.monitor(self._files, "system_reset")
+        self.disconnect()
+        self.wait_until_booted()
+
     def wait_until_booted(self) -> None:
         wait_for(f"sshd of {self.name}", self._login("root").try_to_open, 3 * PATIENCE_S, pause=2)
         self.run("systemctl is-system-running --wait", timeout=3 * PATIENCE_S)

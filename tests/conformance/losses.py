@@ -1,0 +1,73 @@
+"""The modes "frequent points" and "with a loss", in which the rows meet recovery."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import threading
+from subprocess import CompletedProcess
+
+from omlab.cluster import Cluster
+from tests.conformance.conversation import Run
+from tests.conformance.protocol import Verdict
+from tests.conformance.rows import Row
+from tests.support.fault_lab import held
+from tests.support.recovery_lab import crash, guest_shims, outlook, reported_losses
+
+MODES = POINTS, LOSS = "frequent points", "with a loss"
+KILLED, RECOVERED = "killed", "recovered"
+_POINT, _LOSE = "point", "lose"
+_POINT_WAIT_S = 5.0
+_LOSS_WITHIN_S = 0.1
+"""The host is lost while the row makes its checks, or soon after."""
+_HOPELESS = ("point-lacks", "point-not-restorable")
+_losing = threading.Lock()
+
+
+class RecoveryRun(Run):
+    """Moves the program away, and gives it time for a point.  In the mode LOSS, its next turn then loses the host."""
+
+    def __init__(self, cluster: Cluster, row: Row, mode: str) -> None:
+        super().__init__(cluster, row, "away")
+        self.moves += [_LOSE, "stay"] if mode == LOSS else [_POINT, _POINT, "home"]
+        self._host = cluster.nodes[2]
+        self._loss: threading.Timer | None = None
+        self._is_next_lost = False
+
+    def verdict(self) -> Verdict:
+        """Whatever a row does after a part of it was reported killed, its result is KILLED."""
+        verdict = super().verdict()
+        if self._loss is not None:
+            self._loss.join()
+            if why := reported_losses(self.home).get(self.pid):
+                return Verdict(KILLED, why)
+            if f"process.recovered pid={self.pid} " in self.home.log():
+                verdict.place = RECOVERED
+        return verdict
+
+    def _migrate(self, to: str) -> CompletedProcess[str] | None:
+        if to not in (_POINT, _LOSE):
+            return super()._migrate(to)
+        with contextlib.suppress(TimeoutError, StopIteration):  # it gets no point, or has ended
+            self.home.wait_for(self._is_settled, "a point", _POINT_WAIT_S)
+        self._is_next_lost = to == _LOSE
+        return None
+
+    def _is_settled(self) -> bool:
+        row = outlook(self.home, self.pid)
+        return not row["where"] or row.get("repeat_s") is not None or row.get("why_lost_code") in _HOPELESS
+
+    def _execute(self, command: str) -> None:
+        super()._execute(command)
+        if self._is_next_lost:
+            self._is_next_lost = False
+            self._lose_soon()
+
+    def _lose_soon(self) -> None:
+        """Until then the host does not report that the row waits for its next turn, which would void the point."""
+        shims, until_lost = guest_shims(self._host, self.pid), contextlib.ExitStack()
+        until_lost.enter_context(_losing)
+        until_lost.enter_context(held(self._host, "guest-asleep"))
+        until_lost.callback(crash, self._host, shims)
+        self._loss = threading.Timer(random.uniform(0, _LOSS_WITHIN_S), until_lost.close)
+        self._loss.start()

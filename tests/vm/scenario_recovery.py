@@ -1,0 +1,47 @@
+"""A machine is reset while it works for the other one."""
+
+import json
+
+import pytest
+
+from tests.vm.machine import Machine
+from tests.vm.pair import Pair, on
+from tests.vm.scenario_builds import BUILD, WRITE_PROJECT
+from tests.vm.waiting import PATIENCE_S, wait_for
+
+SLOW_COMPILES = r"""
+cd ~/project
+for file in part*.c; do
+    for n in $(seq 150); do
+        echo "__attribute__((used)) static int f$n(int x) { while (x > $n) x = x * x % 9973; return x; }"
+    done >>$file
+done
+"""
+
+
+def recovered(home: Machine) -> int:
+    return int(json.loads(home.root("mosctl --json report"))["data"]["total"]["recovered"])
+
+
+def recoverable(home: Machine) -> list[str]:
+    """The commands of the processes that are away and have a recovery point."""
+    return [row["comm"] for row in json.loads(home.root("mps --json -e"))["data"] if row["repeat_s"] is not None]
+
+
+@on("12+12")
+@pytest.mark.last
+def test_a_build_outlives_the_reset_of_its_host(pair: Pair) -> None:
+    home, host = pair
+    home.user(WRITE_PROJECT + SLOW_COMPILES)
+    alone = home.user(BUILD, timeout=10 * PATIENCE_S)
+    home.configure(balancing={"automatic": True})
+    wait_for("the catcher", lambda: home.run("grep -qsx om-catcher /proc/[0-9]*/comm").status == 0, pause=2)
+    before = recovered(home)
+    build = home.start(f"bash -ec '{BUILD}'")
+    wait_for("a compiler on the host", lambda: "cc1" in recoverable(home), 3 * PATIENCE_S)
+    host.reset()
+    assert build.wait(10 * PATIENCE_S) == 0
+    assert build.lines == alone.splitlines()
+    assert recovered(home) > before
+    home.user("rm -r ~/project")
+    pair.wait_until_ready()
