@@ -40,8 +40,9 @@ browser: setup ## every page in a real Chromium, photographed into docs/screensh
 	@sh setup/browser.sh
 	$(BIN)/pytest tests/browser/walkthrough.py tests/browser/large_cluster.py $(PYTEST_ARGS)
 
-faults: setup ## every fault at every step of a move and of a placed start; about twenty minutes (root)
+faults: setup ## every fault at every step of a move, a recovery and a placed start; about half an hour (root)
 	$(BIN)/python -m tests.e2e.fault_matrix
+	$(BIN)/python -m tests.e2e.recovery_faults
 	$(BIN)/python -m tests.e2e.placed_faults
 
 vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; 70 minutes (root, installs)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from moscmd.command import CommandParser, run
-from moscmd.mosctl_extras import config_show, decisions, explain
+from moscmd.mosctl_extras import config_show, decisions, explain, recover
 from moscmd.mosctl_nproc import nproc
 from moscmd.mosctl_queries import getdecay, gettune, getyard, query, whois
 from moscmd.mosctl_report import report
@@ -117,6 +117,10 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     "explain": Subcommand(
         "PID [NODE]", 1, 2, "why a process is where it is, or does not go to NODE",
         lambda i: explain(i.words, i.as_json),
+    ),
+    "recover": Subcommand(
+        "PID", 1, 1, "bring a process home from its recovery point, without waiting longer for its silent host",
+        lambda i: recover(i.words[0], i.as_json),
     ),
     "decisions": Subcommand(
         "", 0, 0, "the balancer's last decisions (--json: with all they were based on, for omsim replay)",

@@ -1,4 +1,4 @@
-"""`mosctl explain`, `decisions` and `config show`, which the original openMosix does not have.
+"""`mosctl explain`, `recover`, `decisions` and `config show`, which the original openMosix does not have.
 
 This module only formats the daemon's answers.
 """
@@ -11,6 +11,10 @@ from moscmd.command import print_json, printable
 from moscmd.mosctl_request import QUERY_S, node_number, whole_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
+from omprotocol.timeouts import scaled
+
+RECOVERY_S = scaled(3600.0)
+"""The fence takes a little longer than `lease_s` at most, and then a large job must be read from disk."""
 
 
 def explain(words: list[str], as_json: bool) -> int:
@@ -26,6 +30,18 @@ def explain(words: list[str], as_json: bool) -> int:
     lines = text if isinstance(text, list) else str(text or answer).splitlines()
     for line in lines:
         print(printable(str(line)))
+    return EXIT_OK
+
+
+def recover(pid: str, as_json: bool) -> int:
+    """Have a process recovered, and wait for that. Raises MosixError."""
+    report = request("recover", {"pid": whole_number(pid, "the PID")}, timeout_s=RECOVERY_S)
+    if as_json:
+        print_json("recover", report)
+    elif (repeated_s := report.get("repeated_s")) is None:
+        print(f"Node {report['origin']} answers; process {report['pid']} has come home, and repeats nothing.")
+    else:
+        print(f"Process {report['pid']} goes on at home, and repeats {repeated_s:.0f} s of work.")
     return EXIT_OK
 
 

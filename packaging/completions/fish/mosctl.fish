@@ -38,6 +38,7 @@ complete -c mosctl -n __fish_use_subcommand -a 'setspeed' -d 'override the measu
 complete -c mosctl -n __fish_use_subcommand -a 'setyard' -d 'set the unit in which loads are shown'
 complete -c mosctl -n __fish_use_subcommand -a 'setdecay' -d 'every INTERVAL s, keep SLOW or FAST thousandths of a process'\''s statistics'
 complete -c mosctl -n __fish_use_subcommand -a 'explain' -d 'why a process is where it is, or does not go to NODE'
+complete -c mosctl -n __fish_use_subcommand -a 'recover' -d 'bring a process home from its recovery point, without waiting longer for its silent host'
 complete -c mosctl -n __fish_use_subcommand -a 'decisions' -d 'the balancer'\''s last decisions (--json: with all they were based on, for omsim replay)'
 complete -c mosctl -n __fish_use_subcommand -a 'report' -d 'what the cluster has done: moves, failures, CPU hours away, per user and node'
 complete -c mosctl -n __fish_use_subcommand -a 'config' -d 'the configuration in force (--origin: and where each value comes from)'
