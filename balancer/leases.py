@@ -75,7 +75,7 @@ class LeaseBook:
         if not (0 <= ask.demand < 1e5 and 0 <= ask.rss_bytes < 1e16):
             return "the request has impossible values"
         if ask.step in ("load", "paging") and not load <= ask.load_seen + RISE:
-            return f"its load is {load:.2f} now, not {ask.load_seen:.2f}"
+            return f"its load is {load:.2f} processes now, not {ask.load_seen:.2f}"
         if ask.rss_bytes > mem_free - RESERVE * mem_total and ask.step not in ("drain", "paging"):
             return "its memory is short"
         hold_s = min(max(ask.hold_s, 1.0), MAX_LEASE_S) if ask.hold_s == ask.hold_s else LEASE_S

@@ -14,15 +14,12 @@ from typing import Any
 
 from omprotocol.errors import MosixError
 from omprotocol.node_activity import LOAD_STEPS
-from omprotocol.timeouts import scaled
 from openmosixview.control_client import ControlClient
 from openmosixview.core.cluster_figures import cluster_figures, recent_loads, with_details
 from openmosixview.core.move_failures import told_events
 from openmosixview.core.trouble import trouble_of
 
 PERIOD_S = 1.0
-DETAILS_S = scaled(40.0)
-"""The daemon asks a few nodes at a time, and waits for each that is silent."""
 MAX_PAGES = 32
 """Limit on open pages. Further ones are refused as `busy`."""
 
@@ -117,7 +114,7 @@ class Live:
     async def details(self) -> dict[str, Any]:
         """Fetch `node.details`, which is empty if the daemon fails."""
         try:
-            return await self._client.request("node.details", timeout_s=DETAILS_S)
+            return await self._client.request("node.details")
         except MosixError:  # an older daemon lacks the verb, and `look` reports one that does not answer
             return {}
 

@@ -18,7 +18,7 @@ from omprotocol.paths import Paths
 from openmosixview.collector.control import CollectorControl
 from openmosixview.control_client import ControlClient
 from openmosixview.core.gain import gain_of
-from openmosixview.live import DETAILS_S, Live
+from openmosixview.live import Live
 from openmosixview.moves import Moves
 from openmosixview.process_lists import ProcessLists
 from openmosixview.runs import StartedRun, StartedRuns
@@ -90,7 +90,7 @@ class ViewState:
         while True:
             await self.live.watched()
             try:
-                self.live.tell("gain", gain_of(await self.client.request("report", timeout_s=DETAILS_S), self.user.uid))
+                self.live.tell("gain", gain_of(await self.client.request("report"), self.user.uid))
             except MosixError as error:
                 self.live.tell("gain", {"error": error.message})
             periods = max(REPORT_PERIODS, len(self.live.cluster["nodes"]) / REPORTED_NODES_PER_PERIOD)

@@ -2,7 +2,7 @@
 
 import { follow, get, hostName, known } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { bytes, duration, lossOf, nodeTitle } from "./format.js";
+import { bytes, duration, nodeTitle, roughly } from "./format.js";
 import { openGuestsWindow } from "./guests_window.js";
 import { openProcessWindow } from "./process_window.js";
 import { startShell } from "./shell.js";
@@ -87,6 +87,8 @@ function makeRow(row) {
 
 const placeName = (number) => `${number} ${hostName(number)}`.trim();
 
+const recovery = (row) => (row.repeat_s !== null ? `recovery repeats ${roughly(row.repeat_s)}` : row.why_lost && "not recoverable");
+
 function fill(made, row) {
   made.row = row;
   const [, home, node, user, state, cpu, memory, time, nice, nmigs, command] = made.cells;
@@ -100,7 +102,7 @@ function fill(made, row) {
   text(time, duration(row.time_s));
   text(nice, row.nice);
   text(nmigs, row.nmigs);
-  const marks = [row.guest ? `guest of node ${row.guest}` : "", row.waiting ? `waiting for node ${row.node}` : row.node ? "migrated" : "", lossOf(row).split(":")[0], row.lock ? "locked" : "", row.cantmove ? `cannot move: ${row.cantmove}` : ""].filter(Boolean);
+  const marks = [row.guest ? `guest of node ${row.guest}` : "", row.waiting ? `waiting for node ${row.node}` : row.node ? "migrated" : "", recovery(row), row.lock ? "locked" : "", row.cantmove ? `cannot move: ${row.cantmove}` : ""].filter(Boolean);
   const key = `${row.command}\n${marks.join("\n")}`;
   if (made.key !== key) {
     made.key = key;

@@ -25,11 +25,12 @@ export function troubleList() {
   return h("section", { class: "card trouble", "aria-label": "Trouble", "data-what": "trouble" }, list);
 }
 
-function itemsOf({ trouble, all }) {
+function itemsOf({ trouble, nodes }) {
   if (!trouble) return [{ level: "note", title: "Asking the nodes…", cause: "", remedy: "" }];
-  if (trouble.some((item) => item.level !== "note")) return trouble;
-  const nodes = all.nodes === 1 ? "This is the only node: add a machine to share the work." : "No node is down, no job is waiting, and no move has failed in the last ten minutes.";
-  return [{ level: "good", title: "Nothing is wrong", cause: nodes, remedy: "" }, ...trouble];
+  const isKnown = nodes.every((row) => row.has_activity || !row.up);
+  if (!isKnown || trouble.some((item) => item.level !== "note")) return trouble;
+  const cause = nodes.length === 1 ? "This is the only node: add a machine to share the work." : "No node is down, no job is waiting, and no move has failed in the last ten minutes.";
+  return [{ level: "good", title: "Nothing is wrong", cause, remedy: "" }, ...trouble];
 }
 
 function makeItem(item) {
