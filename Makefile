@@ -44,6 +44,7 @@ faults: setup ## every fault at every step of a move, a recovery and a placed st
 	$(BIN)/python -m tests.e2e.fault_matrix
 	$(BIN)/python -m tests.e2e.recovery_faults
 	$(BIN)/python -m tests.e2e.placed_faults
+	$(BIN)/python -m tests.e2e.crashed_build
 
 vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; 70 minutes (root, installs)
 	@sh setup/vm.sh

@@ -105,6 +105,7 @@ class Call(IntEnum):
     CLOSE_RANGE = 436
     SEMOP = 65
     SEMCTL = 66
+    EXECVE = 59
     EXIT = 60
     EXIT_GROUP = 231
     WAIT4 = 61

@@ -83,4 +83,5 @@ def placer_spec(node: LocalNode, terms: LeaseTerms, owner: JobOwner) -> PlacerSp
         carry_cpu_time=terms.carry_cpu_time,
         profile=node.profile,
         waived=node.waived,
+        recovery=terms.recovery,
     )

@@ -31,6 +31,7 @@ from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -73,16 +74,18 @@ def hello_of(spec: GuestSpec) -> Hello:
     return Hello(migration_id=spec.migration_id, token=spec.token, protocol=spec.protocol)
 
 
-def fork_fuse_proxy(spec: GuestSpec, listener: ScreenedListener) -> tuple[GuestRoot, Order]:
+def fork_fuse_proxy(
+    spec: GuestSpec, listener: ScreenedListener, jobs: JobNumbers | None = None
+) -> tuple[GuestRoot, Order]:
     """Fork the process that accepts home's file server and serves the root.  Returns that, and its progress."""
     device = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     mounted, tell_mounted = os.pipe()
     order = RequestOrder()
     keep = {listener.fileno(), device, mounted, *order.for_proxy}
-    proxy = fork_child("files", keep, partial(_run_fuse_proxy, spec, listener, device, mounted, order))
+    proxy = fork_child("files", keep, partial(_run_fuse_proxy, spec, listener, device, mounted, order, jobs))
     os.close(mounted)
     os.close(order.tell)
-    return GuestRoot(device, proxy, tell_mounted), order
+    return GuestRoot(device, proxy, tell_mounted, jobs=jobs), order
 
 
 @contextlib.asynccontextmanager
@@ -168,7 +171,9 @@ async def _is_given_up(spec: GuestSpec) -> bool:
     return said.get("wanted") is False
 
 
-def _run_fuse_proxy(spec: GuestSpec, listener: ScreenedListener, fuse_fd: int, mounted: int, order: Order) -> int:
+def _run_fuse_proxy(
+    spec: GuestSpec, listener: ScreenedListener, fuse_fd: int, mounted: int, order: Order, jobs: JobNumbers | None
+) -> int:
     hello = hello_of(spec)
     connection = answer(listener, spec.identity, spec.home, hello, CONNECT_TIMEOUT_S)
     stream: Stream = connection
@@ -181,7 +186,7 @@ def _run_fuse_proxy(spec: GuestSpec, listener: ScreenedListener, fuse_fd: int, m
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
     listener.admit_in_background()
     copies = HostCopies(DigestTable(Path(spec.run_dir)))
-    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies)
+    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies, jobs=jobs)
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from migrated.jail.init_process import InitProcess
 from migrated.linux.fork_child import Child
 from migrated.linux.procfs import status_fields
+from migrated.mfs.client.job_numbers import JobNumbers
 from omprotocol.timeouts import scaled
 
 KILL_TIMEOUT_S = scaled(1.0)
@@ -25,6 +26,7 @@ class GuestRoot:
 
     `device`: /dev/fuse, to be mounted in the jail; None for a local guest.  `tell_mounted`: a pipe to the FUSE proxy,
     which starts on the first byte and stops on EOF.  `init`: the process that is to mount it, if forked in advance.
+    `jobs`: what the proxy of a standing jail knows of its jobs.
     """
 
     device: int | None
@@ -33,6 +35,7 @@ class GuestRoot:
     killed_since_s: float | None = None
     root: str = ""
     init: InitProcess | None = None
+    jobs: JobNumbers | None = None
 
     def mounted(self, init_pid: int) -> None:
         """Have the FUSE proxy start serving: the file system is mounted in the jail of `init_pid`.  Idempotent."""

@@ -21,7 +21,8 @@ from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory
 from migrated.home.requests.moves import HomeMoves
 from migrated.placer.job_state import JobState
-from migrated.wire.link import Link
+from migrated.placer.recovery import JobRecovery, RecoveringSupervisor
+from migrated.wire.link import Link, LinkLost
 from migrated.wire.messages import REMOTE_CHILDREN, Signal
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
@@ -34,6 +35,15 @@ _LOCK_POLL_S: Final = 0.02
 
 
 class _JobMoves(HomeMoves):
+    def __init__(self, home: JobState, tasks: asyncio.TaskGroup, over: asyncio.Event, recovery: JobRecovery) -> None:
+        super().__init__(home, tasks, over)
+        self._supervisor = RecoveringSupervisor(home, recovery)
+
+    def _current_dispatcher(self) -> HomeDispatcher:
+        if (dispatcher := super()._current_dispatcher()).lost.is_set():  # a return would interrupt the recovery
+            raise LinkLost(dispatcher.why_lost)
+        return dispatcher
+
     def supervise(self, dispatcher: HomeDispatcher) -> None:
         self._dispatcher = dispatcher
         self._start_supervisor()
@@ -62,11 +72,13 @@ class _JobRecalls(HomeRecalls):
 class DeputyPhase:
     """One job from `begin` on.  Its tasks run in `tasks`.  It holds `returning` during a return."""
 
-    def __init__(self, home: JobState, tasks: asyncio.TaskGroup, returning: asyncio.Lock) -> None:
+    def __init__(
+        self, home: JobState, tasks: asyncio.TaskGroup, returning: asyncio.Lock, recovery: JobRecovery
+    ) -> None:
         self._home, self._tasks, self._returning = home, tasks, returning
         self._moving = asyncio.Lock()
         self._over = asyncio.Event()
-        self._moves = _JobMoves(home, tasks, self._over)
+        self._moves = _JobMoves(home, tasks, self._over, recovery)
         self._recalls = _JobRecalls(home, self._moving, self)
 
     async def begin(self, held: HeldProcess, dispatcher: HomeDispatcher) -> None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import logging
 import signal
 import struct
 from typing import Final
@@ -20,9 +19,11 @@ from migrated.catch.held import HeldProcess
 from migrated.deputy.channel import ForwardedSignal
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
+from migrated.home.recovery.notices import announce_loss
 from migrated.home.state import HostSession, SupervisedEvent
 from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
+from migrated.placer.recovery import JobRecovery
 from migrated.placer.start import reason_of
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
@@ -42,7 +43,6 @@ from migrated.wire.recall_messages import RecallWanted
 from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
 
-_log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
 _CLOSED_S: Final = 0.5
 """A body that closes a pipe is usually exiting.  If it still runs after this time, the deputy must close its copy."""
@@ -65,8 +65,9 @@ class HeldOutcome(enum.Enum):
 class JobDispatcher(HomeDispatcher):
     """The dispatcher of one job's link, for both phases.  The lease belongs to the standing link."""
 
-    def __init__(self, home: JobState, session: HostSession) -> None:
+    def __init__(self, home: JobState, session: HostSession, recovery: JobRecovery) -> None:
         super().__init__(home, session)
+        self.recovery = recovery
         self._placement = home.placement
         self.never_ran: Failed | None = None
         self.has_run = False
@@ -80,6 +81,9 @@ class JobDispatcher(HomeDispatcher):
         self._home.defer(_wake)
 
     def _call_handlers(self, message: Message) -> bool:
+        return self.recovery.point.intercepts(message, self._pass_on) or self._pass_on(message)
+
+    def _pass_on(self, message: Message) -> bool:
         if isinstance(message, Failed) and self._home.deputy is None:  # nothing has been asked of the host
             self.never_ran = message
             self._home.defer(_wake)
@@ -178,6 +182,8 @@ class HeldSupervisor:
                 return HeldOutcome.NEEDS_DEPUTY
             if not events.empty():
                 continue
+            if dispatcher.never_ran is None and dispatcher.lost.is_set() and await dispatcher.recovery.take_back():
+                return HeldOutcome.NEEDS_DEPUTY  # which starts the program anew
             if dispatcher.never_ran is not None or dispatcher.lost.is_set():
                 await self._without_body(dispatcher)
                 return HeldOutcome.OVER
@@ -230,7 +236,7 @@ class HeldSupervisor:
             home.close_resources()
             await self._held.release(reason_of(failed, self._session.node))
             return
-        _log.error("process.lost", extra={"pid": home.pid, "node": self._session.node, "why": dispatcher.why_lost})
+        announce_loss(home, dispatcher.recovery.why_lost, dispatcher.why_lost)
         await self._output_written(_LAST_OUTPUT_S)
         home.close_resources()
         await self._held.end(signal.SIGKILL, 0.0)

@@ -1,6 +1,6 @@
 """The placer's connection with one standing jail: the link, the lease and the file server, shared by all its jobs.
 
-If the link ends, all its jobs are lost.  An idle one is closed, and the standing jail then goes away.
+If the link ends, its jobs are recovered or lost.  An idle one is closed, and the standing jail then goes away.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
+from migrated.mfs.dfsa.mount_point import mounted_here
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
@@ -34,8 +35,10 @@ from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import StandingOrder
+from migrated.mfs.server.undo.control import UndoControl
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.mount_watch import MountWatch
+from migrated.placer.recovery import JobRecovery
 from migrated.registry.placer_table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost, connect
@@ -65,6 +68,9 @@ class StandingHost:
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
+        self.undo = UndoControl(Path(spec.state_dir), mounted_here(Path(spec.run_dir)))
+        self.recoveries: set[JobRecovery] = set()
+        """Those of the jobs that are being served."""
         self.returning = asyncio.Lock()
         """Held during a return, since all jobs share one port for pages."""
         self._spec, self._reservation, self._link, self._order = spec, reservation, link, order
@@ -75,9 +81,10 @@ class StandingHost:
         self._locks = SharedLockPage()
         self._mounts = MountWatch()
         self._has_old_mounts = False
-        keep = {*order.for_server, *self.files.for_server}
+        keep = {*order.for_server, *self.files.for_server, *self.undo.for_server}
         self._server = fork_child("files", keep, self._serve_files)
         order.server_pid = self._server.pid
+        self.undo.forked()
         loop = asyncio.get_running_loop()
         loop.add_reader(self._mounts, self._follow_mounts)
         loop.add_reader(order.renames, self._tell_renamed)
@@ -141,11 +148,17 @@ class StandingHost:
         except Exception as error:  # BadMessage, or a bug that must not end the jobs on other hosts
             _log.exception("placer.link_failed", extra={"node": self.node})
             why = str(error)
+        self._link.close()
+        for recovery in list(self.recoveries):  # while the file server lives
+            await recovery.take_back()
         self._links.end(self._why_closed or why)
         self._close()
 
     def poll(self) -> None:
-        """End the link if it is idle, or can serve no job any more."""
+        """End the link if it is idle, or can serve no job any more.  Recover the jobs of a silent host."""
+        if self.lease.certainly_stopped(now()):
+            for recovery in self.recoveries:
+                recovery.poll()
         if self._server.ended():
             self._end("its file server has ended")
         elif self.lease.certainly_gone(now()):
@@ -155,7 +168,7 @@ class StandingHost:
 
     def new_session(self) -> tuple[int, HostSession]:
         """The number and the session of a new job.  The caller must call `end_session`."""
-        number, reservation = next(self._numbers), self._reservation
+        number, reservation = next(filter(self.undo.table.is_free, self._numbers)), self._reservation
         self._jobs += 1
         session = HostSession(
             node=self.node,
@@ -227,6 +240,7 @@ class StandingHost:
         self._link.close()
         self._order.close()
         self.files.close()
+        self.undo.close()
 
     def _serve_files(self) -> int:
         spec, there, hello = self._spec, self._reservation.destination, self._reservation.hello
@@ -240,5 +254,6 @@ class StandingHost:
             news=self._order,
             digests=DigestTable(Path(spec.run_dir)),
             inherited=self.files,
+            undo=self.undo if spec.recovery.is_on else None,
         )
         return 0

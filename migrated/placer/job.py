@@ -1,7 +1,7 @@
 """One caught process in the placer, from its start on a host to its end or return.
 
 Whatever fails before the commit, the process is released and runs its program at home.  Whatever fails afterwards
-kills it, unless the host says that the program never ran.
+kills it, unless the host says that the program never ran, or the job can be recovered.
 """
 
 from __future__ import annotations
@@ -20,12 +20,14 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.recall import Cause
+from migrated.core.recovery.outlook import LossOutlook
 from migrated.home.state import HostSession
 from migrated.linux.clock import now
 from migrated.placer.deputy_phase import DeputyPhase
 from migrated.placer.held_phase import HeldOutcome, HeldSupervisor, JobDispatcher
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState, PlacerSite
+from migrated.placer.recovery import JobRecovery
 from migrated.placer.start import take_resources, until_ready
 from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placer_side import JobStart
@@ -34,6 +36,7 @@ from migrated.wire.placement_messages import StartJob
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveReport, ReportProgress, ShimStatus
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.reason import NO_REASON
 
 _log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
@@ -48,6 +51,7 @@ class JobAtHome:
         self._supervisor: HeldSupervisor | None = None
         self._dispatcher: JobDispatcher | None = None
         self._phase: DeputyPhase | None = None
+        self._recovery: JobRecovery | None = None
         self._is_committed = False
         self._is_wanted_home = False
         self._has_deputy_or_ended = asyncio.Event()
@@ -88,6 +92,8 @@ class JobAtHome:
 
     async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:
         await take_resources(home, session)
+        self._recovery = recovery = JobRecovery(home, session, self._host.undo, self._site.spec.recovery, self._unlist)
+        cleanup.callback(recovery.point.close)
         await until_ready(home, session, self._host, self._held.time_left_s)
         await home.at("placer-ready")
         if not self._host.takes_jobs:
@@ -106,11 +112,13 @@ class JobAtHome:
         if self._is_wanted_home:
             supervisor.need_deputy()
         await home.at("placer-gone")
-        self._dispatcher = dispatcher = JobDispatcher(home, session)
+        self._dispatcher = dispatcher = JobDispatcher(home, session, recovery)
         async with asyncio.TaskGroup() as tasks:
             dispatching = tasks.create_task(dispatcher.run(), name="dispatcher")
-            if await supervisor.run(dispatcher) is HeldOutcome.NEEDS_DEPUTY:
-                await self._serve_with_deputy(home, DeputyPhase(home, tasks, self._host.returning), dispatcher)
+            with recovery.watching(self._host.recoveries, tasks):
+                if await supervisor.run(dispatcher) is HeldOutcome.NEEDS_DEPUTY:
+                    phase = DeputyPhase(home, tasks, self._host.returning, recovery)
+                    await self._serve_with_deputy(home, phase, dispatcher)
             dispatching.cancel()
 
     async def _serve_with_deputy(self, home: JobState, phase: DeputyPhase, dispatcher: JobDispatcher) -> None:
@@ -132,12 +140,29 @@ class JobAtHome:
         home.recalls.put_nowait((session.link, RecallWanted(cause, home.pid), now()))
         self._need_deputy()
 
+    def _unlist(self) -> None:
+        self._site.records.remove(self._held.pid)
+        self._held.came_home(NO_REASON)
+
     def _need_deputy(self) -> None:
         if self._supervisor is not None:
             self._supervisor.need_deputy()
 
     async def bring_home(self, progress: ReportProgress) -> MoveReport:
-        """Restore the job in place.  Raises MosixError, which is "at-home" if it is not on its host any more."""
+        """Restore the job in place, or recover it if its host is silent.
+
+        Raises MosixError, which is "at-home" if it is not on its host any more.
+        """
+        try:
+            return await self._restore_in_place(progress)
+        except MosixError:
+            if self._recovery is None or (report := await self._recovery.hurry()) is None:
+                raise
+            return report
+
+    async def _restore_in_place(self, progress: ReportProgress) -> MoveReport:
+        if self._recovery is not None:
+            self._recovery.is_wanted = True
         self._is_wanted_home = True
         self._need_deputy()
         while not self._has_deputy_or_ended.is_set():
@@ -181,6 +206,7 @@ class JobAtHome:
             waiting=home.is_waiting,
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[home.record.migration_id],
+            outlook=LossOutlook() if self._recovery is None else self._recovery.outlook,
         )
 
 

@@ -45,7 +45,7 @@ class JobLink(Link):
 
     def __init__(self, links: JobLinks, job: int) -> None:  # has no connection, so Link's state is not set up
         self.hello = links.link.hello
-        self.updates = tuple
+        self.updates, self.on_post = tuple, None
         self.bytes_sent = self.bytes_received = self.received = 0
         self._links, self._standing, self._job = links, links.link, job
         self._arrived: deque[bytes] = deque()
@@ -81,6 +81,8 @@ class JobLink(Link):
         await self._standing.send(self._envelope(message))
 
     def post(self, message: Message) -> None:
+        if self.on_post is not None:
+            self.on_post(message)
         if not self.is_closed:
             self._standing.post(self._envelope(message))
 

@@ -7,6 +7,7 @@ import msgspec
 from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S
+from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
 from migrated.wire.requests import Destination
 from omprotocol.certificates import Identity
 
@@ -24,6 +25,7 @@ class PlacerSpec(msgspec.Struct, frozen=True, kw_only=True):
     carry_cpu_time: bool = True
     profile: Profile = Profile()
     waived: tuple[str, ...] = ()
+    recovery: RecoveryTerms = NO_RECOVERY
 
 
 class LinkRequest(msgspec.Struct, frozen=True, tag_field="op", tag="link"):

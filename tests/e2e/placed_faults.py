@@ -1,4 +1,4 @@
-"""The fault matrix for placed processes: every fault at every step of a start, of the run and of a recall.
+"""The fault matrix for placed processes: every fault at every step of a start, of the run, a recall and a recovery.
 
 `python -m tests.e2e.placed_faults [word ...]` runs the cases that contain a word; the exit status is 1 if one is wrong.
 The program must run exactly once.  Only after Go may it be killed, and only by a fault that also kills other guests.
@@ -13,7 +13,7 @@ import select
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -30,6 +30,8 @@ BEFORE_EXEC, RUNNING = "before-exec", "running"
 STARTING = ("placed-ready", "placer-ready", "placed-go")
 """Before Ready, between Ready and Go, and after Go."""
 RECALL = ("home-returning", "guest-captured", "home-refilling", "home-refilled")
+RECOVERY = ("placer-recovering", "placer-undone")
+"""After the loss of the standing jail: before and after the job's changes are undone."""
 EXEC_DELAY_MAX_S = 1.0
 _HELPERS = {
     "catcher": (1, "om-catcher"),
@@ -45,6 +47,8 @@ _FATAL = frozenset({"cable", *(f"kill {whom}" for whom in _HELPERS if whom != "c
 _LASTS_S = {"outage": LEASE_S + 0.5, "cable": LEASE_S + GRACE_S + 2}
 _BRIEF_S, _ANSWER_S = 1.2, 40.0
 _SCRIPT = 'n=0; while n=$((n + 1)); echo $n >> {log}; echo $n; read line; do [ "$line" ] && exit 7; done'
+_SILENT_START = "echo 0 >> {log}.first; read line; "
+"""Leaves the recovery point valid, which the first output and the wait after it do not."""
 _numbers = itertools.count()
 
 
@@ -68,6 +72,10 @@ class PlacedCase:
 
     @property
     def may_be_killed(self) -> bool:
+        if self.step in RECOVERY:
+            return self.fault == "kill placer" or self.name == "placer-recovering kill file server"
+        if self.step == "placed-go" and self.fault in ("cable", "kill standing shim"):
+            return False  # its point is valid
         return self.fault in _FATAL and not self.is_before_go
 
 
@@ -80,16 +88,19 @@ class PlacedOutcome(NamedTuple):
 
 def cases() -> list[PlacedCase]:
     """All cases."""
-    return [PlacedCase(step, fault) for step in (BEFORE_EXEC, *STARTING, RUNNING, *RECALL) for fault in FAULTS]
+    steps = BEFORE_EXEC, *STARTING, RUNNING, *RECALL, *RECOVERY
+    return [PlacedCase(step, fault) for step in steps for fault in FAULTS]
 
 
 class _Counter:
     """A shell that counts its lines of input, in its output and in a file."""
 
-    def __init__(self, lab: PlacedLab) -> None:
+    def __init__(self, lab: PlacedLab, *, is_silent_at_first: bool) -> None:
         log = f"/tmp/count{next(_numbers)}"
         self._log = lab.home.path_of(log)
-        self.process: NodeProcess = lab.ordered_shell(_SCRIPT.format(log=log))
+        self.first_log = lab.home.path_of(f"{log}.first")
+        script = _SILENT_START * is_silent_at_first + _SCRIPT
+        self.process: NodeProcess = lab.ordered_shell(script.format(log=log))
         self._asked = self._answered = 0
         self._began = self.delay_s = 0.0
 
@@ -117,6 +128,7 @@ class _Counter:
 
     def check_log(self) -> None:
         numbers = list(map(int, self._log.read_text().split())) if self._log.exists() else []
+        assert not self.first_log.exists() or self.first_log.read_text() == "0\n", "it has started twice"
         assert numbers == list(range(1, len(numbers) + 1)), f"its file has {numbers}"
         assert self._answered <= len(numbers) <= self._asked, f"its file has {numbers} after {self._answered} answers"
 
@@ -124,7 +136,7 @@ class _Counter:
 def run(lab: PlacedLab, case: PlacedCase) -> PlacedOutcome:
     """Inject the fault.  Raises AssertionError if the program is duplicated, wrongly killed or leaves traces."""
     lab.start_daemons()
-    counter = _Counter(lab)
+    counter = _Counter(lab, is_silent_at_first=case.step in RECOVERY)
     with counter.process as process, ThreadPoolExecutor(1) as recalling:
         with contextlib.ExitStack() as fault:
             _inject_at_step(lab, case, counter, fault, recalling)
@@ -158,6 +170,9 @@ def _inject_at_step(
         fault.enter_context(injected)
         counter.ask()
         return
+    if case.step in RECOVERY:
+        _inject_in_recovery(lab, case, counter, lambda: fault.enter_context(injected))
+        return
     if case.step not in STARTING:
         counter.ask()
         assert counter.answers()
@@ -173,6 +188,19 @@ def _inject_at_step(
             recalling.submit(_recall, lab, counter.process.pid)
         assert reached(counter.has_output), "it has started at home"
         fault.enter_context(injected)
+
+
+def _inject_in_recovery(lab: PlacedLab, case: PlacedCase, counter: _Counter, inject: Callable[[], None]) -> None:
+    assert counter.process.stdin is not None
+    counter.process.stdin.write(b"\n")
+    lab.home.wait_for(lambda: counter.first_log.stat().st_size, "its first write")  # an open would void the point
+    assert lab.is_placed(counter.process.pid)
+    with held(lab.home, case.step) as reached:
+        for node, pid in _victims(lab, "kill standing shim"):
+            send_signal(node, pid, signal.SIGKILL)
+        reached()
+        inject()
+    counter.ask()
 
 
 def _recall(lab: PlacedLab, pid: int) -> None:

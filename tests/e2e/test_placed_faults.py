@@ -30,7 +30,8 @@ CASES = [
     ("before-exec", "stop placer", HOME),
     ("before-exec", "kill file server", HOME),
     ("placer-ready", "kill placer", HOME),
-    ("placed-go", "kill standing shim", KILLED),
+    ("placed-go", "kill standing shim", HOME),
+    ("placer-undone", "kill placer", KILLED),
     ("guest-captured", "kill host daemon", HOME),
     ("before-exec", "stop catcher", HOME),
 ]

@@ -27,6 +27,7 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import entries_of
+from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.inherited_paths import inherited_path
 from migrated.registry.placed import PlacedKinds
 from migrated.resources.interface.guest_side import Arrival
@@ -49,6 +50,7 @@ class JobSite(NamedTuple):
     records: StandingRecords
     pages: socket.socket
     is_leased: Callable[[], bool]
+    numbers: JobNumbers
 
 
 class StandingJob:
@@ -121,6 +123,7 @@ class StandingJob:
         guest.started_events = JailEvents(job, lambda _: None, self._calls.listen)
         await guest.expect("ready")
         guest.body, arrival.host_pids = job.body, {guest.spec.pid: job.body}
+        guest.cleanup.callback(site.numbers.remove, self._order.job, site.numbers.add(self._order.job, job.body))
         guest.descendants.take(job, (), arrival.host_pids)
         for kind in guest.kinds:
             kind.at_barrier(arrival)
@@ -162,8 +165,8 @@ class StandingJob:
             self._departures.lease_lapsed()
 
     def thaw(self) -> None:
-        """The lease is renewed."""
-        if self._supervisor is not None:
+        """The lease is renewed.  A job that home has given up meanwhile stays frozen until it is killed."""
+        if self._supervisor is not None and not self.guest.link.is_closed:
             self._departures.lease_renewed()
 
     def _clean_up(self) -> None:

@@ -61,7 +61,8 @@ class StandingShim:
         self._spec = spec
         self._owner = owner
         self._link = link
-        self._root = root
+        assert root.jobs is not None
+        self._root, self._numbers = root, root.jobs
         self._records = records
         self._pages = pages
         self._links = JobLinks(link)
@@ -107,6 +108,7 @@ class StandingShim:
                 self._root.close_device()
 
             await jail.build(self._root.device, mounted)
+            self._numbers.set_jail(jail.proc_fd)
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
             await self._new_terminals.cover(jail.init_pid, Path(NEW_TERMINALS_DIR))
             await self._kinds.set_up(jail, enclosed_prepare(order.prepare))
@@ -123,7 +125,7 @@ class StandingShim:
         def is_leased() -> bool:
             return not keeper.held and lease.standing(now()) is LeaseAction.RUN
 
-        site = JobSite(self._spec, jail, self._kinds, self._records, self._pages, is_leased)
+        site = JobSite(self._spec, jail, self._kinds, self._records, self._pages, is_leased, self._numbers)
 
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):

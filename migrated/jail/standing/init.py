@@ -86,6 +86,7 @@ def _become_spawner(sock: socket.socket) -> NoReturn:
     program.write_bytes(PROGRAM)
     program.chmod(0o500)
     os.dup2(sock.fileno(), 0)
+    seqpacket.send(sock, {"ev": "proc"}, [os.open("/proc", os.O_PATH)])
     syscalls.close_descriptors_except({0, sock.fileno()})
     syscalls.unmount("/proc", syscalls.MNT_DETACH)  # each job mounts its own
     os.execve(program, [_NAME], {})

@@ -74,6 +74,8 @@ class StandingJail:
         self._sock.setblocking(False)
         self._cgroups: JobCgroups | None = None
         self._numbers = itertools.count()
+        self.proc_fd = -1
+        """After `build`: a /proc that shows the jail's PID namespace."""
 
     async def build(self, fuse_fd: int | None, on_mounted: Callable[[], None]) -> None:
         """Build the jail, and return when it can start jobs.  Raises MosixError.
@@ -85,8 +87,9 @@ class StandingJail:
             self._cgroups = JobCgroups(self.spec.mid)
             seqpacket.send(self._sock, {"cgroups": self._cgroups.limits.groups}, [] if fuse_fd is None else [fuse_fd])
             async with asyncio.timeout(BUILD_TIMEOUT_S):
-                while (event := await self._next_event())["ev"] == "mounted":
-                    on_mounted()
+                while (event := await self._next_event())["ev"] in ("mounted", "proc"):
+                    if event["ev"] == "mounted":
+                        on_mounted()
         except OSError as error:
             event = {"ev": "failed", "message": str(error) or "it took too long"}
         if event["ev"] != "ready":
@@ -100,7 +103,10 @@ class StandingJail:
             await has_event.wait()
         finally:
             loop.remove_reader(self._sock)
-        return seqpacket.receive(self._sock)[0] or {"ev": "failed", "message": "its init has ended"}
+        event, fds = seqpacket.receive(self._sock)
+        if fds:
+            (self.proc_fd,) = fds
+        return event or {"ev": "failed", "message": "its init has ended"}
 
     def fileno(self) -> int:
         """A descriptor that, after `build`, becomes readable when the spawner and all jobs have died."""
@@ -214,6 +220,8 @@ class StandingJail:
             return False
         os.close(self._init_pidfd)
         self._init_pidfd = -1
+        if self.proc_fd >= 0:
+            os.close(self.proc_fd)
         shutil.rmtree(self.spec.work_dir, ignore_errors=True)
         return True
 

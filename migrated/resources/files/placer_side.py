@@ -14,6 +14,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from migrated.core.reasons.losing import WhyLost
+from migrated.core.reasons.undoing import NotUndone
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.server.shared_descriptions import SharedDescription
@@ -21,13 +23,14 @@ from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kinds_of_mounts
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.memfd import PREFIX
-from migrated.resources.files.messages import FilePlan
+from migrated.resources.files.messages import FilePlan, OffsetMoved
 from migrated.resources.files.shared_files import is_like_a_log
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placer_side import JobStart, PlacerSide, refusal_of
 from migrated.resources.interface.return_side import Return, ReturnSide
-from migrated.wire.messages import BodyEnded, Prepare
+from migrated.wire.messages import BodyEnded, Message, Prepare
+from omprotocol.reason import Reason
 
 
 class PlacerFiles(PlacerSide, HomeFiles):
@@ -91,6 +94,25 @@ class PlacerFiles(PlacerSide, HomeFiles):
         self._withdraw()
         with super().ending(ended):
             yield
+
+    def can_take_back(self, message: Message) -> bool:
+        return isinstance(message, OffsetMoved)
+
+    def can_supply_again(self, message: Message) -> bool:
+        return isinstance(message, OffsetMoved)
+
+    def why_no_restart(self) -> Reason | None:
+        if not self._files.offsets.can_rewind():
+            return WhyLost.VOID_INPUT()
+        named = (entry.fd for entry in self.home.tree.descriptors if entry.kind == "file")
+        with contextlib.suppress(OSError):  # the process has been killed
+            if not all(os.stat(f"/proc/{self.home.pid}/fd/{fd}").st_nlink for fd in named):
+                return NotUndone.UNDO_OPEN_FILE_REMOVED()
+        return None
+
+    def prepare_restart(self) -> dict[int, list[int]]:
+        self._files.offsets.rewind()
+        return {}
 
     def _descriptions(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         """The lowest descriptor of each open regular file."""

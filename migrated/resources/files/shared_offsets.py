@@ -73,10 +73,14 @@ class HomeOffsets(_Offsets):
         super().__init__()
         self._first: dict[int, int] = {}
         self._body_offsets: dict[int, int] = {}
+        self._before_body: dict[int, int] = {}
+        """For each offset that has followed the body, where it was until then."""
+        self._is_interleaved = False
+        """Whether a process at home has moved such an offset between two moves of the body."""
 
     def take(self, pid: int, shared: list[Descriptor]) -> None:
         """Start synchronizing these descriptors of a frozen process.  Raises OSError."""
-        self._first, self._body_offsets = {}, {}
+        self._first, self._body_offsets, self._before_body = {}, {}, {}
         for entry in shared:
             twins = (number for number in self._files if is_same_open_file((pid, number), (pid, entry.fd)))
             self._first[entry.fd] = next(twins, entry.fd)
@@ -98,8 +102,24 @@ class HomeOffsets(_Offsets):
         if (file := self._files.get(moved.fd)) is None:
             return
         file.is_contested |= not moved.as_told and file.told != self._body_offsets[moved.fd]  # the two reports crossed
+        if not moved.as_told:
+            self._before_body.setdefault(moved.fd, file.told)
+        elif moved.fd in self._before_body:
+            self._is_interleaved = True
         if moved.as_told or file.follow(moved.offset):
             self._body_offsets[moved.fd] = moved.offset
+
+    def can_rewind(self) -> bool:
+        """Whether no process at home has moved an offset since the body first did."""
+        return not self._is_interleaved and all(
+            not self._files[number].is_contested and self._files[number].offset() == self._body_offsets[number]
+            for number in self._before_body
+        )
+
+    def rewind(self) -> None:
+        """After `can_rewind`: take back the body's moves.  Raises OSError."""
+        for number, offset in self._before_body.items():
+            os.lseek(self._files[number].fd, offset, os.SEEK_SET)
 
 
 class GuestOffsets(_Offsets):

@@ -11,8 +11,9 @@ from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.probe.fds import Descriptor
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.home_side import HomeSide
-from migrated.wire.messages import Prepare
+from migrated.wire.messages import Message, Prepare
 from migrated.wire.placement_messages import StartJob
+from omprotocol.reason import Reason
 
 
 @dataclass
@@ -48,6 +49,27 @@ class PlacerSide(HomeSide):
     def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         """Like `Check.classify`, for the held process.  Refuse the descriptors of this kind that cannot be served."""
         return descriptors
+
+    # While the job's exec is a valid recovery point.
+
+    def can_take_back(self, message: Message) -> bool:
+        """A message from the host is about to be handled.  True if `prepare_restart` can undo that."""
+        return False
+
+    def can_supply_again(self, message: Message) -> bool:
+        """A message that would void the point is sent to the host.  True if `prepare_restart` can make up for it."""
+        return False
+
+    def why_no_restart(self) -> Reason | None:
+        """The host is lost.  Why `prepare_restart` could not do its work after all, if so."""
+        return None
+
+    def prepare_restart(self) -> dict[int, list[int]]:
+        """Make the deputy's descriptors as they were at the exec, which it is about to repeat.  Raises OSError.
+
+        Returns new descriptors, which the caller closes, each with the numbers that it is to replace.
+        """
+        return {}
 
 
 def refusal_of(entry: Descriptor, what: str) -> StaysHome:

@@ -64,6 +64,13 @@ class PlacerJobserver(PlacerSide):
             case Tokens(tokens=tokens) if self._fifo >= 0:
                 self._put_back(tokens)
 
+    def can_take_back(self, message: Message) -> bool:
+        is_return = isinstance(message, Tokens) and len(message.tokens) <= self._tokens_out
+        return is_return or isinstance(message, JobserverOpened | TokenWanted)
+
+    def can_supply_again(self, message: Message) -> bool:
+        return isinstance(message, Tokens)
+
     def _open(self, inode: int) -> None:
         try:
             with acting_as(self.home.user):

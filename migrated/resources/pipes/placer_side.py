@@ -15,14 +15,18 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.relay.ends import hung_up
+from migrated.relay.messages import Data
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placer_side import PlacerSide, refusal_of
+from migrated.resources.pipes.consumed_input import ConsumedInput
 from migrated.resources.pipes.home_side import HomePipes
 from migrated.resources.pipes.shared import with_split_pipes
-from migrated.wire.messages import Prepare
+from migrated.wire.messages import Message, Prepare
 
 
 class PlacerPipes(PlacerSide, HomePipes):
+    _consumed: ConsumedInput
+
     def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         pid, internal = self.home.pid, internal_pipes(descriptors)
         if internal:
@@ -50,6 +54,7 @@ class PlacerPipes(PlacerSide, HomePipes):
             has_readers = relay.is_fifo or any(flags & os.O_ACCMODE != os.O_WRONLY for _, flags in others)
             if has_readers and not relay.is_shared:
                 raise refusal_of(entry, "a pipe that others may read too, and it does not block")
+        self._consumed = ConsumedInput(relays)
         yield
         self._release()
 
@@ -57,6 +62,18 @@ class PlacerPipes(PlacerSide, HomePipes):
         for spec in prepare.relays:
             if spec.is_fifo:  # the jobs of a jail would share the host's pipe behind its name
                 spec.kind = "pipe"
+
+    def can_take_back(self, message: Message) -> bool:
+        return isinstance(message, Data) and self._consumed.returns_tokens(message)
+
+    def can_supply_again(self, message: Message) -> bool:
+        return isinstance(message, Data) and self._consumed.keeps(message)
+
+    def prepare_restart(self) -> dict[int, list[int]]:
+        feeds = self._consumed.put_back()
+        for feed, _ in feeds:
+            self.home.linger(feed.run)
+        return {feed.reader: numbers for feed, numbers in feeds}
 
 
 def _is_at_end(pid: int, entry: Descriptor) -> bool:

@@ -132,6 +132,8 @@ class UndoControl:
         """None if the server has ended."""
         loop = asyncio.get_running_loop()
         async with self._asking:
+            if self._channel.fileno() < 0:
+                return None
             self._serial += 1
             try:
                 async with asyncio.timeout(_TIMEOUT_S):

@@ -1,0 +1,178 @@
+"""A placed job whose host is lost starts anew at home, and ends as if it had run once."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import signal
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from omlab.process import PIPE, NodeProcess
+from tests.support.clusters import wait_for_map
+from tests.support.fault_lab import LEASE_S
+from tests.support.placed_lab import SHELL, PlacedLab, placed_lab, processes_named, send_signal
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+SLEEP = ": > waits; until test -e go; do sleep 0.05; done"
+COMPUTE = ": > waits; until test -e go; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; done"
+
+
+@pytest.fixture(scope="module")
+def lab(run_label: str) -> Iterator[PlacedLab]:
+    with placed_lab(f"{run_label}-placed-recovery", f"lease_s = {LEASE_S}\n") as made:
+        yield made
+
+
+class Job:
+    """A process that works in a directory of its own."""
+
+    def __init__(self, lab: PlacedLab, process: NodeProcess, directory: Path) -> None:
+        self._lab, self.process, self.directory = lab, process, directory
+
+    def send(self, data: bytes) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.write(data)
+
+    def until_waiting(self) -> None:
+        self._lab.home.wait_for((self.directory / "waits").exists, "the job's wait")
+        assert self._lab.is_placed(self.process.pid)
+
+    def until_recovered(self) -> None:
+        self._lab.home.wait_for(lambda: not self._lab.is_placed(self.process.pid), "its recovery")
+        assert self.process.poll() is None
+
+    def until_explained(self, words: str) -> None:
+        lab = self._lab
+        lab.home.wait_for(lambda: words in " ".join(lab.ask("explain", pid=self.process.pid)["text"]), repr(words))
+
+    def finish(self) -> tuple[int, bytes]:
+        (self.directory / "go").touch()
+        output, _ = self.process.communicate(b"", 60)
+        return self.process.wait(), output
+
+    def files(self) -> dict[str, str]:
+        return {path.name: path.read_text() for path in self.directory.iterdir() if path.name not in ("waits", "go")}
+
+
+@contextlib.contextmanager
+def placed(lab: PlacedLab, script: str, before: str = ":", redirect: str = "", input_: bytes = b"") -> Iterator[Job]:
+    """A placed shell that has reached its wait.  `before` runs at home, and `redirect` applies to the exec."""
+    lab.wait_until_placing()
+    directory = Path(tempfile.mkdtemp(dir=lab.home.path_of("/tmp")))
+    directory.chmod(0o777)
+    command = [SHELL, "-c", f'{before}; echo; read line; exec "$0" -c "$1" {redirect}', SHELL, script]
+    with lab.home.popen(command, user="om", stdin=PIPE, stdout=PIPE, directory=f"/tmp/{directory.name}") as process:
+        assert process.stdout is not None
+        process.stdout.read(1)
+        lab.ask("process.place", pid=process.pid, to=lab.host.number, program=SHELL)
+        job = Job(lab, process, lab.home.path_of(f"/tmp/{directory.name}"))
+        job.send(b"\n" + input_)
+        try:
+            job.until_waiting()
+            yield job
+        finally:
+            process.kill()
+
+
+def end_standing_jail(lab: PlacedLab) -> None:
+    """The host's daemon then says that the jail is gone, as it does after a reboot."""
+    for pid in processes_named(lab.host, "om-standing"):
+        send_signal(lab.host, pid, signal.SIGKILL)
+
+
+@contextlib.contextmanager
+def cut_off(lab: PlacedLab) -> Iterator[None]:
+    lab.host.link("down")
+    try:
+        yield
+    finally:
+        lab.host.link("up")
+        wait_for_map(lab.cluster)
+
+
+def test_files_input_and_output_are_those_of_one_run(lab: PlacedLab) -> None:
+    script = f"read a; echo $a >> log; mv old new; rm gone; echo out $a; {COMPUTE}; read b; echo $b; exit 7"
+    with placed(lab, script, "echo 0 > log; echo old > old; echo > gone", input_=b"one\n") as job:
+        job.until_explained("It would repeat")
+        lab.home.wait_for(lambda: any(lab.home.path_of("/run/openmosix/away").iterdir()), "the usual deputy")
+        end_standing_jail(lab)
+        job.until_recovered()
+        job.send(b"two\n")
+        assert job.finish() == (7, b"out one\ntwo\n")
+        assert job.files() == {"log": "0\none\n", "new": "old\n"}
+
+
+def test_inherited_offsets_and_signal_settings_are_those_of_the_exec(lab: PlacedLab) -> None:
+    script = f"read a; echo $a; echo >&2; {SLEEP}; cat; grep ^SigIgn /proc/self/status"
+    before = "seq 3 > in; exec 3< in 4> out; read first <&3; echo head >&4"
+    before += "; trap '' USR1; grep ^SigIgn /proc/self/status > sig"
+    with placed(lab, script, before, "<&3 >&4 2> /dev/null") as job:
+        end_standing_jail(lab)
+        job.until_recovered()
+        assert job.finish() == (0, b"")
+        assert job.files()["out"] == f"head\n2\n3\n{job.files()['sig']}"
+
+
+def test_a_jobserver_gets_its_token_back(lab: PlacedLab) -> None:
+    lab.wait_until_placing()
+    directory = Path(tempfile.mkdtemp(dir=lab.home.path_of("/tmp")))
+    directory.chmod(0o777)
+    (directory / "job").write_text(
+        "ends=${MAKEFLAGS##*auth=}; ends=${ends%% *}\n"
+        f"eval 'token=$(dd bs=1 count=1 status=none <&'${{ends%,*}}')'; {SLEEP}; eval 'printf $token >&'${{ends#*,}}\n"
+    )
+    (directory / "Makefile").write_text(f"all:\n\t+@echo $$$$; read line; exec {SHELL} job\n")
+    style = ["--jobserver-style=pipe"] * ("--jobserver-style" in lab.home.run(["make", "--help"]).stdout)
+    where = f"/tmp/{directory.name}"
+    with lab.home.popen(
+        ["make", "-j2", *style], user="om", stdin=PIPE, stdout=PIPE, stderr=PIPE, directory=where
+    ) as make:
+        assert make.stdout is not None
+        pid, job = int(make.stdout.readline()), Job(lab, make, lab.home.path_of(where))
+        lab.ask("process.place", pid=pid, to=lab.host.number, program=SHELL)
+        job.send(b"\n")
+        lab.home.wait_for((job.directory / "waits").exists, "the job's wait")
+        assert lab.is_placed(pid)
+        end_standing_jail(lab)
+        lab.home.wait_for(lambda: not lab.is_placed(pid), "its recovery")
+        (job.directory / "go").touch()
+        assert make.communicate(b"", 60) == (b"", b"")  # make complains of a missing token
+        assert make.wait() == 0
+
+
+def test_a_host_that_was_cut_off_keeps_only_the_job_without_a_point(lab: PlacedLab) -> None:
+    script = f"echo 1 >> log; {SLEEP}; echo 2 >> log"
+    with placed(lab, script) as recovered, placed(lab, script) as waiting:
+        assert waiting.files() == {"log": "1\n"}  # which voids its point
+        waiting.until_explained("another process has used a file")
+        with cut_off(lab):
+            assert json.loads(lab.home.run(["mosctl", "recover", "--json", str(recovered.process.pid)]).stdout)
+            assert not lab.is_placed(recovered.process.pid)
+            assert lab.is_placed(waiting.process.pid)
+        for job in (waiting, recovered):
+            assert job.finish() == (0, b"")
+            assert job.files() == {"log": "1\n2\n"}
+    lab.host.wait_for(lambda: not processes_named(lab.host, Path(SHELL).name), "the end of the old body")
+
+
+def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab) -> None:
+    cases = [
+        (":", "test -d /mfs/here", "it has used /mfs"),
+        (":", "echo question", "its output has been passed on"),
+        ("export OPENMOSIX_NO_RECOVERY=1", ":", "recovery is switched off for it"),
+    ]
+    with contextlib.ExitStack() as stack:
+        jobs = {
+            why: stack.enter_context(placed(lab, f"echo 1 >> log; {script}; : > waits; read answer", before))
+            for before, script, why in cases
+        }
+        for why, job in jobs.items():
+            job.until_explained(f"It would be lost with node 2: {why}.")
+        end_standing_jail(lab)
+        for job in jobs.values():
+            assert job.process.wait(60) == -signal.SIGKILL
+            assert job.files() == {"log": "1\n"}
