@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import random
 import threading
+import time
 from subprocess import CompletedProcess
 
+from migrated.core.recovery.held_output import ANSWER_S
 from omlab.cluster import Cluster
 from tests.conformance.conversation import Run
 from tests.conformance.protocol import Verdict
@@ -48,6 +50,8 @@ class RecoveryRun(Run):
     def _migrate(self, to: str) -> CompletedProcess[str] | None:
         if to not in (_POINT, _LOSE):
             return super()._migrate(to)
+        if to == _LOSE:
+            time.sleep(ANSWER_S)  # or home takes the next turn for an answer, and stops holding the row's output
         with contextlib.suppress(TimeoutError, StopIteration):  # it gets no point, or has ended
             self.home.wait_for(self._is_settled, "a point", _POINT_WAIT_S)
         self._is_next_lost = to == _LOSE

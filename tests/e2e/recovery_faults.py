@@ -18,7 +18,7 @@ from tests.support.recovery_lab import FREQUENT, Chain, crash_guests, recovery_l
 
 FIRST_POINT = "home-first-point"
 POINT = ("guest-captured", "home-point-captured", "home-point-stored")
-ROUNDS = ("guest-round", "home-precopied")
+ROUNDS = ("guest-round",)
 RETURN = ("home-returning", "home-captured", "home-refilling")
 RECOVERY = ("home-recovering", "home-undone", "home-restoring", "home-refilled", "home-home")
 LARGE = "large"

@@ -11,7 +11,7 @@ HELD_BYTES_MAX: Final = 192 << 10
 """Held output is not acknowledged.  This stays below the window of a relay, so that holding never blocks the writer."""
 HELD_ITEMS_MAX: Final = 16384
 _SETTLING_S: Final = 0.1
-_ANSWER_S: Final = 1.0
+ANSWER_S: Final = 1.0
 _Item = TypeVar("_Item")
 
 
@@ -54,4 +54,4 @@ class HeldOutput(Generic[_Item]):
         It does if no input came while the output was held, and this comes soon after the release.
         """
         held_s, self._unanswered_s, self._had_input = self._unanswered_s, 0.0, True
-        return held_s if now_s - self._released_s < _ANSWER_S else 0.0
+        return held_s if now_s - self._released_s < ANSWER_S else 0.0
