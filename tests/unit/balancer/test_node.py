@@ -202,7 +202,7 @@ def test_a_target_that_is_fuller_than_believed_refuses() -> None:
     answer = made.handle(LeaseAsked(LeaseAsk(2, 1, 1.0, 1e6, 0.0)), 1.1)[0]
     assert isinstance(answer, AnswerLease)
     assert not answer.granted
-    assert "2.00 now, not 0.00" in answer.reason
+    assert "2.00 processes now, not 0.00" in answer.reason
     made.handle(ProcessesEnded((10, 11)), 1.2)
     assert made.handle(LeaseAsked(LeaseAsk(2, 2, 1.0, 1e6, 0.0)), 1.2) == [AnswerLease(2, 2, True, 0.0)]
 
