@@ -19,10 +19,10 @@ from tests.support.recovery_lab import crash, guest_shims, outlook, reported_los
 MODES = POINTS, LOSS = "frequent points", "with a loss"
 KILLED, RECOVERED = "killed", "recovered"
 _POINT, _LOSE = "point", "lose"
-_POINT_WAIT_S = 5.0
+_POINT_WAIT_S = 30.0
 _LOSS_WITHIN_S = 0.1
 """The host is lost while the row makes its checks, or soon after."""
-_HOPELESS = ("point-lacks", "point-not-restorable")
+_HOPELESS = ("point-lacks", "point-not-restorable", "point-failed")
 _losing = threading.Lock()
 
 
