@@ -160,3 +160,10 @@ def test_a_job_comes_home_without_its_program_and_directory(home: Node) -> None:
         links = home.run(["readlink", f"/proc/{process.pid}/exe", f"/proc/{process.pid}/cwd"]).stdout
         assert links == f"{top}/in/sh (deleted)\n{top}/in (deleted)\n"
         assert ask(process, WHERE) == "home"
+
+
+def test_a_precaution_that_cannot_bring_the_job_home_lets_the_call_run(home: Node) -> None:
+    memfd = f"{PYTHON} -IS -c \"import os; os.memfd_create('x'); print('made')\""
+    with placed_shell(home) as process:
+        assert ask(process, f"orphan=$(sleep 60 >&- & echo $!); {memfd}") == "made"
+        assert ask(process, f"kill $orphan; {WHERE}") == "away"

@@ -16,11 +16,12 @@ from typing import Any
 import pytest
 
 from migrated.catch.description import FileVersion, JobOwner
+from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, decide
 from migrated.deputy.core_dump import writes_core_to_cwd
 from migrated.jail.interface import TreeJail
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
-from migrated.jail.standing.syscalls import placed_entry_for
+from migrated.jail.standing.syscalls import childless_entry_for, placed_entry_for
 from migrated.jail.standing.terminal import JobTerminal
 from migrated.linux import guest_cgroup
 from migrated.linux.cgroup_limits import JobLimits
@@ -334,6 +335,25 @@ def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
         *((name, True) for name in ("pidfd_open", "socketpair", "unshare", "clone")),
         ("connect", False),
     ]
+
+
+def test_a_job_that_may_not_fork_is_intercepted_at_each_child_but_at_no_thread(standing: Standing) -> None:
+    source = (
+        "import os, threading\n"
+        "thread = threading.Thread(target=print, args=['thread']); thread.start(); thread.join()\n"
+        "os.waitpid(os.posix_spawn('/bin/true', ['true'], {}), 0); os.waitpid(os.fork() or os._exit(0), 0)"
+    )
+    start = standing.describe(PYTHON, "-IS", "-uc", source, environment=[b"LC_ALL=C"])
+    job = standing.start(start, may_fork=False).go()
+    assert job.output() == "thread\n"
+    verdicts = [decide(childless_entry_for(call.number)[1], call.words, ()) for call in job.calls]
+    assert verdicts == [Recall(Cause.PRECAUTION, "start a child process")] * 2
+
+
+@pytest.mark.parametrize("flags", [0x1000_0000, 0x1000_1000, 0x1001_0000])
+def test_no_precaution_lets_a_job_create_a_namespace(flags: int) -> None:
+    verdict = decide(childless_entry_for(56)[1], [flags, 0, 0, 0, 0, 0], ())
+    assert verdict == Recall(Cause.SYSTEM_CALL, "create a namespace")
 
 
 @pytest.mark.parametrize("freezer", ["preferred", "version 1"])
