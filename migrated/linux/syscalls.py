@@ -39,7 +39,7 @@ _SYS_PIVOT_ROOT = 155  # x86-64 numbers; the deputy supports no other architectu
 _SYS_PIDFD_GETFD = 438
 _SYS_SECCOMP = 317
 _SYS_NEWFSTATAT, _SYS_STATX, _SYS_OPENAT2 = 262, 332, 437
-_AT_EMPTY_PATH, _RESOLVE_IN_ROOT = 0x1000, 0x10
+_AT_EMPTY_PATH, _RESOLVE_BENEATH, _RESOLVE_IN_ROOT = 0x1000, 0x8, 0x10
 _HANDLE_BYTES = 128
 _SYS_SETGROUPS, _SYS_SETRESUID, _SYS_SETRESGID = 116, 117, 119
 _SYS_RT_SIGQUEUEINFO = 129
@@ -142,8 +142,17 @@ def seccomp(operation: int, flags: int, arguments: bytes) -> int:
 
 def open_in_root(root_fd: int, path: bytes, flags: int) -> int:
     """Open `path` as if the directory `root_fd` were the root (openat2(2) with RESOLVE_IN_ROOT)."""
-    how = struct.pack("=QQQ", flags, 0, _RESOLVE_IN_ROOT)
-    return _check(libc.syscall(_SYS_OPENAT2, root_fd, path, how, len(how)), f"open {path!r}")
+    return _openat2(root_fd, path, flags, _RESOLVE_IN_ROOT)
+
+
+def open_beneath(directory: int, path: bytes, flags: int) -> int:
+    """Open `path` in `directory`.  Fails with EXDEV if it leads out of that (RESOLVE_BENEATH)."""
+    return _openat2(directory, path, flags, _RESOLVE_BENEATH)
+
+
+def _openat2(directory: int, path: bytes, flags: int, resolve: int) -> int:
+    how = struct.pack("=QQQ", flags, 0, resolve)
+    return _check(libc.syscall(_SYS_OPENAT2, directory, path, how, len(how)), f"open {path!r}")
 
 
 def open_same(directory: int, file: int, flags: int) -> int:

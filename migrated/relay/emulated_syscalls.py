@@ -7,6 +7,7 @@ which also reports any error.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 from abc import ABC, abstractmethod
 from typing import Final
@@ -74,6 +75,14 @@ def open_as_seen_by(pid: int, directory: int, path: str) -> int:
     """Resolve `directory` and `path` as openat(2) in `pid` would; returns an O_PATH descriptor.  Raises OSError."""
     if not path.startswith("/"):
         start = "cwd" if directory == AT_FDCWD else f"fd/{directory}"
+        base = os.open(f"/proc/{pid}/{start}", os.O_PATH | os.O_CLOEXEC)
+        try:  # not by the directory's name, which home may have changed
+            return syscalls.open_beneath(base, os.fsencode(path), os.O_PATH | os.O_CLOEXEC)
+        except OSError as error:
+            if error.errno not in (errno.EXDEV, errno.EAGAIN):
+                raise
+        finally:
+            os.close(base)
         path = f"{os.readlink(f'/proc/{pid}/{start}')}/{path}"
     root = os.open(f"/proc/{pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -44,6 +44,7 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _CLOSE_TIMEOUT_S = scaled(3.0)
+_LOOK_AGAIN_S = 0.5
 
 
 class StandingShim:
@@ -131,8 +132,7 @@ class StandingShim:
             if isinstance(message, StartJob):
                 self._start(StandingJob(site, message, self._links.open(message.job)))
             elif isinstance(message, NewDirectoryName):
-                path = b"/proc/%d/root%s" % (jail.init_pid, message.path)
-                asyncio.get_running_loop().run_in_executor(None, os.path.lexists, path)
+                _look_up(b"/proc/%d/root%s" % (jail.init_pid, message.path))
             elif isinstance(message, LeaseGranted):
                 keeper.granted(message.number)
             else:
@@ -187,3 +187,10 @@ class StandingShim:
         if self._jail is not None:
             self._jail.kill()
         self._kinds.close()
+
+
+def _look_up(path: bytes) -> None:
+    """Give a directory its new name in the kernel's cache.  A concurrent lookup of the old name can undo that once."""
+    loop = asyncio.get_running_loop()
+    for delay_s in (0.0, _LOOK_AGAIN_S):
+        loop.call_later(delay_s, loop.run_in_executor, None, os.path.lexists, path)
