@@ -167,3 +167,18 @@ def test_a_precaution_that_cannot_bring_the_job_home_lets_the_call_run(home: Nod
     with placed_shell(home) as process:
         assert ask(process, f"orphan=$(sleep 60 >&- & echo $!); {memfd}") == "made"
         assert ask(process, f"kill $orphan; {WHERE}") == "away"
+
+
+def test_a_named_connection_is_relayed_until_the_job_asks_for_its_address(home: Node) -> None:
+    asks = f"{PYTHON} -IS -c 'import socket; print(socket.socket(fileno=0).getpeername())'"
+    program = (
+        "import socket, subprocess\n"
+        "server, theirs = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)\n"
+        "server.bind('name'); server.listen(); theirs.connect('name'); ours, _ = server.accept()\n"
+        f"command = ['mosrun', '-2', 'sh', '-c', {f'read a; echo $a; {WHERE}; {asks}'!r}]\n"
+        "job = subprocess.Popen(command, stdin=theirs, stdout=theirs)\n"
+        "theirs.close(); ours.send(b'hello\\n')\n"
+        "print(ours.makefile().read(), job.wait())"
+    )
+    output = recalled(home, shlex.join([PYTHON, "-c", program]), "ask for the address of a socket")
+    assert output == "hello\naway\nname\n 0\n"

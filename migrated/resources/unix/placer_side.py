@@ -1,4 +1,4 @@
-"""The sockets that a placed job inherits.  Only one end of a unix socket pair is relayed; any other keeps it home."""
+"""The sockets that a placed job inherits.  Only a connected unix socket is relayed; any other keeps it home."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ class PlacerUnix(PlacerSide, HomeUnix):
         if not (sockets := [entry for entry in descriptors if entry.kind == "socket"]):
             return descriptors
         for entry in sockets:
-            if not _is_nameless_connection(pid, entry.fd):
-                raise refusal_of(entry, "a socket, but not one of a pair")
+            if not _is_connection(pid, entry.fd):
+                raise refusal_of(entry, "a socket other than a unix connection")
         check = UnixCheck({pid})
         descriptors = check.classify({pid: descriptors})[pid]
         for entry in descriptors:
@@ -41,8 +41,8 @@ class PlacerUnix(PlacerSide, HomeUnix):
         yield
 
 
-def _is_nameless_connection(pid: int, fd: int) -> bool:
+def _is_connection(pid: int, fd: int) -> bool:
     with contextlib.suppress(OSError), copy_socket(pid, fd) as sock:  # it is not connected
-        is_connection = sock.family == socket.AF_UNIX and sock.type != socket.SOCK_DGRAM
-        return is_connection and not sock.getsockname() and not sock.getpeername()
+        sock.getpeername()
+        return sock.family == socket.AF_UNIX and sock.type != socket.SOCK_DGRAM
     return False
