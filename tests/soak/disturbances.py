@@ -18,7 +18,7 @@ from tests.support.fault_lab import FaultLab, resetting
 from tests.support.recovery_lab import crash, guest_shims
 
 MOVE_EVERY_S, FAULT_EVERY_S = 2.0, 15.0
-CRASHING_MOVE_EVERY_S, CRASH_EVERY_S = 0.2, 2.0
+CRASHING_MOVE_EVERY_S, CRASH_EVERY_S = 0.2, 0.5
 _MOVE_TIMEOUT_S = 400.0
 
 
@@ -36,11 +36,12 @@ class Disturbances:
         rng, home = random.Random(f"moves {self._seed}"), self._jobs.home
         every_s, targets = (CRASHING_MOVE_EVERY_S, ["2", "3"]) if only_away else (MOVE_EVERY_S, ["home", "2", "3"])
         while not self.over.wait(rng.expovariate(1 / every_s)):
-            pids = [pid for shell in sorted(self._jobs.running) for pid, _ in tree_at(home, shell)]
+            trees = [tree_at(home, shell) for shell in sorted(self._jobs.running)]
+            pids = [pid for tree in trees for pid, ticks in tree if ticks or not only_away]
             if not pids:
                 continue
             command = ["migrate", str(rng.choice(pids)), rng.choice(targets)]
-            if rng.random() < 0.2:
+            if not only_away and rng.random() < 0.2:
                 command = ["timeout", "--signal=INT", f"{rng.uniform(0.1, 1.0):.2f}", *command]
             try:
                 status = home.run(command, user="om", check=False, timeout_s=_MOVE_TIMEOUT_S).returncode
@@ -78,8 +79,9 @@ class Disturbances:
         rng = random.Random(f"crashes {self._seed}")
         while not self.over.wait(rng.expovariate(1 / CRASH_EVERY_S)):
             self._jobs.end_struck()
-            self.faults["crash"] += 1
-            self._crash(rng.choice(self._hosts), silent_s if rng.random() < 1 / 8 else 0.0)
+            if hosts := [host for host in self._hosts if guest_shims(host)]:
+                self.faults["crash"] += 1
+                self._crash(rng.choice(hosts), silent_s if rng.random() < 1 / 8 else 0.0)
 
     def _crash(self, host: Node, silent_s: float) -> None:
         """Stop the host's guests dead, and keep it out of reach for `silent_s`."""
