@@ -219,7 +219,8 @@ class PointLedger:
             self._pending.why_spoiled = why
         if treatment is Treatment.HOLD and self._hold(message, deliver):
             return True
-        self.void(why)
+        if treatment is not Treatment.HOLD or self.point is not None:  # steady output must not put off the next point
+            self.void(why)
         return False
 
     def _sent(self, link: Link, message: Message) -> None:
