@@ -75,6 +75,8 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
             call(home, "migrate", pid=pid, to=2)
             call(home, "migrate", pid=pid, to="home")
             call(home, "migrate", pid=pid, to=2)
+            call(home, "recover", pid=pid)
+            call(home, "migrate", pid=pid, to=2)
             (guest,) = call(host, "process.table", guests="only")["rows"]
             call(host, "guest.send", pid=guest["pid"], start=guest["start"], to="home")
             home.wait_for(lambda: not call(home, "away")["away"], "the return of the job")
