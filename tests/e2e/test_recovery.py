@@ -51,6 +51,16 @@ def test_a_job_is_recovered_from_its_first_point(rare: FaultLab) -> None:
     assert losses(rare.home) == (recovered + 1, lost)
 
 
+def test_a_tree_is_recovered_from_its_first_point_with_its_scheduling_policy(rare: FaultLab) -> None:
+    with Chain(rare.home, "parent", prefix=("chrt", "--batch", "0", "sh", "-c", '"$@"; exit', "sh")) as chain:
+        chain.move()
+        chain.goes_on()
+        crash_guests(rare.host)
+        chain.until_home()
+        assert os.sched_getscheduler(chain.process.host_pid) == os.SCHED_BATCH
+        chain.ends()
+
+
 @pytest.mark.parametrize("kind", ["tree", "large"])
 def test_a_job_is_recovered_from_a_later_point(lab: FaultLab, kind: str) -> None:
     with Chain(lab.home, kind, kind, "silent") as chain:

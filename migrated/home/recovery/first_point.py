@@ -23,6 +23,7 @@ from migrated.home.state import HomeState, HostSession
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
 from migrated.probe.forked_memory import read_forked_memory
+from migrated.probe.sched_attributes import read_attributes
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.process_state import BodyState, encode_state
@@ -118,6 +119,7 @@ def _describe(home: HomeState, states: dict[int, BodyState]) -> Captured:
     root, *members = map(encode_state, states.values())
     links = {relay.number: os.readlink(f"/proc/self/fd/{relay.fd}") for relay in home.relays.relays}
     captured = Captured(root, {}, {}, links, members, processors=0)
+    captured.attributes = read_attributes(states)
     for kind in home.kinds:
         if what := kind.save_originals(captured, states):
             raise NoPoint(WhyLost.POINT_LACKS(what=what))

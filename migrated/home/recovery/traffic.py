@@ -69,6 +69,8 @@ def treatment_from_body(message: Message, relays: HomeRelays) -> Treatment | Rea
             return Treatment.HOLD
         case PeekedInputRead():
             return WhyLost.VOID_INPUT() if message.count else Treatment.PASS
+        case DescendantStopped(stopped=False):
+            return Treatment.PASS  # each descendant reports this on arrival
         case BodyStopped() | BodyContinued() | DescendantStopped():
             return WhyLost.VOID_STOP()
     return _unknown(message)
