@@ -80,6 +80,7 @@ class PlannedReturn:
             side.configure()
         for side in sides:
             side.requeue()
+        sync_attributes(list(self.deputies), self.back.captured.attributes, self.back.captured.processors)
         self.restore.finish()
         self.new_children.close()
         self.back.is_home = True
@@ -123,7 +124,6 @@ async def migrate_back(
             await planned.commit()
             if session.file_server is not None:
                 session.file_server.kill()  # it holds open, and may have locked, the process's files
-        sync_attributes([*home.pids, *planned.deputies], back.captured.attributes, back.captured.processors)
         await home.at("home-finished")
     except BaseException as failure:
         await _stay_away(home, dispatcher)

@@ -22,7 +22,6 @@ from migrated.home.remote_session import close_session
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
-from migrated.probe.sched_attributes import sync_attributes
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.return_side import Return
 from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
@@ -72,7 +71,6 @@ async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
         home.points.leave(why := _failure(error))
         raise NotRecovered(home, why, is_lost=True) from error
     announce_recovery(home, repeated_s)
-    sync_attributes([state.pid for state in back.states], back.captured.attributes, back.captured.processors)
     report = MoveReport(home.pid, session.node, home.spec.node, fed=back.needs_shim, repeated_s=repeated_s)
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
     report.terminal = home.job_control.device
