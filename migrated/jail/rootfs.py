@@ -75,7 +75,8 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
     if shared is not None:
         _bind(shared, "/dev/shm", _SAFE_FLAGS)  # home's /dev/shm, so that named shared memory follows the process tree
     for path, fd in sources.items():
-        _bind(fd, path, _SAFE_FLAGS | syscalls.MS_RDONLY)  # a write would go to this node instead of home
+        _bind(fd, path, _SAFE_FLAGS)
+        syscalls.restrict_mounts(path, _SAFE_FLAGS | syscalls.MS_RDONLY)  # a write would go to this node, not home
     if mfs is not None and spec.mfs is not None:
         if os.path.isdir(spec.mfs):
             _bind(mfs, spec.mfs, _SAFE_FLAGS)
