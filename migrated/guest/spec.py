@@ -14,7 +14,7 @@ from migrated.jail.needs import JailNeeds
 from migrated.jail.spec import JailSpec
 from migrated.linux.clock import uptimes_ns
 from migrated.mfs.dfsa.identical import fingerprints, identical
-from migrated.mfs.dfsa.mount_point import mounted_here
+from migrated.mfs.dfsa.mount_point import mounted_for
 from migrated.wire.messages import JailFacts
 
 
@@ -30,7 +30,8 @@ def jail_spec(spec: GuestSpec, facts: JailFacts, needs: JailNeeds, work_dir: str
     }
     if spec.root == "mfs":
         run_dir, theirs = Path(spec.run_dir), facts.get("identical", {}) if needs.allows_dfsa else {}
-        own |= {"mfs": mounted_here(run_dir), "dfsa": identical(theirs, fingerprints(run_dir))}
+        own["mfs"] = mounted_for(run_dir, facts.get("mfs_paths", ()))
+        own["dfsa"] = identical(theirs, fingerprints(run_dir))
     from_home = {name: value for name, value in facts.items() if name in JailFacts.__annotations__}
     built = msgspec.convert(from_home | own, JailSpec)
     built.check()

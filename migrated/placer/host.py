@@ -118,9 +118,11 @@ class StandingHost:
         for side in PLACER_SIDES:
             side.describe_jail(shared, Path(spec.run_dir))
         names = os.uname().nodename, _DOMAIN_NAME.read_text().removesuffix("\n")
+        mfs_paths = self.undo.mount_points if spec.recovery.is_on else ()
+        order = BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared), mfs_paths)
         try:
             async with asyncio.timeout(_BUILD_TIMEOUT_S):
-                await self._link.send(BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared)))
+                await self._link.send(order)
                 answer = await self._link.receive(self._take)
         except TimeoutError:
             text = f"Node {self.node} has not built a standing jail within {_BUILD_TIMEOUT_S:g} s"

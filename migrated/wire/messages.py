@@ -124,6 +124,8 @@ class JailFacts(TypedDict, total=False):
     """The fingerprints of home's DFSA directories, by path."""
     clocks_ns: tuple[int, int]
     """Home's CLOCK_MONOTONIC and CLOCK_BOOTTIME."""
+    mfs_paths: tuple[str, ...]
+    """If any: the only paths at which the jail may have /mfs."""
 
 
 class Prepare(Sectioned, tag="Prepare"):

@@ -30,7 +30,7 @@ from migrated.jail.standing.packets import NEW_TERMINALS_DIR
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
-from migrated.mfs.dfsa.mount_point import mounted_here
+from migrated.mfs.dfsa.mount_point import mounted_for
 from migrated.probe.maps import read_status
 from migrated.registry.placed import PlacedKinds
 from migrated.wire.job_link import JobLinks
@@ -99,7 +99,7 @@ class StandingShim:
             hostname=order.hostname,
             domainname=order.domainname,
             clocks_ahead_ns=(order.clocks_ns[0] - here_ns[0], order.clocks_ns[1] - here_ns[1]),
-            mfs=mounted_here(run_dir),
+            mfs=mounted_for(run_dir, order.mfs_paths),
         )
         try:
             self._jail = jail = StandingJail(spec)

@@ -30,6 +30,12 @@ def mounted_here(run_dir: Path) -> str | None:
     return path if _kind_at(path) == KIND else None
 
 
+def mounted_for(run_dir: Path, noticed: tuple[str, ...]) -> str | None:
+    """The mount point to bind into a jail.  `noticed`: home's `cluster_paths`; empty if it keeps no undo log."""
+    path = mounted_here(run_dir)
+    return path if not noticed or path in noticed else None
+
+
 def detach_ours(mount_point: str) -> None:
     """Detach the /mfs mounts at `mount_point`, live or stale. Other file systems stay mounted."""
     for _ in range(_STACKED_MOUNTS):

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from migrated.core.reasons.undoing import NotUndone
+from migrated.mfs.protocol.cluster_paths import cluster_paths
 from migrated.mfs.server.undo.job_table import UndoJobTable
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
@@ -23,7 +24,6 @@ SOLE_JOB: Final = 1
 """The job of a server that is not a standing one."""
 PACKET_BYTES: Final = 8192
 _TIMEOUT_S: Final = scaled(60.0)
-_USUAL_MOUNT_POINT: Final = "/mfs"
 
 
 class UndoAction(enum.Enum):
@@ -63,7 +63,7 @@ class UndoControl:
 
     def __init__(self, state_dir: Path, mount_point: str | None) -> None:
         self.table = UndoJobTable()
-        self.mount_points = {_USUAL_MOUNT_POINT, mount_point or _USUAL_MOUNT_POINT}
+        self.mount_points = cluster_paths(mount_point)
         self.is_in_cluster_files = False
         self._channel, self.servers_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._channel.setblocking(False)

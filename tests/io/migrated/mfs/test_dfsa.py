@@ -12,8 +12,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from migrated.mfs.dfsa import mount_point
 from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
 from migrated.mfs.dfsa.tree_changes import TreeChanges
+from migrated.mfs.protocol.cluster_paths import cluster_paths
 from tests.support.mfs_lab import eventually
 
 CODE = "from migrated.mfs.dfsa import identical; {}; identical.main()"
@@ -102,3 +104,19 @@ def test_fingerprints_are_ignored_after_the_helper_exits(
     os.kill(keeper.pid, signal.SIGKILL)
     keeper.wait()
     assert fingerprints(tmp_path) == {}
+
+
+@pytest.mark.parametrize(
+    ("at_home", "on_host", "is_bound"),
+    [
+        ("/mfs", "/mfs", True),
+        ("/net", "/net", True),
+        ("/net", "/mfs", True),
+        (None, "/mfs", True),
+        ("/mfs", "/net", False),
+    ],
+)
+def test_a_jail_has_cluster_files_only_where_home_notices_their_use(monkeypatch, tmp_path, at_home, on_host, is_bound):
+    monkeypatch.setattr(mount_point, "mounted_here", lambda _run_dir: on_host)
+    assert mount_point.mounted_for(tmp_path, cluster_paths(at_home)) == (on_host if is_bound else None)
+    assert mount_point.mounted_for(tmp_path, ()) == on_host
