@@ -77,12 +77,14 @@ class GuestDepartures:
         self._calls.accept()
         self.thaw_if_leased()
 
-    async def capture(self) -> None:
-        """Stop the tree and send its state, for a restore in place."""
+    async def capture(self, *, is_for_point: bool) -> None:
+        """Stop the tree and send its state, for a restore in place or a recovery point."""
         try:
             self.thaw_if_leased()
             self._captured = await GuestCapture.take(self._guest, self._calls)
             await self._guest.at("guest-captured")
+            if is_for_point:
+                self._captured.check_for_point()
             captured = await self._captured.message()
         except Exception as error:
             self.resume()

@@ -12,6 +12,7 @@ from functools import partial
 
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
+from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import RUNS_32_BIT
 from migrated.core.refusals import listed
 from migrated.guest.dump import offsets_of
@@ -19,6 +20,7 @@ from migrated.guest.freeze import freeze_for_capture
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.dfsa_files import read_dfsa_files
+from migrated.inplace.point_contents import lacking_in
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
 from migrated.jail.signal_delivery import until_signals_delivered
@@ -84,6 +86,11 @@ class GuestCapture:
         snapshots[body].state.kin = kin
         set_remaining_timeouts(snapshots, waits)
         return cls(guest, snapshots, zombies)
+
+    def check_for_point(self) -> None:
+        """Raise Stays if the tree can have no point.  `message` would detach its FIFOs and sockets, which can show."""
+        if what := lacking_in([snapshot.state for snapshot in self._snapshots.values()]):
+            raise Stays(WhyLost.POINT_LACKS(what=what))
 
     async def message(self) -> Captured:
         """Build the answer to Capture.  Posts the tree's remaining output, and takes back its unread input."""

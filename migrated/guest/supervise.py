@@ -154,8 +154,8 @@ class GuestSupervisor:
                 if self._sleep_watch is not None:
                     self._sleep_watch.cancel()
                 self._sleep_watch = asyncio.create_task(self._report_sleep(within_s), name="sleep watch")
-            case Capture():
-                await self._departures.capture()
+            case Capture(is_for_point=is_for_point):
+                await self._departures.capture(is_for_point=is_for_point)
             case WantPages() if self._departures.is_captured:
                 await self._departures.send_pages(message)
             case SendOn():

@@ -141,10 +141,12 @@ async def migrate_back(
     return report
 
 
-async def capture(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> Return:
+async def capture(
+    home: HomeState, session: HostSession, dispatcher: HomeDispatcher, *, is_for_point: bool = False
+) -> Return:
     """Have the host stop the body and send its state.  Input must be paused.  Raises MosixError, TimeoutError."""
     await home.before_freeze(session, is_dumped=False)
-    session.link.post(Capture())
+    session.link.post(Capture(is_for_point))
     captured = await dispatcher.answer(Captured, CAPTURE_TIMEOUT_S)
     return Return(session, captured, [_decoded(home.pid, raw) for raw in (captured.state, *captured.members)])
 

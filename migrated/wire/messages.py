@@ -294,7 +294,9 @@ class UsageReport(Message, tag="Usage"):
 
 
 class Capture(Message, tag="Capture"):
-    """From home: stop the tree and send its state, for a restore in place."""
+    """From home: stop the tree and send its state, for a restore in place or, if `is_for_point`, a recovery point."""
+
+    is_for_point: bool = False
 
 
 class Captured(Sectioned, tag="Captured"):

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import logging
 import os
-from typing import Final
 
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.refusals import listed
 from migrated.deputy.file_locks import read_file_locks
+from migrated.home.dispatch import GuestFailed
 from migrated.home.migrate_back import rehearse_return
 from migrated.home.recovery.page_log import NO_ROOM
 from migrated.home.state import HomeState, HostSession
-from migrated.probe.fds import COUNTER, SET, SIGNALS, TIMER
-from migrated.probe.maps import Mapping, read_mappings
-from migrated.ptrace.process_state import BodyState, OpenFile
+from migrated.inplace.point_contents import lacking_in, lacking_mapping
+from migrated.probe.maps import read_mappings
+from migrated.ptrace.process_state import BodyState
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Session
 from migrated.resources.interface.return_side import Return
@@ -24,9 +24,6 @@ from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 
 _log = logging.getLogger(__name__)
-_EVENT_DESCRIPTORS: Final = frozenset({COUNTER, SET, SIGNALS, TIMER})
-_MASTERS: Final = ("/dev/ptmx", "/dev/pts/ptmx")
-_WITHOUT_STATE: Final = frozenset(f"/dev/{name}" for name in ("null", "zero", "full", "random", "urandom"))
 
 
 class NoPoint(MosixError):
@@ -45,6 +42,8 @@ def reason_of(error: Exception) -> Reason:
         return error.reason
     if isinstance(error, NotInPlace):
         return WhyLost.POINT_NOT_RESTORABLE(why=listed(error.causes))
+    if isinstance(error, GuestFailed) and error.causes and error.causes[0].code == WhyLost.POINT_LACKS.code:
+        return error.causes[0]
     if isinstance(error, OSError) and error.errno in NO_ROOM:
         return WhyLost.POINT_NO_ROOM()
     return WhyLost.POINT_FAILED(why=str(error).rstrip(".") or "it took too long")
@@ -52,9 +51,8 @@ def reason_of(error: Exception) -> Reason:
 
 def check_contents(home: HomeState, session: HostSession, states: list[BodyState]) -> None:
     """Raise NoPoint if the stopped tree has something whose state at home a recovery could not set back."""
-    lacking = [_lacking_descriptor(file) for state in states for file in state.files]
-    lacking += [_lacking_mapping(one, state) for state in states for one in state.mappings]
-    lacking += [_lacking_mapping(one, None) for pid in home.deputies for one in read_mappings(pid)]  # semaphores
+    lacking = [lacking_in(states)]
+    lacking += [lacking_mapping(one, None) for pid in home.deputies for one in read_mappings(pid)]  # semaphores
     locks = () if session.file_server_pid is None else read_file_locks(session.file_server_pid)
     if any(lock.fd != home.lock.fd for lock in locks):  # the server has inherited that one
         lacking.append("file lock")
@@ -76,24 +74,3 @@ def check_restore(home: HomeState, back: Return) -> None:
     if taken := [tid for tid in threads if os.path.exists(f"/proc/{tid}")]:
         raise NotInPlace(home.pid, [WhyNotBack.THREAD_ID_TAKEN(tid=taken[0])])
     rehearse_return(home, back)
-
-
-def _lacking_descriptor(file: OpenFile) -> str:
-    match file.kind:
-        case "file" | "directory":
-            return ""
-        case "pipe":
-            return "" if file.link.startswith("pipe:") else "FIFO"
-        case "tty":
-            return "pseudo terminal" if file.link in _MASTERS else ""
-        case "device":
-            return "" if file.link in _WITHOUT_STATE else file.link
-        case "anonymous":
-            return "" if file.link in _EVENT_DESCRIPTORS else file.link
-    return file.kind
-
-
-def _lacking_mapping(mapping: Mapping, state: BodyState | None) -> str:
-    may_write = "w" in mapping.flags or (state is not None and state.wishes.may_write(mapping.start))
-    is_lacking = mapping.is_shared and may_write and not mapping.is_shared_anonymous
-    return f"shared mapping of {mapping.name}" if is_lacking else ""
