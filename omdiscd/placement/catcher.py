@@ -267,7 +267,7 @@ class Catcher:
         waited_s = attempt.began - delayed.since
 
         def check() -> None:
-            if delayed.order is None or delayed.order.must_be_known:
+            if delayed.order is None:
                 attempt.program = check_after_exec(delayed.caller, delayed.path, self._wanted)
 
         try:
@@ -275,7 +275,7 @@ class Catcher:
         except StaysHome as error:
             self._starts.stays(attempt, error.reason)
         except NotWanted:
-            self._starts.stays(attempt, NotPlaced.START_NOT_KNOWN() if attempt.is_ordered else None)
+            self._starts.stays(attempt, None)
         else:
             is_alike = self._loads is not None and attempt.node in self._loads.alike
             extra_ns = int(DELAY_S * (self._slowness - 1) * 1e9)

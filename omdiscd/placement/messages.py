@@ -43,15 +43,11 @@ class CatchRules(msgspec.Struct, tag=True):
 
 
 class CatchOrder(msgspec.Struct, tag=True):
-    """Place this process on `node` when it executes `file`, whatever the loads and rules are.
-
-    `must_be_known`: only if its program, or its script, is one of those that are placed anyway.
-    """
+    """Place this process on `node` when it executes `file`, whatever the loads and rules are."""
 
     pid: int
     node: int
     file: ProgramFile
-    must_be_known: bool = False
 
 
 class LinkOutcome(msgspec.Struct, tag=True):

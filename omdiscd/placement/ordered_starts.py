@@ -39,7 +39,7 @@ class OrderedStarts:
         self._taken: dict[int, asyncio.Event] = {}
         self._outcomes: dict[int, asyncio.Future[bool]] = {}
 
-    async def order(self, pid: int, node: int, program: str, *, must_be_known: bool) -> asyncio.Future[bool] | None:
+    async def order(self, pid: int, node: int, program: str) -> asyncio.Future[bool] | None:
         """Prepare for the process's exec of the ELF file `program`.  The result tells whether it was placed then."""
         if pid in self._taken or len(self._taken) + len(self._outcomes) >= ORDERS_MAX:
             return None
@@ -50,7 +50,7 @@ class OrderedStarts:
                 if (
                     file is None
                     or not await self._open_link(owner, node)
-                    or not self._send(CatchOrder(pid, node, file, must_be_known))
+                    or not self._send(CatchOrder(pid, node, file))
                 ):
                     return None
                 await taken.wait()

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
-from balancer.lifetimes import Executable, Lifetimes
+from balancer.lifetimes import Lifetimes
 from balancer.slots import NodeSize
 from balancer.speed import relative_speed
 from migrated.catch.description import JobOwner
@@ -269,13 +269,10 @@ class PlacementService:
         return False
 
     async def _order(self, pid: int, node: int, program: str) -> asyncio.Future[bool] | None:
-        is_safe = self._allows_all or Executable(program).is_compiler
-        if not is_safe and all(known.path != program for known in self._lifetimes.programs):
-            return None
         self._tell()
         if self._catcher.problem or all(host.node != node for host in self._hosts(time.monotonic())):
             return None
-        return await self._orders.order(pid, node, program, must_be_known=not is_safe)
+        return await self._orders.order(pid, node, program)
 
     def _explain(self, pid: int) -> list[str]:
         now = time.monotonic()

@@ -70,12 +70,18 @@ def test_a_program_is_learned_placed_by_the_rules_and_remembered(home: Node) -> 
     assert home.log().count("placement.learned") == 1
 
 
-def test_mosrun_moves_a_program_that_is_not_known(home: Node) -> None:
-    code = 'BEGIN { print "ready"; fflush(); for (;;); }'
-    with home.popen(["mosrun", "-2", "/tmp/awk", code], user="om", stdout=PIPE) as job:
+def test_mosrun_places_an_unknown_program_and_moves_it_when_it_forks(home: Node) -> None:
+    script = "read line; sleep 0; echo forked; read line"
+    with home.popen(["mosrun", "-2", "sh", "-c", script], user="om", stdin=PIPE, stdout=PIPE) as job:
+
+        def explained() -> str:
+            return " ".join(ask(home, "explain", pid=job.pid)["text"])
+
         try:
-            assert job.stdout.readline() == b"ready\n"
-            home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 2, "the job on node 2")
-            assert "Its program was started on node 2" not in " ".join(ask(home, "explain", pid=job.pid)["text"])
+            home.wait_for(lambda: "Its program was started on node 2" in explained(), "its start on node 2")
+            job.stdin.write(b"\n")
+            assert job.stdout.readline() == b"forked\n"
+            home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 2, "the job on node 2 again")
+            assert f"process.recalled pid={job.pid} " in home.log()
         finally:
             job.kill()

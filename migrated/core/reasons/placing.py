@@ -32,7 +32,6 @@ class NotPlaced(Catalog):
     START_BY_DESCRIPTOR = "its program was started by descriptor, or from /proc"
     START_FILE_CHANGED = "its program or directory was removed or replaced"
     START_INTERPRETER = "its program needs binfmt_misc, or a script as its interpreter"
-    START_NOT_KNOWN = "its program is not known to run well, and without children, on another node"
     START_NATIVE = "it compiles for the processor on which it runs ({argument}), and the processors differ"
 
     # The moment.
