@@ -53,7 +53,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     accept_root: bool = True
     carry_cpu_time: bool = True
     waive_cpu_features: tuple[str, ...] = ()
-    recover: bool = False
+    recover: bool = _RECOVERY.is_on
     recover_after_s: LongSeconds = _RECOVERY.after_s
     point_interval_s: LongSeconds = _RECOVERY.interval_s
     point_share: Annotated[float, msgspec.Meta(ge=0.001, le=1)] = _RECOVERY.share

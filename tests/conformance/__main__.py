@@ -78,9 +78,7 @@ def run(
     with contextlib.ExitStack() as stack:
         lab = stack.enter_context(placed_lab(name, "accept_root = true\n")) if ways == [PLACED] else None
         cluster = (
-            lab.cluster
-            if lab
-            else stack.enter_context(_moving_cluster(name, f"recover = true\n{FREQUENT}" if ways[0] in MODES else ""))
+            lab.cluster if lab else stack.enter_context(_moving_cluster(name, FREQUENT if ways[0] in MODES else ""))
         )
         install(cluster.nodes[1], BUILD)
 

@@ -1,4 +1,4 @@
-"""`make -j` on four nodes with recovery on, one of which crashes while it compiles.
+"""`make -j` on four nodes with the default settings, one of which crashes while it compiles.
 
 `python -m tests.e2e.crashed_build` exits with 0 if the build does, with the objects and warnings of a build at home.
 """
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
-from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.clusters import own_cluster
 from tests.support.placed_lab import processes_named, send_signal
 
 _FILES, _FUNCTIONS = 24, 20
@@ -61,11 +61,7 @@ def _crash(host: Node) -> None:
 
 def main() -> int:
     """1 if the build ends differently."""
-    with own_cluster(4, f"crashed-build{os.getpid()}", start_daemon=False) as cluster:
-        for node in cluster.nodes.values():
-            configure(node, "[migration]\nrecover = true\n")
-        start_daemons(*cluster.nodes.values())
-        wait_for_map(cluster)
+    with own_cluster(4, f"crashed-build{os.getpid()}") as cluster:
         home, host = cluster.nodes[1], cluster.nodes[4]
         _write_sources(home.path_of(_DIRECTORY))
         with _start_make(home, "nomig") as make:

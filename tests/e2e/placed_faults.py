@@ -24,7 +24,7 @@ from omprotocol.errors import MosixError
 from tests.support.fault_lab import GRACE_S, LEASE_S, held, resetting
 from tests.support.placed_lab import PlacedLab, placed_lab, processes_named, send_signal
 
-SETTINGS = f"recover = true\nlease_s = {LEASE_S}\ngrace_s = {GRACE_S}\n"
+SETTINGS = f"lease_s = {LEASE_S}\ngrace_s = {GRACE_S}\n"
 HOME, AWAY, KILLED = "at home", "away", "killed"
 BEFORE_EXEC, RUNNING = "before-exec", "running"
 STARTING = ("placed-ready", "placer-ready", "placed-go")

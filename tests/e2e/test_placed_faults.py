@@ -39,7 +39,7 @@ CASES = [
 
 @pytest.fixture(scope="module")
 def lab(run_label: str) -> Iterator[PlacedLab]:
-    with placed_lab(f"{run_label}-placed-faults", "recover = true\n") as made:
+    with placed_lab(f"{run_label}-placed-faults") as made:
         yield made
 
 

@@ -23,7 +23,7 @@ COMPUTE = ": > waits; until test -e go; do i=0; while [ $i -lt 20000 ]; do i=$((
 
 @pytest.fixture(scope="module")
 def lab(run_label: str) -> Iterator[PlacedLab]:
-    with placed_lab(f"{run_label}-placed-recovery", f"recover = true\nlease_s = {LEASE_S}\n") as made:
+    with placed_lab(f"{run_label}-placed-recovery", f"lease_s = {LEASE_S}\n") as made:
         yield made
 
 

@@ -53,7 +53,8 @@ def test_a_guest_that_is_cut_off_can_be_killed_where_it_is(lab: FaultLab) -> Non
             lab.host.wait_for(lambda: not list(guests.glob("*/guest.json")), "the end of the guest")
         finally:
             lab.host.link("up")
-        program.was_killed()
+        program.goes_on()  # to home it is a lost host
+        program.ends()
         lab.wait_for_map()
 
 

@@ -34,7 +34,7 @@ from tests.support.recovery_lab import losses
 _GOOD = ("right", "killed")
 _QUOTA_PERCENT = 60
 """Each node's share of one core, so that two jobs are a reason to balance."""
-_IMPATIENT = "[migration]\nrecover = true\nlease_s = 3\nrecover_after_s = 1\n"
+_IMPATIENT = "[migration]\nlease_s = 3\nrecover_after_s = 1\n"
 _SILENT_S = 6.0
 """Long enough for a recovery with those settings."""
 _began = time.monotonic()
@@ -51,7 +51,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2, help="jobs at a time (default: 2)")
     parser.add_argument("--only", action="append", choices=[one.name for one in WORKLOADS], help="repeatable")
     parser.add_argument("--place-all", action="store_true", help='set place_at_exec = "all"')
-    parser.add_argument("--losses", type=int, default=0, help="with recovery: crash hosts until so many losses")
+    parser.add_argument("--losses", type=int, default=0, help="crash hosts often, and end after so many losses")
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
     options = parser.parse_args()
     only = options.only or (WITH_CRASHES if options.losses else ())

@@ -25,7 +25,7 @@ PYTHON = "/usr/bin/python3"
 PROGRAM = Path(__file__).parents[1] / "e2e" / "programs" / "sequence.py"
 LEASE_S, GRACE_S = 2.0, 4.0
 _HOOKS = "/run/openmosix/fault-points"
-_CONFIG = f"[migration]\nlease_s = {LEASE_S}\ngrace_s = {GRACE_S}\naccept_root = false\n"
+_CONFIG = f"[migration]\nlease_s = {LEASE_S}\ngrace_s = {GRACE_S}\naccept_root = false\nrecover = false\n"
 
 
 def _children(node: Node, pid: int) -> list[int]:
@@ -72,7 +72,10 @@ def resetting(node: Node) -> Iterator[Callable[[], int]]:
 
 
 class FaultLab:
-    """A cluster with node 1 as home and node 2 as host. Nodes in `brief` use short leases and refuse root's guests."""
+    """A cluster with node 1 as home and node 2 as host. Nodes in `brief` have short leases and no recovery.
+
+    They refuse root's guests.
+    """
 
     def __init__(self, cluster: Cluster, brief: tuple[int, ...] = ()) -> None:
         self.cluster = cluster

@@ -29,7 +29,7 @@ def recovery_lab(name: str, *settings: str) -> Iterator[FaultLab]:
     with own_cluster(len(settings), name, start_daemon=False) as cluster:
         for node, own in zip(cluster.nodes.values(), settings, strict=True):
             patience = "" if "recover_after_s" in own else "recover_after_s = 1\n"
-            configure(node, f"[migration]\nrecover = true\nlease_s = {LEASE_S}\n{patience}{own}")
+            configure(node, f"[migration]\nlease_s = {LEASE_S}\n{patience}{own}")
             node.path_of("/tmp/chain.py").write_bytes(CHAIN.read_bytes())
         yield FaultLab(cluster)
 

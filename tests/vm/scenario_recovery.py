@@ -34,7 +34,7 @@ def test_a_build_outlives_the_reset_of_its_host(pair: Pair) -> None:
     home, host = pair
     home.user(WRITE_PROJECT + SLOW_COMPILES)
     alone = home.user(BUILD, timeout=10 * PATIENCE_S)
-    home.configure(balancing={"automatic": True}, migration={"recover": True})
+    home.configure(balancing={"automatic": True})
     wait_for("the catcher", lambda: home.run("grep -qsx om-catcher /proc/[0-9]*/comm").status == 0, pause=2)
     before = recovered(home)
     build = home.start(f"bash -ec '{BUILD}'")

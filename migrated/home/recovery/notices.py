@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 
-from migrated.core.reasons.losing import WhyLost
 from migrated.home.state import HomeState
 from migrated.wire.loss_records import LossRecord, report_loss
 from omprotocol.reason import Reason, as_utf8
@@ -25,8 +24,7 @@ def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") ->
     node = home.record.node
     _log.error("process.lost", extra={"pid": home.pid, "node": node, "why": how, "not_recovered": as_utf8(why)})
     report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=False))
-    if why.code != WhyLost.RECOVERY_OFF.code:
-        _show(home, f"process {home.pid} was lost with node {node}, and is killed: {why}.")
+    _show(home, f"process {home.pid} was lost with node {node}, and is killed: {why}.")
 
 
 def announce_wait(home: HomeState, why: Reason) -> None:
