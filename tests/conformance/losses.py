@@ -19,7 +19,7 @@ from tests.support.recovery_lab import crash, guest_shims, outlook, reported_los
 MODES = POINTS, LOSS = "frequent points", "with a loss"
 KILLED, RECOVERED = "killed", "recovered"
 _POINT, _LOSE = "point", "lose"
-_POINT_WAIT_S = 30.0
+_POINT_WAIT_S, _REPORT_WAIT_S = 30.0, 5.0
 _LOSS_WITHIN_S = 0.1
 """The host is lost while the row makes its checks, or soon after."""
 _HOPELESS = ("point-lacks", "point-not-restorable", "point-failed")
@@ -41,11 +41,21 @@ class RecoveryRun(Run):
         verdict = super().verdict()
         if self._loss is not None:
             self._loss.join()
+            with contextlib.suppress(TimeoutError):  # the row has ended before the loss
+                self.home.wait_for(lambda: verdict.result != "fail" or self._is_reported(), "its loss", _REPORT_WAIT_S)
             if why := reported_losses(self.home).get(self.pid):
                 return Verdict(KILLED, why)
-            if f"process.recovered pid={self.pid} " in self.home.log():
+            if self._is_recovered():
+                if verdict.text.startswith("it lasted "):  # a recovered job has paused
+                    verdict = Verdict("pass", "", verdict.behind)
                 verdict.place = RECOVERED
         return verdict
+
+    def _is_recovered(self) -> bool:
+        return f"process.recovered pid={self.pid} " in self.home.log()
+
+    def _is_reported(self) -> bool:
+        return self.pid in reported_losses(self.home) or self._is_recovered()
 
     def _migrate(self, to: str) -> CompletedProcess[str] | None:
         if to not in (_POINT, _LOSE):

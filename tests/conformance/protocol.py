@@ -118,7 +118,7 @@ class Conversation(abc.ABC):
         try:
             with self._start() as process:
                 self._converse(process)
-        except (Failed, OSError, TimeoutError) as error:
+        except (Failed, OSError, TimeoutError, TimeoutExpired) as error:
             return Verdict("fail", str(error), self.behind)
         if self.refusals:
             return Verdict("refused", self.refusals[0], self.behind)

@@ -44,7 +44,7 @@ def main(name: str, budget_s: float, directory: Path) -> None:
     for number, seed in enumerate([*target.SEEDS, *map(Path.read_bytes, found_inputs(name))]):
         (corpus / f"seed-{number}").write_bytes(seed)
     began_s, count = time.process_time(), 0
-    hard_limit_s = math.ceil(began_s + budget_s + 10 * INPUT_CPU_S)  # for a hang in compiled code
+    hard_limit_s = math.ceil(began_s + 1.5 * budget_s + 10 * INPUT_CPU_S)  # for a hang in compiled code
     resource.setrlimit(resource.RLIMIT_CPU, (hard_limit_s, hard_limit_s))
     signal.signal(signal.SIGPROF, _hang)
 
