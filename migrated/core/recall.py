@@ -31,6 +31,8 @@ class Cause(enum.StrEnum):
     """Of a placed job only: the call works on the host, but might prevent a later return."""
     MOUNTS = "mounts"
     """Of a placed job only."""
+    NO_POINT = "no-point"
+    """Of a placed job only: its exec no longer serves as its recovery point."""
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -73,6 +75,7 @@ RULES: Final = {
     Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal", errno.ENOSPC, True),
     Cause.PRECAUTION: RecallRule("it was about to {name}", 0, True, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", 0, True),
+    Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", 0, True),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""

@@ -1,7 +1,7 @@
 """The recovery point of a placed job, which is its exec.  Follows the job's link, and knows whether the point is valid.
 
-Messages are treated as for a moved job, unless a resource kind can take them back.  There are no further points, so a
-point that is void stays so.  Nothing here waits.
+Messages are treated as for a moved job, unless a resource kind can take them back.  There are no further points while
+the job is placed.  Nothing here waits.
 """
 
 from __future__ import annotations

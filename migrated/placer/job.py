@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 import signal
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -115,11 +116,13 @@ class JobAtHome:
         self._dispatcher = dispatcher = JobDispatcher(home, session, recovery)
         async with asyncio.TaskGroup() as tasks:
             dispatching = tasks.create_task(dispatcher.run(), name="dispatcher")
+            renewing = tasks.create_task(_recall_for_point(recovery, recall), name="point renewal")
             with recovery.watching(self._host.recoveries, tasks):
                 if await supervisor.run(dispatcher) is HeldOutcome.NEEDS_DEPUTY:
                     phase = DeputyPhase(home, tasks, self._host.returning, recovery)
                     await self._serve_with_deputy(home, phase, dispatcher)
             dispatching.cancel()
+            renewing.cancel()
 
     async def _serve_with_deputy(self, home: JobState, phase: DeputyPhase, dispatcher: JobDispatcher) -> None:
         with contextlib.closing(phase):
@@ -208,6 +211,11 @@ class JobAtHome:
             migrations=[home.record.migration_id],
             outlook=LossOutlook() if self._recovery is None else self._recovery.outlook,
         )
+
+
+async def _recall_for_point(recovery: JobRecovery, recall: Callable[[Cause], None]) -> None:
+    await recovery.until_point_is_needed()
+    recall(Cause.NO_POINT)
 
 
 def at_home_error(pid: int) -> MosixError:

@@ -12,14 +12,13 @@ import contextlib
 import os
 import signal
 from collections.abc import Callable, Iterator
-from typing import Final
 
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.outlook import LossOutlook
-from migrated.core.recovery.terms import YOUNG_S, RecoveryTerms
+from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, RecoveryTerms
 from migrated.deputy.create import Deputy
 from migrated.deputy.restart import restart_program
 from migrated.home.recovery.notices import announce_recovery, announce_wait
@@ -32,7 +31,7 @@ from migrated.placer.job_state import JobState
 from migrated.wire.requests import MoveReport
 from omprotocol.reason import NO_REASON, Reason
 
-_POLL_S: Final = 0.1
+_POLL_S, _POINT_POLL_S = 0.1, 1.0
 
 
 class JobRecovery:
@@ -77,6 +76,17 @@ class JobRecovery:
         finally:
             polled.remove(self)
             self._tasks = None
+
+    async def until_point_is_needed(self) -> None:
+        """Return when the job has run for long, and its point is void or due for renewal.  Not during an outage."""
+        interval_s = self._terms.interval_s
+        await asyncio.sleep(min(interval_s, UNPROTECTED_S))
+        while True:
+            why = self.why_lost
+            is_needed = why.code != WhyLost.RECOVERY_OFF.code and (why or self._worked_s >= interval_s)
+            if is_needed and not (self._home.is_waiting or self._link.is_closed):
+                return
+            await asyncio.sleep(_POINT_POLL_S)
 
     async def hurry(self) -> MoveReport | None:
         """After a return has failed: wait for the recovery if the host is silent.  None if there is none."""

@@ -7,12 +7,13 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from migrated.core.reasons.released import names_semaphore
+from migrated.core.recall import Cause
 from migrated.probe.maps import SEMAPHORE_PREFIX
 
 REST_S = 60.0
 """The time at home after the first recall; it doubles with each further one."""
 SEMAPHORE_REST_S = 1.0
-"""The same if the process came home to open a semaphore, with which it can then move."""
+"""The same if the process can move again after what it came home for."""
 LONGEST_REST_S = 3600.0
 REMEMBERED = 4096
 
@@ -33,6 +34,11 @@ class RecallOrder(msgspec.Struct, frozen=True):
     def is_for_semaphore(self) -> bool:
         """Whether the process comes home to open a semaphore, with which it can then move."""
         return self.name.startswith(SEMAPHORE_PREFIX) if self.cause else names_semaphore(self.why)
+
+    @property
+    def can_move_again(self) -> bool:
+        """Whether the recall says nothing against the process or its program."""
+        return self.is_for_semaphore or self.cause == Cause.NO_POINT
 
 
 class _Recall(NamedTuple):
@@ -60,16 +66,16 @@ class Recalls:
         order = _as_order(why)
         self.note_program(program, order, now)
         before = self._last.pop((pid, start_ticks), None)
-        least_s = SEMAPHORE_REST_S if order.is_for_semaphore else REST_S
+        least_s = SEMAPHORE_REST_S if order.can_move_again else REST_S
         rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
         self._last[pid, start_ticks] = _Recall(order.why, now, rest_s)
         if len(self._last) > REMEMBERED:
             del self._last[next(iter(self._last))]
 
     def note_program(self, program: str, why: str | RecallOrder, now: float) -> None:
-        """Record that a run of the program is recalled. One that only opens a semaphore was no mistake."""
+        """Record that a run of the program is recalled. One that can move again was no mistake."""
         order = _as_order(why)
-        if not program or order.is_for_semaphore:
+        if not program or order.can_move_again:
             return
         before, rest_s = self._programs.pop(program, None), REST_S
         if before is not None and now < before.until:

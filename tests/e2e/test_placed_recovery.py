@@ -176,3 +176,16 @@ def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab
         for job in jobs.values():
             assert job.process.wait(60) == -signal.SIGKILL
             assert job.files() == {"log": "1\n"}
+
+
+@pytest.mark.parametrize("action", [":", "echo >> /mfs/home/tmp/elsewhere"], ids=["old", "void"])
+def test_a_long_job_is_recalled_for_a_new_point(run_label: str, action: str) -> None:
+    with (
+        placed_lab(f"{run_label}-placed-long", "point_interval_s = 5\n") as lab,
+        placed(lab, f"echo 1 >> log; {action}; : > waits; read answer; echo 2 >> log") as job,
+    ):
+        job.until_explained("It would repeat" if action == ":" else "It would be lost")
+        job.until_explained("it needed a new recovery point")
+        job.send(b"\n")
+        assert job.finish() == (0, b"")
+        assert job.files() == {"log": "1\n2\n"}

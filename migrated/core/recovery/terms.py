@@ -11,6 +11,8 @@ from omprotocol.job_mark import NO_RECOVERY_VARIABLE
 
 YOUNG_S: Final = 10.0
 """A placed job that has run no longer than this is cheaper to repeat than to wait for."""
+UNPROTECTED_S: Final = 60.0
+"""The age from which a placed job without a valid point is worth a recall and a move."""
 
 
 class RecoveryTerms(msgspec.Struct, frozen=True):
