@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from omlab.node import Node
@@ -60,9 +62,10 @@ def test_fifos_opened_while_away_connect_to_home_each_time(home: Node) -> None:
         for turn in range(12):
             questions.write_text(f"{turn}\n")
             assert replies.read_text() == f"got {turn}\n"
-        with questions.open("w", buffering=1) as several:  # the data stays in the FIFO between readers
-            several.write("one\ntwo\nthree\n")
-            assert [replies.read_text() for _ in range(3)] == ["got one\n", "got two\n", "got three\n"]
+        # One reader for all replies: the shell could otherwise write to one that is just closing.
+        with questions.open("w", buffering=1) as several, open(os.open(replies, os.O_RDWR)) as answers:
+            several.write("one\ntwo\nthree\n")  # the data stays in the FIFO between readers
+            assert [answers.readline() for _ in range(3)] == ["got one\n", "got two\n", "got three\n"]
         migrate(home, shell, "home", "om")
         questions.write_text("home\n")
         assert replies.read_text() == "got home\n"

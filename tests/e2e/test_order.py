@@ -30,7 +30,7 @@ def test_a_timeout_still_ends_before_another_threads_later_deadline(home: Node) 
     """poll has a relative timeout, which pauses during a move; sleep and a lock's timeout wait for an absolute time."""
     with start(home, PYTHON, "/tmp/evaluator.py") as job:
         ask(job, "import threading, time; ended = []; lock = threading.Lock(); lock.acquire()")
-        waits = "lambda: select.poll().poll(2000), lambda: time.sleep(2.15), lambda: lock.acquire(timeout=2.15)"
+        waits = "lambda: select.poll().poll(6000), lambda: time.sleep(6.15), lambda: lock.acquire(timeout=6.15)"
         ask(job, f"waits = [{waits}]; run = lambda n: (waits[n](), ended.append(n)); 0")
         ask(job, "threads = [threading.Thread(target=run, args=(n,)) for n in range(3)]; [t.start() for t in threads]")
         for node in (2, 3, "home"):

@@ -27,20 +27,26 @@ def lab(lab_of_silence: FaultLab) -> Iterator[FaultLab]:
     lab_of_silence.wait_clean()
 
 
-def stop_server(lab: FaultLab, program: Program) -> None:
-    """Home's file server is stopped, and the body waits for it."""
+def stop_server(lab: FaultLab, program: Program) -> int:
+    """Home's file server is stopped, and the body waits for it.  Returns the server's PID."""
     server = lab.file_server(lab.home_shim(program.pid))
     lab.home.run(["/bin/bash", "-c", f"kill -STOP {server}"])
     place = lab.host.path_of(f"/proc/{lab.body()}/wchan")
     lab.host.wait_for(lambda: "request_wait_answer" in place.read_text(), "a body that waits")
+    return server
 
 
 def test_a_guest_that_waits_for_home_can_be_killed_where_it_is(lab: FaultLab) -> None:
     with Program(lab, "stopped") as program:
         assert program.move().result().returncode == 0
-        stop_server(lab, program)
+        server = stop_server(lab, program)
         lab.kill(lab.host, lab.body())
-        program.was_killed()
+        guests = lab.host.path_of("/run/openmosix/guests")
+        lab.host.wait_for(lambda: not list(guests.glob("*/guest.json")), "the end of the guest")
+        lab.home.run(["/bin/bash", "-c", f"kill -CONT {server}"])
+        lab.home.wait_for(lambda: f"process.recovered pid={program.pid} " in lab.home.log(), "its recovery")
+        program.goes_on()
+        program.ends()
 
 
 def test_a_guest_that_is_cut_off_can_be_killed_where_it_is(lab: FaultLab) -> None:
