@@ -7,9 +7,11 @@ where the file system is no longer this node's own.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import os
 import struct
+from collections.abc import Iterator
 
 from migrated.linux.libc import libc
 from migrated.linux.procfs import status_field
@@ -122,6 +124,18 @@ def parent_death_signal() -> int:
 def set_parent_death_signal(signo: int) -> None:
     """Ask for `signo` when the thread that forked the caller ends."""
     _check(libc.prctl(_PR_SET_PDEATHSIG, signo, 0, 0, 0), "prctl PR_SET_PDEATHSIG")
+
+
+@contextlib.contextmanager
+def keeping_parent_death_signal() -> Iterator[None]:
+    """Around a change of user or group, which clears that signal.  Sends it if the parent has ended meanwhile."""
+    parent, signo = os.getppid(), parent_death_signal()
+    try:
+        yield
+    finally:
+        set_parent_death_signal(signo)
+        if signo and os.getppid() != parent:
+            os.kill(os.getpid(), signo)
 
 
 def set_file_user(uid: int) -> None:

@@ -93,6 +93,15 @@ def test_a_host_that_was_only_cut_off_never_runs_the_job_again(lab: FaultLab) ->
     lab.wait_for_map()
 
 
+def test_a_file_server_without_a_host_does_not_outlive_its_shim(rare: FaultLab) -> None:
+    with Chain(rare.home, "orphan") as chain:
+        chain.move()
+        with held(rare.home, "home-recovering") as reached:
+            crash_guests(rare.host)
+            rare.kill(rare.home, reached())
+        chain.was_killed()
+
+
 def test_mosctl_recover_does_not_wait_for_a_silent_host(rare: FaultLab) -> None:
     with Chain(rare.home, "asked") as chain:
         recover = ["mosctl", "recover", str(chain.pid)]

@@ -12,7 +12,7 @@ import os
 import select
 from typing import Final, NamedTuple
 
-from migrated.linux import fs_syscalls
+from migrated.linux import fs_syscalls, syscalls
 from migrated.mfs.protocol.dir_leases import absence, amendment, revocation
 from migrated.mfs.protocol.inode import Inode
 
@@ -22,6 +22,7 @@ _OF_FILES: Final = _OF_NAMES | 0x242  # IN_MODIFY, IN_MOVED_FROM, IN_DELETE
 _NOBODY: Final = 65534
 
 
+@syscalls.keeping_parent_death_signal()
 def multi_user_table(held_s: float) -> DirLeaseTable | None:
     """Create a table with its own inotify instance, or return None if none is available. The caller must be root.
 

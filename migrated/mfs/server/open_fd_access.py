@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
+from migrated.linux import syscalls
 from migrated.mfs.protocol.content_digests import TABLE_NAME
 from migrated.probe.fds import open_flags
 
@@ -156,6 +157,7 @@ def _served(server: int) -> list[Use]:
     return [use for use in found if TABLE_NAME not in use.path]  # that is the server's own, and no guest may have it
 
 
+@syscalls.keeping_parent_death_signal()
 def _refused(root: int, uses: list[Use], uid: int, gid: int, groups: tuple[int, ...]) -> list[Use]:
     """The `uses` that the user is denied, by an access check as that user. Paths are resolved from `root`."""
     own_groups, own_gid = os.getgroups(), os.getegid()

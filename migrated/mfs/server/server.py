@@ -20,7 +20,7 @@ from typing import Final
 
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import Stream, pending
-from migrated.linux.syscalls import parent_death_signal, set_parent_death_signal
+from migrated.linux.syscalls import keeping_parent_death_signal
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.fuse_structs import WireError
@@ -99,11 +99,8 @@ def serve(
         for file in common:
             file.enter_view()
 
-    parent, death_signal = os.getppid(), parent_death_signal()
-    root_fd, flush_matters = view.enter(reopen_shared_files)
-    set_parent_death_signal(death_signal)  # a change of user has cleared it
-    if death_signal and os.getppid() != parent:
-        return ServeEnd.GUEST_GONE
+    with keeping_parent_death_signal():
+        root_fd, flush_matters = view.enter(reopen_shared_files)
     asker = Impersonator() if view.for_everybody else None
     stream.settimeout(None)
     if stream.family in (socket.AF_INET, socket.AF_INET6):
