@@ -22,8 +22,10 @@ from omdiscd import __version__
 from omdiscd.accounting.activity import ActivityRecorder
 from omdiscd.accounting.service import Accounting
 from omdiscd.balancing.plugin import Balancing
+from omdiscd.cluster.known_nodes_file import load_known_nodes
 from omdiscd.cluster.membership import Membership
 from omdiscd.cluster.node import ThisNode, view_of
+from omdiscd.cluster.remembering import Remembering
 from omdiscd.cluster.service import Service
 from omdiscd.configuration.config import Config, section
 from omdiscd.configuration.sections import BalancingForm, FilesForm
@@ -38,6 +40,7 @@ from omdiscd.doctor.service import Doctor
 from omdiscd.io import logs
 from omdiscd.io.datagrams import DatagramSockets
 from omdiscd.io.interfaces import Interface, present_interfaces
+from omdiscd.io.node_key import load_node_key
 from omdiscd.io.peer_server import PeerRegistry, PeerServer
 from omdiscd.io.sd_notify import notify, notify_leaving, watchdog_period_s
 from omdiscd.joining.inviting import Inviting
@@ -88,12 +91,13 @@ class Daemon:
         profile, problems = read_own_profile()
         for problem in problems:
             log.error("node.cannot_migrate", extra={"why": problem})
+        node_key = load_node_key(paths.state_dir)
         boot_id = os.urandom(BOOT_ID_BYTES)
         known = (*(int(IPv4Address(seed)) for seed in network.seeds), *settings.numbering.seeds(number))
         self.discovery = Discovery(
             number,
             boot_id,
-            _announcement(config, found, profile),
+            _announcement(config, found, profile, node_key.node_id if node_key else ""),
             settings.numbering.number_of,
             SystemRandom(),
             time.monotonic(),
@@ -103,6 +107,7 @@ class Daemon:
         )
         address = str(IPv4Address(found[0].address))
         self.node = ThisNode(self.discovery, Identity.create(key, number), address, config, paths)
+        self.node.known = load_known_nodes(paths.state_dir, key)
         self.membership = Membership(
             self.discovery,
             Sealer(key, network.label, number, boot_id),
@@ -117,6 +122,7 @@ class Daemon:
         context = server_context(self.node.identity)
         self.peers = PeerServer(network.address or ANY_ADDRESS, network.peer_port, context, self.peer_verbs)
         self.services: list[Service] = [
+            Remembering(self.node, self.discovery, key, self._restart),
             ClusterVerbs(self.node, self.membership, self.peers, self.control, settings),
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
@@ -243,7 +249,7 @@ class Daemon:
         return {"changed": await self._reload()}
 
 
-def _announcement(config: Config, found: list[Interface], profile: Profile) -> Announce:
+def _announcement(config: Config, found: list[Interface], profile: Profile, node_id: str) -> Announce:
     return Announce(
         addresses=tuple(interface.address for interface in found),
         gossip_port=config.network.gossip_port,
@@ -253,6 +259,7 @@ def _announcement(config: Config, found: list[Interface], profile: Profile) -> A
         incarnation=0,
         active_ms=0,
         profile=encode_profile(profile),
+        node_id=bytes.fromhex(node_id),
     )
 
 

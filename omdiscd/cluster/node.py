@@ -18,6 +18,7 @@ from omdiscd.configuration.config import Config
 from omdiscd.core.claim import ClaimState
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.gossip_payload import GossipPayload
+from omdiscd.core.known_nodes import KnownNodes
 from omdiscd.core.member import Member
 from omprotocol.certificates import Identity, client_context
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError, PeerUnreachable, unknown_node
@@ -47,6 +48,7 @@ class MemberView:
     peer_port: int
     since_s: float
     heard_s: float
+    node_id: str = ""
 
 
 class ThisNode:
@@ -60,6 +62,8 @@ class ThisNode:
         self.number = discovery.node
         self.address = address
         self.boot_id = discovery.boot_id.hex()
+        self.node_id = discovery.speech.me.node_id.hex()
+        self.known = KnownNodes()
         self.identity = identity
         self.config = config
         self.paths = paths
@@ -104,6 +108,11 @@ class ThisNode:
         """Return number and address of all nodes that hold a number, this one included, the dead too."""
         known = [(view.node, view.address) for view in self.members() if view.state != "joining"]
         return sorted([*known, (self.own_node, self.address)]) if self.own_node else known
+
+    def number_now(self, number: int) -> int:
+        """The present number of the machine that had `number`, unless another one has that by now."""
+        is_held = number == self.number or self._discovery.roster.get(number) is not None
+        return number if is_held else self.known.successor(number) or number
 
     def profile_of(self, node: int) -> Profile | None:
         """Return what a node, this one included, has announced about migration; None when it is not known."""
@@ -167,4 +176,5 @@ def view_of(member: Member, now: float) -> MemberView:
         peer_port=member.peer_port,
         since_s=max(0.0, now - member.state_since),
         heard_s=max(0.0, now - member.heard_at),
+        node_id=member.node_id.hex(),
     )

@@ -233,6 +233,7 @@ class Discovery:
             name=announce.name,
             version=announce.version,
             profile=announce.profile,
+            node_id=announce.node_id,
             incarnation=announce.incarnation,
             state=MemberState.ALIVE if announce.active_ms else MemberState.JOINING,
             heard_at=now,

@@ -93,6 +93,7 @@ class Member:
     suspicion: Suspicion | None = None
     profile: bytes = b""
     """Its announced migration profile, which is constant for one start of its daemon."""
+    node_id: bytes = b""
 
     @property
     def address(self) -> int:

@@ -65,6 +65,10 @@ class Roster:
         alive = [m for m in self._members.values() if m.state is MemberState.ALIVE and m.node != without]
         return alive if len(alive) <= count else rng.sample(alive, count)
 
+    def drop(self, node: int) -> None:
+        """Forget a member that is not up."""
+        del self._members[node]
+
     def forget(self, before: float) -> None:
         """Drop members that are dead or gone since before that time."""
         old = [m.node for m in self._members.values() if m.state_since < before and not m.is_present]

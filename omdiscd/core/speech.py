@@ -32,6 +32,8 @@ FAN_OUT_UNICAST = 3
 """Members gossiped with in a period where there is no multicast."""
 REPAIR_PERIODS = 5.0
 """With multicast, the periods between unicast digests and load vectors, which then only repair lost pulses."""
+CONTACTS_MAX = 16
+"""The most absent members of earlier times that get each announcement by unicast."""
 FAREWELLS_MAX = 64
 """Without multicast, the most members that get a `Leave` message by unicast."""
 
@@ -70,6 +72,8 @@ class Speech:
         self.me = me
         self.incarnation = 1
         self.payload: GossipPayload = NoPayload()
+        self.contacts: dict[int, tuple[int, int]] = {}
+        """By number, the address and port of each node that has been a member, also before this start."""
         self._claim = claim
         self._roster = roster
         self._digests = hearsay
@@ -163,11 +167,16 @@ class Speech:
         self._announce_at = now + wait_s
         announcement = self.announcement(now)
         self._multicast("discovery", announcement)
-        for address, port in self._channels.seeds:
+        for address, port in dict.fromkeys((*self._channels.seeds, *self._absent_contacts())):
             if address not in self.me.addresses:
                 self._out.append(Send(address, port, announcement))
         for rival in self._claim.rivals.values():
             self._out.append(Send(rival.address, rival.gossip_port, announcement))
+
+    def _absent_contacts(self) -> list[tuple[int, int]]:
+        present = {member.node for member in self._roster.present()} if self.contacts else set()
+        absent = [contact for node, contact in self.contacts.items() if node not in present]
+        return absent if len(absent) <= CONTACTS_MAX else self._rng.sample(absent, CONTACTS_MAX)
 
     def _pulse(self, now: float) -> None:
         payload = self.payload.encode_own(now)

@@ -61,6 +61,7 @@ class Probed(msgspec.Struct):
     users: verdicts.UserNames
     tried: Tried
     untried: str
+    has_seeds: bool = False
 
 
 class Doctor:
@@ -211,12 +212,15 @@ class Doctor:
         if probed.untried and not any(error for _, error in here):
             untried.append(f"its ports for guests could not be tried: {probed.untried}")
         network = self._node.config.network
-        has_seeds = bool(network.seeds) or self._settings.numbering.table is not None
         return [
             *verdicts.accounts(users, probed.users),
-            *verdicts.datagrams(network, has_seeds, heard, probed.heard),
+            *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
             *verdicts.streams(dict(probed.tried), dict(here), untried),
         ]
+
+    @property
+    def _has_seeds(self) -> bool:
+        return bool(self._node.config.network.seeds) or self._settings.numbering.table is not None
 
     async def _probe(self, peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
         heard = self._membership.paths_heard(peer.node, time.monotonic() - BEACONS_AGO_S)
@@ -225,7 +229,8 @@ class Doctor:
             tried, untried = await self._ports.tried_by(peer.node), ""
         except MosixError as error:
             tried, untried = [], error.message
-        return msgspec.structs.asdict(Probed(heard, await asyncio.to_thread(_ordinary_users), tried, untried))
+        users = await asyncio.to_thread(_ordinary_users)
+        return msgspec.structs.asdict(Probed(heard, users, tried, untried, self._has_seeds))
 
     async def _send_beacons(self, node: int) -> None:
         for _ in range(BEACONS):

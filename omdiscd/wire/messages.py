@@ -22,6 +22,7 @@ EXTENSION_LIMIT_BYTES = 256
 EXTENDED_LIMIT_BYTES = 1320
 """The most bytes of a payload and its extension together that always fit in a datagram."""
 PROFILE_LIMIT_BYTES = 1000
+NODE_ID_BYTES = 32
 INCARNATION_MAX = 1 << 48
 
 NodeNumber = Annotated[int, Meta(ge=1, le=65535)]
@@ -41,6 +42,7 @@ class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
     """Announces a node. `active_ms` is how long it has held its node number; 0 while it is still claiming it.
 
     `profile`: what the sender's processes need of a host (`migrated.core.compatibility`); release 0.1.0 sends none.
+    `node_id`: the public half of its node key; releases 0.1.0 and 0.2.0 send none.
     """
 
     addresses: Annotated[tuple[Ipv4, ...], Meta(min_length=1, max_length=ADDRESSES_MAX)]
@@ -52,6 +54,7 @@ class Announce(msgspec.Struct, array_like=True, tag=1, frozen=True):
     active_ms: Milliseconds
     is_joining: bool = False
     profile: Annotated[bytes, Meta(max_length=PROFILE_LIMIT_BYTES)] = b""
+    node_id: Annotated[bytes, Meta(max_length=NODE_ID_BYTES)] = b""
 
 
 class Leave(msgspec.Struct, array_like=True, tag=2, frozen=True):

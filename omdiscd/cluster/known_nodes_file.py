@@ -1,0 +1,44 @@
+"""Keeps the known nodes in `known-nodes.json` in the state directory.  Everything here blocks."""
+
+from __future__ import annotations
+
+import logging
+import os
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
+from omdiscd.core.known_nodes import KnownNodes
+from omprotocol.cluster_key import fingerprint
+
+log = logging.getLogger(__name__)
+FILE_NAME: Final = "known-nodes.json"
+
+
+class _Stored(msgspec.Struct):
+    version: int
+    key_fingerprint: str
+    known: KnownNodes
+
+
+def load_known_nodes(state_dir: Path, key: bytes) -> KnownNodes:
+    """The nodes known under this cluster key.  Those of another cluster are forgotten."""
+    try:
+        stored = read_record(state_dir / FILE_NAME, _Stored, FIRST_VERSION)
+    except UnreadableRecord as error:
+        log.warning("membership.known_nodes_unreadable", extra={"error": str(error)})
+        return KnownNodes()
+    return stored.known if stored is not None and stored.key_fingerprint == fingerprint(key) else KnownNodes()
+
+
+def save_known_nodes(state_dir: Path, key: bytes, known: KnownNodes) -> None:
+    """Replace the file atomically.  Only root can read it.  Raises OSError."""
+    path = state_dir / FILE_NAME
+    draft = path.with_suffix(".new")
+    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
+        file.write(msgspec.json.encode(_Stored(FIRST_VERSION, fingerprint(key), known)))
+        file.flush()
+        os.fsync(file.fileno())
+    draft.replace(path)
