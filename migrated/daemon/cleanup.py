@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
+from migrated.daemon.outdated_shims import unmark
 from migrated.daemon.recovery import clear_work_dir
 from migrated.deputy.core_dump import CORE_DIR_PREFIX
 from migrated.deputy.process_lock import LOCK_NAME, is_free
@@ -82,6 +83,7 @@ def sweep_away(run_dir: Path, known: set[int]) -> None:
         if directory.name.isdigit() and int(directory.name) not in known and is_free(directory):
             clear_work_dir(directory)
             with contextlib.suppress(OSError):
+                unmark(directory)
                 (directory / LOCK_NAME).unlink(missing_ok=True)
                 directory.rmdir()
     for core_dir in run_dir.glob(f"{CORE_DIR_PREFIX}*"):

@@ -26,6 +26,10 @@ class LocalNode(Protocol):
         """This node's address in the cluster."""
 
     @property
+    def listen_address(self) -> str:
+        """The address to bind for guests, which must stay reachable when `address` changes."""
+
+    @property
     def peer_port(self) -> int:
         """The port on which every node's daemon listens."""
 
@@ -50,6 +54,12 @@ class LocalNode(Protocol):
 
     def address_of(self, node: int) -> str:
         """Return the address of a live node.  Raises MosixError if it is unknown or down."""
+
+    def id_of(self, node: int) -> str:
+        """Return the node ID of a node; empty if it has none."""
+
+    def number_now(self, number: int) -> int:
+        """Return the present number of the machine that had `number`."""
 
 
 def home_spec(node: LocalNode, terms: LeaseTerms, facts: ProcessStatus) -> HomeSpec:

@@ -18,6 +18,7 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.lease import LeaseTerms, certain_after_s
 from migrated.daemon.cleanup import sweep_away
 from migrated.daemon.daemon_interface import LocalNode, home_spec
+from migrated.daemon.outdated_shims import is_outdated, unmark
 from migrated.daemon.recovery import recover
 from migrated.deputy.process_lock import is_free
 from migrated.home.journal import Journal, Record
@@ -28,6 +29,7 @@ from migrated.probe.status import ProcessStatus, ProcessVanished, boot_id, read_
 from migrated.wire.request_socket import send_request
 from migrated.wire.requests import (
     CancelRequest,
+    Destination,
     MoveReport,
     MoveRequest,
     MovingRequest,
@@ -135,6 +137,10 @@ class HomeShims:
         """Whether `pid` has a shim whose protocol is not this daemon's."""
         return pid in self._shim_of and self._shim_of[pid].protocol != PROTOCOL
 
+    def is_outdated(self, pid: int) -> bool:
+        """Whether the shim of `pid` is from before a change of this node's number or cluster key."""
+        return is_outdated(self._work_dir(pid))
+
     async def cancel(self, pid: int) -> None:
         """Ask the home shim to call off the move in progress.  Does nothing if there is none, or it has committed."""
         shim = self._shim_of.get(root := self.root_of(pid))
@@ -169,6 +175,7 @@ class HomeShims:
         if self._awaits_recovery(pid) or pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         self._starting.add(pid)
+        unmark(self._work_dir(pid))
         shim = self._shim_of[pid] = _HomeShim()
         try:
             await self._shims.start("home", msgspec.json.encode(spec), lambda: self._shim_ended(pid, shim))
@@ -313,9 +320,8 @@ class HomeShims:
         if current is None:
             return  # the shim exited normally
         if current.boot_id == boot_id() and recovery(current.state) is Recovery.ASK_GUEST:
-            node, port = self._node, self._node.peer_port
-            within_s = certain_after_s(self._terms.lease_s)
-            await ask_node(node.identity, current.address, port, current.node, current.migration_id, within_s)
+            there = Destination(current.node, current.address, self._node.peer_port)
+            await ask_node(self._node.identity, there, current.migration_id, certain_after_s(self._terms.lease_s))
         try:
             outcome = await asyncio.to_thread(recover, current, self._journal, self._work_dir(record.pid))
             known = {other.pid for other in self._journal.records()}

@@ -18,6 +18,7 @@ import msgspec
 from migrated.catch.description import JobOwner
 from migrated.core.lease import LeaseTerms
 from migrated.daemon.daemon_interface import LocalNode, placer_spec
+from migrated.daemon.outdated_shims import is_outdated, unmark
 from migrated.jail.placed_processes import PlacedAway, jobs_of_placer
 from migrated.linux.records import UnreadableRecord
 from migrated.linux.spawn import Shims
@@ -83,6 +84,9 @@ class Placers:
         async with self._starting:
             if self._record_in(directory) is None:
                 await self._start(directory, owner)
+        if is_outdated(directory):
+            text = f"The placer of user {owner.uid} is from before a change of this node's number or cluster key"
+            raise MosixError("busy", f"{text}; it opens no link until it has been idle.", 255)
         await self._ask(directory, LinkRequest(owner, destination), NoResult, _LINK_TIMEOUT_S)
 
     async def bring_home(self, pid: int, progress: ReportProgress) -> MoveReport | None:
@@ -130,6 +134,7 @@ class Placers:
         if len(self._placers) >= MAX_PLACERS:
             raise MosixError("full", f"Programs of {MAX_PLACERS} users are being placed; others start at home.", 255)
         self._placers.pop(directory, None)  # the last one may still be exiting
+        unmark(directory)
         spec = placer_spec(self._node, self._terms, owner)
         await self._shims.start("placer", msgspec.json.encode(spec), self._forget_dead)
         if (record := self._record_in(directory)) is not None:

@@ -20,6 +20,7 @@ from migrated.core.recovery.outlook import LossOutlook
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.daemon.home_shims import HomeShims, ShimExited
 from migrated.daemon.hosting import GUEST_PORTS, MAX_GUESTS, Hosting
+from migrated.daemon.outdated_shims import mark_outdated
 from migrated.daemon.placers import Placers
 from migrated.daemon.standing_jails import JailAccount, StandingJails
 from migrated.home.requests.retries import Retries, RetryRule
@@ -70,6 +71,7 @@ class MigrationService:
 
     async def run(self) -> None:
         """Adopt or clean up what an earlier daemon left, then run background tasks until cancelled."""
+        mark_outdated(self._node.paths.run_dir, self._node.identity)
         self.shims.prepare()
         try:
             self._placers.adopt()
@@ -151,16 +153,27 @@ class MigrationService:
 
     async def _move(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
         """Returns None if the process is there already."""
-        if (placed := self._placers.entry(pid)) is not None:
-            return await self._move_placed(placed, to, progress, hints) if placed.node != to else None
+        placed = self._placers.entry(pid)
+        if (entry := placed or self._homes.entry(pid)) is not None and to != self._node.number:
+            if self._node.number_now(entry.node) == to:
+                self._node.address_of(to)  # that the node is down is more important
+                return None
+            if placed is not None or self._homes.is_outdated(pid):
+                self._destination(pid, to)  # refuse while it is still untouched
+                return await self._move_by_way_of_home(pid, to, progress, hints)
+        if placed is not None:
+            return await self._bring_placed_home(pid, progress)
         return await self._move_tree(pid, to, progress, hints)
 
-    async def _move_placed(self, placed: Away, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
-        """A placed process has no move onward: it comes home, and leaves again like any other process."""
-        if to != self._node.number:
-            self._destination(placed.pid, to)  # refuse while it is still untouched
-        back = await self._bring_placed_home(placed.pid, progress)
-        out = await self._move_tree(placed.pid, to, progress, hints)
+    async def _move_by_way_of_home(
+        self, pid: int, to: int, progress: ReportProgress, hints: Hints
+    ) -> MoveReport | None:
+        """For a process that has no move onward: it comes home, and leaves again like any other process."""
+        if self._homes.entry(pid) is None:
+            back = await self._bring_placed_home(pid, progress)
+        else:
+            back = await self._ask_shim(read_facts(pid), RejoinRequest(), progress)
+        out = await self._move_tree(pid, to, progress, hints)
         if back is None or out is None:
             return back or out
         out.origin, out.bytes = back.origin, back.bytes + out.bytes
@@ -177,11 +190,8 @@ class MigrationService:
     async def _move_tree(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
         facts, entry, node = read_facts(pid), self._homes.entry(pid), self._node
         if to == node.number:
-            here = Destination(to, node.address, node.peer_port)
+            here = Destination(to, node.address, node.peer_port, node.id_of(to))
             return await self._ask_shim(facts, HomeRequest(here, hints), progress) if entry is not None else None
-        if entry is not None and entry.node == to:
-            node.address_of(to)  # that the node is down is more important
-            return None
         there = self._destination(pid, to)
         if entry is None:
             await self._bring_descendants_home(pid, progress)
@@ -200,7 +210,7 @@ class MigrationService:
 
     def _destination(self, pid: int, to: int) -> Destination:
         """Raises MosixError if the node is down, or cannot run the process."""
-        destination = Destination(to, self._node.address_of(to), self._node.peer_port)
+        destination = Destination(to, self._node.address_of(to), self._node.peer_port, self._node.id_of(to))
         if why := self._node.obstacle_to(to) or self._shim_obstacle(pid):
             raise Incompatible(pid, to, why)
         return destination
@@ -249,7 +259,7 @@ class MigrationService:
 
     async def open_standing(self, owner: JobOwner, to: int) -> None:
         """Return when programs of `owner` can be started on the other node `to`.  Raises MosixError."""
-        destination = Destination(to, self._node.address_of(to), self._node.peer_port)
+        destination = Destination(to, self._node.address_of(to), self._node.peer_port, self._node.id_of(to))
         if why := self._node.obstacle_to(to):
             raise MosixError("incompatible", f"Programs cannot be started on node {to}: {why}.", 255)
         await self._placers.link(owner, destination)

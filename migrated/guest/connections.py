@@ -44,6 +44,7 @@ from migrated.wire.tls_streams import answer, notice_outages, pauses, tune
 from omprotocol.errors import MosixError, PeerUnreachable
 from omprotocol.peer import call
 from omprotocol.timeouts import scaled
+from omprotocol.whereabouts import Whereabouts, locate
 
 _log = logging.getLogger(__name__)
 _ASK_TIMEOUT_S = scaled(1.5)
@@ -160,11 +161,10 @@ def _accept_reconnection(spec: GuestSpec, hello: Hello, listener: socket.socket,
 
 
 async def _is_given_up(spec: GuestSpec) -> bool:
-    args = {"pid": spec.pid, "migration_id": spec.migration_id}
+    args = {"pid": spec.pid, "migration_id": spec.migration_id, "node_id": spec.home_id}
+    home, address = locate(spec.home_id, Whereabouts(spec.home, spec.home_address))
     try:
-        said = await call(
-            spec.home_address, spec.home_port, spec.identity, spec.home, "guest-wanted", args, _ASK_TIMEOUT_S
-        )
+        said = await call(address, spec.home_port, spec.identity, home, "guest-wanted", args, _ASK_TIMEOUT_S)
     except MosixError as error:
         _log.debug("guest.home_unreachable", extra={"pid": spec.pid, "why": error.message})
         return False

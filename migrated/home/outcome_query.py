@@ -11,6 +11,7 @@ from enum import StrEnum
 
 from migrated.core.lease import certain_after_s
 from migrated.home.state import HomeState, HostSession
+from migrated.wire.requests import Destination
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 from omprotocol.peer import call
@@ -35,21 +36,15 @@ ENDED = frozenset({CopyOutcome.NEVER_RAN, CopyOutcome.RAN})
 
 async def ask_outcome(home: HomeState, session: HostSession) -> CopyOutcome:
     """Ask the host for the outcome.  The link must already be closed.  On return the copy no longer executes."""
-    destination = session.destination
-    within_s = certain_after_s(home.spec.lease_s)
-    return await ask_node(
-        home.identity, destination.address, destination.port, destination.node, session.migration_id, within_s
-    )
+    return await ask_node(home.identity, session.destination, session.migration_id, certain_after_s(home.spec.lease_s))
 
 
-async def ask_node(
-    identity: Identity, address: str, port: int, node: int, migration_id: str, within_s: float
-) -> CopyOutcome:
-    """Ask `node` repeatedly until the outcome is final.  Returns UNKNOWN after `within_s`."""
+async def ask_node(identity: Identity, there: Destination, migration_id: str, within_s: float) -> CopyOutcome:
+    """Ask the node repeatedly until the outcome is final.  Returns UNKNOWN after `within_s`."""
     try:
         async with asyncio.timeout(within_s):
             while True:
-                fate = await ask_once(identity, address, port, node, migration_id)
+                fate = await ask_once(identity, there, migration_id)
                 if fate in ENDED:
                     return fate
                 await asyncio.sleep(_PAUSE_S)
@@ -57,11 +52,11 @@ async def ask_node(
         return CopyOutcome.UNKNOWN
 
 
-async def ask_once(identity: Identity, address: str, port: int, node: int, migration_id: str) -> CopyOutcome:
-    """What `node` knows of a migration now; UNKNOWN when it does not answer."""
-    args = {"migration_id": migration_id}
+async def ask_once(identity: Identity, there: Destination, migration_id: str) -> CopyOutcome:
+    """What the node knows of a migration now; UNKNOWN if it does not answer, or another machine has its address."""
+    args, (node, address) = {"migration_id": migration_id, "node_id": there.node_id}, there.whereabouts
     try:
-        answer = await call(address, port, identity, node, "guest-fate", args, timeout_s=_ASK_TIMEOUT_S)
+        answer = await call(address, there.port, identity, node, "guest-fate", args, timeout_s=_ASK_TIMEOUT_S)
         return CopyOutcome(str(answer.get("fate")))
     except (MosixError, ValueError):
         return CopyOutcome.UNKNOWN

@@ -125,7 +125,7 @@ async def receive_rounds(
     session, secret = home.session, secrets.token_hex(16)
     assert session is not None
     with PageStream(secret, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, f"on node {session.node}"):
-        await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
+        await stream.in_thread(lambda: stream.connect(session.destination.whereabouts.address, session.pages_port))
         session.link.post(StartRounds(areas, secret))
         receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(sink)), name="rounds")
         try:

@@ -95,7 +95,7 @@ async def _by_stream(
     """Receive the answer to `order`.  Returns None if the page stream has failed."""
 
     try:
-        await stream.in_thread(lambda: stream.connect(session.destination.address, session.pages_port))
+        await stream.in_thread(lambda: stream.connect(session.destination.whereabouts.address, session.pages_port))
     except OSError as error:
         _log.info("home.no_page_stream", extra={"node": session.node, "why": str(error)})
         return None

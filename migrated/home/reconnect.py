@@ -37,13 +37,13 @@ async def restore_link(
     """Reconnect a broken link.  Returns the reason to give up, if any.  `pid` is for the log."""
     for pause_s in pauses():
         try:
-            await reconnect(link, there.address, port, identity, there.node)
+            await reconnect(link, there.whereabouts.address, port, identity, there.node)
         except MosixError as error:
             _log.debug("link.not_restored", extra={"pid": pid, "node": there.node, "why": error.message})
         else:
             _log.info("link.restored", extra={"pid": pid, "node": there.node})
             return ""
-        if await ask_once(identity, there.address, there.port, there.node, link.hello.migration_id) in ENDED:
+        if await ask_once(identity, there, link.hello.migration_id) in ENDED:
             return f"node {there.node} says that the guest has ended"
         if lease.certainly_gone(now()):
             break
@@ -57,6 +57,6 @@ def dial_again(there: Destination, port: int, identity: Identity, hello: Hello) 
     while True:
         time.sleep(next(waits))
         try:
-            return notice_outages(dial(there.address, port, identity, there.node, hello))
+            return notice_outages(dial(there.whereabouts.address, port, identity, there.node, hello))
         except MosixError as error:
             _log.debug("files.not_restored", extra={"node": there.node, "why": error.message})

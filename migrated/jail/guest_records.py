@@ -167,3 +167,5 @@ class GuestSpec(msgspec.Struct):
     """Whether the memory arrives by the page stream (memory/stream.py) instead of as images."""
     may_precopy: bool = False
     """Whether rounds of pre-copy may arrive before home connects."""
+    home_id: str = ""
+    """Home's node ID, if it has one."""

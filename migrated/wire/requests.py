@@ -15,16 +15,23 @@ from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import MosixError
+from omprotocol.whereabouts import Whereabouts, locate
 
 _Result = TypeVar("_Result")
 
 
 class Destination(msgspec.Struct, frozen=True):
-    """A node to move to: number, address and the port of its daemon."""
+    """A node to move to: number, address and the port of its daemon.  `node_id` is empty if its release has none."""
 
     node: int
     address: str
     port: int
+    node_id: str = ""
+
+    @property
+    def whereabouts(self) -> Whereabouts:
+        """Its number and address now.  The shims there still have certificates for `node`."""
+        return locate(self.node_id, Whereabouts(self.node, self.address))
 
 
 class MoveRequest(msgspec.Struct, frozen=True, tag_field="op", tag="move"):

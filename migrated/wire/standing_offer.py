@@ -54,6 +54,7 @@ class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
     run_dir: str
     state_dir: str
     identity: Identity
+    home_id: str = ""
 
 
 async def reserve_standing(spec: PlacerSpec, destination: Destination) -> Reservation:

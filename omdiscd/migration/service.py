@@ -24,7 +24,7 @@ from migrated.daemon.arguments import find_node, find_process, find_process_or_d
 from migrated.daemon.refusal import refusal
 from migrated.daemon.service import MigrationService
 from migrated.daemon.suspensions import Suspensions
-from migrated.jail.guest_records import GuestRecord
+from migrated.jail.guest_records import Away, GuestRecord
 from migrated.jail.placed_processes import PlacedAway, PlacedGuest
 from migrated.probe.status import ProcessStatus, ProcessVanished, read_facts
 from migrated.wire.standing_offer import STANDING_VERB
@@ -171,14 +171,21 @@ class Migration:
 
     def guests(self) -> Sequence[GuestHere]:
         """Guests on this node now."""
-        return [_guest_here(guest) for guest in self.service.guests()]
+        return [_guest_here(guest) for guest in self._guests()]
 
     def away(self) -> Sequence[ProcessAway]:
         """Processes of this node that run elsewhere now."""
         return [
             ProcessAway(entry.pid, entry.node, entry.moves, entry.living(), isinstance(entry, PlacedAway))
-            for entry in self.service.away()
+            for entry in self._away()
         ]
+
+    def _guests(self) -> list[GuestRecord]:
+        """A record has the number that the other node had when the guest arrived.  The same for `_away`."""
+        return [msgspec.structs.replace(one, home=self._node.number_now(one.home)) for one in self.service.guests()]
+
+    def _away(self) -> list[Away]:
+        return [msgspec.structs.replace(one, node=self._node.number_now(one.node)) for one in self.service.away()]
 
     def nmigs(self, pid: int) -> int:
         """How often this local process has moved since it started."""
@@ -243,7 +250,7 @@ class Migration:
         `pid` is its PID here or, if no guest has that, its PID at home. Returns the report of `move`.
         Raises MosixError.
         """
-        matches = [entry for entry in self.service.guests() if pid in (entry.host_pid, entry.pid)]
+        matches = [entry for entry in self._guests() if pid in (entry.host_pid, entry.pid)]
         guest = max(matches, key=lambda entry: entry.host_pid == pid, default=None)
         if guest is None:
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
@@ -337,10 +344,10 @@ class Migration:
         return {"pid": facts.pid, "reasons": reasons, "causes": [reason.to_wire() for reason in reasons]}
 
     async def _list_away(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
-        return {"away": [msgspec.to_builtins(entry) for entry in self.service.away()]}
+        return {"away": [msgspec.to_builtins(entry) for entry in self._away()]}
 
     async def _list_guests(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
-        return {"guests": [msgspec.to_builtins(guest) for guest in self.service.guests()]}
+        return {"guests": [msgspec.to_builtins(guest) for guest in self._guests()]}
 
     async def _guest_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return await self.service.accept_guest(peer.node, args, peer.address)
@@ -349,15 +356,22 @@ class Migration:
         return await self.service.accept_standing(peer.node, args, peer.address)
 
     async def _guest_fate(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+        self._require_own_id(args.get("node_id"))
         return {"fate": self.service.outcome(str(args.get("migration_id", "")))}
 
     async def _guest_wanted(self, _peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+        self._require_own_id(args.get("node_id"))
         return {"wanted": await self.service.wants(whole(args, "pid"), str(args.get("migration_id", "")))}
+
+    def _require_own_id(self, node_id: object) -> None:
+        """If this machine has taken over another one's address, its answer would end that one's job."""
+        if node_id and self._node.node_id not in ("", node_id):
+            raise MosixError("other-machine", f"Node {self._node.number} is another machine by now.", 255)
 
     async def _move_guest(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         """Handle a host's request to move its guest. Only the current host of the process may ask."""
         facts = find_process(args.get("pid"))
-        if self._current(facts.pid) != peer.node:
+        if (host := self._current(facts.pid)) != peer.node and not self._node.known.has_had(peer.node, host):
             raise MosixError("permission", f"Permission denied. Process {facts.pid} is not on node {peer.node}.", 255)
         try:
             hints = msgspec.convert(args.get("hints", {}), Hints)
@@ -393,6 +407,11 @@ class _Facts:
         return self._node.address
 
     @property
+    def listen_address(self) -> str:
+        """All addresses, unless one is configured."""
+        return self._node.config.network.address or "0.0.0.0"
+
+    @property
     def peer_port(self) -> int:
         """The port of every node's daemon."""
         return self._node.config.network.peer_port
@@ -422,6 +441,16 @@ class _Facts:
         if not member.is_up:
             raise MosixError("node-down", f"Node #{node} is down: see 'mosctl doctor {node}'.", EXIT_NOT_FOUND)
         return member.address
+
+    def id_of(self, node: int) -> str:
+        """The node ID of this node or a member; empty if it has none."""
+        if node == self.number:
+            return self._node.node_id
+        return member.node_id if (member := self._node.member(node)) is not None else ""
+
+    def number_now(self, number: int) -> int:
+        """See `ThisNode.number_now`."""
+        return self._node.number_now(number)
 
 
 def _own_process(caller: Caller, args: Mapping[str, Any]) -> ProcessStatus:

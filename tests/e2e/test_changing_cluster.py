@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from omlab.node import Node
+from omlab.process import PIPE
 from tests.support.clusters import configure, map_states, own_cluster, start_daemons, wait_for_map
+from tests.support.placed_lab import wait_until_placing
+from tests.support.recovery_lab import CHAIN, Chain, ask
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 STATE = "/var/lib/openmosix"
@@ -39,3 +43,47 @@ def test_a_clone_makes_its_own_node_key(run_label: str) -> None:
         cluster.nodes[2].wait_for(lambda: clone.read_bytes() != key, "a new key")
         wait_for_map(cluster)
         assert original.read_bytes() == key
+
+
+def readdress(node: Node, last_byte: int) -> None:
+    script = (
+        f"ip -4 addr flush dev eth1; ip addr add 10.77.0.{last_byte}/16 dev eth1; ip route replace default dev eth1"
+    )
+    node.run(["sh", "-ec", script])
+
+
+@pytest.mark.parametrize("who", ["host", "home"])
+def test_jobs_go_on_when_a_node_gets_another_address_and_a_third_takes_its_old_one(run_label: str, who: str) -> None:
+    with own_cluster(3, f"{run_label}-address", start_daemon=False, real_time=True) as cluster:
+        home, host, third = cluster.nodes.values()
+        for node in cluster.nodes.values():
+            configure(node, '[balancing]\npolicy = "none"\n[migration]\nrecover = false\n')
+        home.path_of("/tmp/chain.py").write_bytes(CHAIN.read_bytes())
+        start_daemons(home, host)
+        home.wait_for(lambda: map_states(home) == {1: "self", 2: "alive"}, "the host")
+        wait_until_placing(home)
+        with (
+            Chain(home, "moved") as chain,
+            home.popen(["mosrun", "-2", "cat"], user="om", stdin=PIPE, stdout=PIPE) as cat,
+        ):
+            chain.move()
+            changed = host if who == "host" else home
+            readdress(changed, 42)
+            numbers = {1: "self", 42: "alive"} if who == "host" else {2: "alive", 42: "self"}
+            home.wait_for(lambda: map_states(home) == numbers, "the new number alone")
+            assert chain.node == (42 if who == "host" else 2)
+            readdress(third, changed.number)
+            third.start_daemon()
+            home.wait_for(lambda: map_states(home).get(changed.number) == "alive", "the third machine")
+            chain.goes_on()
+            cat.stdin.write(b"still here\n")
+            assert cat.stdout.readline() == b"still here\n"
+            if who == "host":
+                host.run(["mosctl", "expel"])
+            else:
+                chain.move(1)
+                assert chain.node == 1
+                home.run(["mosctl", "bring"])
+            assert not ask(home, "away")["away"]
+            assert cat.communicate(b"end\n")[0] == b"end\n"
+            chain.ends()

@@ -119,8 +119,7 @@ async def _until_stopped(home: HomeState, session: HostSession) -> None:
     await home.at("home-undone")
     left_s = home.lease.answered_at_s + certain_after_s(home.spec.lease_s) - now()
     if left_s > 0:
-        there = session.destination
-        await ask_node(home.identity, there.address, there.port, there.node, session.migration_id, left_s)
+        await ask_node(home.identity, session.destination, session.migration_id, left_s)
 
 
 async def _restore(home: HomeState, session: HostSession, point: RecoveryPoint) -> Return:

@@ -15,7 +15,5 @@ async def test_a_pid_of_this_node_outranks_an_equal_one_of_home(pid: int, pid_at
         return args
 
     guests = [GuestRecord("1", home_pid, 1, 1000, "sh", 29, host_pid, 1) for home_pid, host_pid in ((47, 40), (53, 47))]
-    migration: Any = SimpleNamespace(
-        service=SimpleNamespace(guests=lambda: guests), _node=SimpleNamespace(number=2, call_peer=call_peer)
-    )
+    migration: Any = SimpleNamespace(_guests=lambda: guests, _node=SimpleNamespace(number=2, call_peer=call_peer))
     assert (await Migration.send_guest(migration, pid, "home"))["pid"] == pid_at_home

@@ -28,6 +28,7 @@ from migrated.wire.placed_records import PlacerRecords, StandingRecords, read_sh
 from migrated.wire.request_socket import serve_placer_requests
 from migrated.wire.requests import MoveReport
 from migrated.wire.standing_requests import JobHomeRequest, StandingLinks
+from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 
 PID, OWNER = os.getpid(), JobOwner(1000, 1000)
@@ -47,6 +48,10 @@ async def daemon(run_dir: Path, veto: Callable[[Any], str | None] = lambda _: No
         peer_port=1,
         profile=Profile(),
         paths=SimpleNamespace(journal_dir=run_dir / "journal", run_dir=run_dir),
+        identity=Identity.create(bytes(32), 1),
+        listen_address="127.0.0.1",
+        id_of=lambda _: "",
+        number_now=lambda number: number,
         address_of=lambda _: "127.0.0.1",
         obstacle_to=lambda to: "it differs" if to == 3 else "",
     )

@@ -1,0 +1,36 @@
+"""Marks the shims whose certificate is out of date, because this node has another number or cluster key by now.
+
+Such a shim keeps its connections and restores them after an outage, but must not be given a new host.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+from typing import Final
+
+from migrated.wire.placed_records import PLACERS
+from omprotocol.certificates import Identity
+
+_MARK: Final = "outdated"
+_ISSUED_AS: Final = "shims-issued-as"
+
+
+def mark_outdated(run_dir: Path, identity: Identity) -> None:
+    """Call this before the daemon starts a shim.  Raises OSError."""
+    path, issued_as = run_dir / _ISSUED_AS, f"{identity.node}\n{identity.authority_pem}"
+    if path.exists() and path.read_text() != issued_as:
+        for directory in (*run_dir.glob("away/*/"), *run_dir.glob(f"{PLACERS}/*/")):
+            with contextlib.suppress(FileNotFoundError):  # the shim has just ended
+                (directory / _MARK).touch()
+    path.write_text(issued_as)
+
+
+def is_outdated(directory: Path) -> bool:
+    """Whether the home shim or placer with this directory is."""
+    return (directory / _MARK).exists()
+
+
+def unmark(directory: Path) -> None:
+    """A new shim is about to use the directory, or it is being removed."""
+    (directory / _MARK).unlink(missing_ok=True)
