@@ -16,7 +16,6 @@ from migrated.home.outcome_query import ENDED, ask_once
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.clock import now
 from migrated.wire.link import Link, reconnect
-from migrated.wire.messages import Hello
 from migrated.wire.requests import Destination
 from migrated.wire.tls_streams import dial, notice_outages, pauses
 from omprotocol.certificates import Identity
@@ -51,12 +50,17 @@ async def restore_link(
     return f"node {there.node} could not be reached within lease_s and grace_s"
 
 
-def dial_again(there: Destination, port: int, identity: Identity, hello: Hello) -> ssl.SSLSocket:
+def dial_files(there: Destination, port: int, identity: Identity, link: Link) -> ssl.SSLSocket:
+    """In the file server: connect to the FUSE proxy of the shim at the other end of `link`.  Raises MosixError."""
+    return notice_outages(dial(there.whereabouts.address, port, identity, there.node, link.hello, link.certificate))
+
+
+def dial_again(there: Destination, port: int, identity: Identity, link: Link) -> ssl.SSLSocket:
     """In the file server: reconnect to the guest's FUSE proxy.  Blocks until that succeeds or the shim kills us."""
     waits = pauses()
     while True:
         time.sleep(next(waits))
         try:
-            return notice_outages(dial(there.whereabouts.address, port, identity, there.node, hello))
+            return dial_files(there, port, identity, link)
         except MosixError as error:
             _log.debug("files.not_restored", extra={"node": there.node, "why": error.message})

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.recovery.terms import has_opted_out
-from migrated.home.reconnect import dial_again
+from migrated.home.reconnect import dial_again, dial_files
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
@@ -33,9 +33,7 @@ from migrated.probe.status import descendants
 from migrated.probe.tree import Survey
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.wire.link import connect
-from migrated.wire.messages import Hello
 from migrated.wire.offer import Reservation
-from migrated.wire.tls_streams import dial, notice_outages
 from omprotocol.errors import MosixError
 
 _POLL_S = 0.2
@@ -72,7 +70,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
         if (undo := _begin_undo_log(home)) is not None:
             session.undo, keep = undo, keep | undo.for_server
-        session.file_server = fork_child("files", keep, partial(_serve_files, home, session, hello, parts))
+        session.file_server = fork_child("files", keep, partial(_serve_files, home, session, parts))
         if undo is not None:
             undo.forked()
         invalidations.server_pid = session.file_server_pid = session.file_server.pid
@@ -138,10 +136,9 @@ def clear_directory(directory: Path) -> None:
         os.rmdir(directory)
 
 
-def _serve_files(home: HomeState, session: HostSession, hello: Hello, parts: list[FileServerPart]) -> int:
-    facts, destination, port = home.tree.facts, session.destination, session.files_port
-    connection = notice_outages(dial(destination.address, port, home.identity, destination.node, hello))
-    stream = ResumableStream(connection, partial(dial_again, destination, port, home.identity, hello), leads=True)
+def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPart]) -> int:
+    facts, where = home.tree.facts, (session.destination, session.files_port, home.identity, session.link)
+    stream = ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True)
     credentials = Credentials(*facts.file_ids, facts.groups)
     # Until it is frozen the process may open files and fork.  The first request arrives after the freeze.
     stream.wait_for_bytes()

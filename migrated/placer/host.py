@@ -19,7 +19,7 @@ from migrated.core.compatibility import REVISION
 from migrated.core.lease import HomeLease
 from migrated.core.recall import Cause
 from migrated.home.dispatch import GuestFailed
-from migrated.home.reconnect import dial_again, restore_link
+from migrated.home.reconnect import dial_again, dial_files, restore_link
 from migrated.home.state import HostSession
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.credentials import Credentials
@@ -48,7 +48,6 @@ from migrated.wire.placement_messages import BuildJail, JailBuilt, NewDirectoryN
 from migrated.wire.requests import Destination
 from migrated.wire.standing_offer import reserve_standing
 from migrated.wire.standing_requests import PlacerSpec
-from migrated.wire.tls_streams import dial, notice_outages
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 from omprotocol.timeouts import scaled
 
@@ -245,11 +244,10 @@ class StandingHost:
         self.undo.close()
 
     def _serve_files(self) -> int:
-        spec, there, hello = self._spec, self._reservation.destination, self._reservation.hello
-        port = self._reservation.ports.files
-        connection = notice_outages(dial(there.address, port, spec.identity, there.node, hello))
+        spec, reservation = self._spec, self._reservation
+        where = reservation.destination, reservation.ports.files, spec.identity, self._link
         serve(
-            ResumableStream(connection, partial(dial_again, there, port, spec.identity, hello), leads=True),
+            ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True),
             Export(credentials=Credentials(spec.owner.uid, spec.owner.gid, spec.owner.groups)),
             ServerOptions(heartbeat_s=spec.lease_s / 2, watch=True, ahead=True, may_tag_devices=True, standing=True),
             locks=Locks(board=self._locks, home=os.open("/", os.O_PATH | os.O_CLOEXEC)),

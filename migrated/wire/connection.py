@@ -56,6 +56,11 @@ class Connection(asyncio.BufferedProtocol):
         return peer_node(self._tls)
 
     @property
+    def certificate(self) -> bytes:
+        """The other end's, in DER.  Only the daemon that made it, and its shims, have its private key."""
+        return self._tls.getpeercert(binary_form=True) or b""
+
+    @property
     def socket(self) -> socket.socket:
         """The socket, for setting options."""
         return cast(socket.socket, self._transport.get_extra_info("socket"))

@@ -20,7 +20,7 @@ from migrated.wire.connection import Connection, dial
 from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
 from migrated.wire.messages import BadMessage, Hello, LeaseGranted, LeaseRequest, Message, Running
-from migrated.wire.tls_streams import notice_outages, tune
+from migrated.wire.tls_streams import notice_outages, other_machine, tune
 from migrated.wire.write_barrier import WriteBarrier
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError, PeerRefused, PeerUnreachable
@@ -61,6 +61,8 @@ class Link:
 
     def __init__(self, connection: Connection, hello: Hello, order: Order | None = None) -> None:
         self.hello = hello
+        self.certificate = b""
+        """At home: the host's, which a new connection must show again."""
         self._connection = connection
         self._behind = WriteBarrier(order, self._write) if order is not None else None
         self.updates: Callable[[], Iterable[Message]] = tuple
@@ -296,12 +298,15 @@ class Link:
 
 async def connect(address: str, port: int, identity: Identity, node: int, hello: Hello, order: Order | None) -> Link:
     """Connect to the shim of `node` and introduce ourselves.  Raises PeerUnreachable, PeerRefused."""
-    return Link(await _open(address, port, identity, node, hello), hello, order)
+    connection = await _open(address, port, identity, node, hello)
+    link = Link(connection, hello, order)
+    link.certificate = connection.certificate
+    return link
 
 
 async def reconnect(link: Link, address: str, port: int, identity: Identity, node: int) -> None:
     """At home: give an interrupted link a new connection.  Raises MosixError."""
-    connection = await _open(address, port, identity, node, link.hello)
+    connection = await _open(address, port, identity, node, link.hello, link.certificate)
     try:
         connection.write(pack(Received(link.received)))
         link.resume(connection, await peers_count(connection))
@@ -340,7 +345,9 @@ def _lost(error: OSError) -> LinkLost:
     return LinkLost(error.strerror or str(error))
 
 
-async def _open(address: str, port: int, identity: Identity, node: int, hello: Hello) -> Connection:
+async def _open(
+    address: str, port: int, identity: Identity, node: int, hello: Hello, certificate: bytes = b""
+) -> Connection:
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             connection = await dial(address, port, identity, node)
@@ -352,5 +359,8 @@ async def _open(address: str, port: int, identity: Identity, node: int, hello: H
     except OSError as error:
         why = error.strerror or "no answer in time"
         raise PeerUnreachable("peer-unreachable", f"Node {node} ({address}) cannot be reached: {why}.", 4) from None
+    if certificate not in (b"", connection.certificate):
+        connection.abort()
+        raise other_machine(node, address)
     connection.write(pack(hello))
     return connection

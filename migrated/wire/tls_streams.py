@@ -43,8 +43,13 @@ STALL_S = scaled(20.0)
 """How long the traffic of CRIU's page server may stall.  Its process is frozen meanwhile."""
 
 
-def dial(address: str, port: int, identity: Identity, node: int, hello: Hello) -> ssl.SSLSocket:
-    """Connect to the shim of `node`.  The socket returned blocks.  Raises PeerUnreachable, PeerRefused."""
+def dial(
+    address: str, port: int, identity: Identity, node: int, hello: Hello, certificate: bytes = b""
+) -> ssl.SSLSocket:
+    """Connect to the shim of `node`, which must show `certificate` if that is given.  The socket returned blocks.
+
+    Raises PeerUnreachable, PeerRefused.
+    """
     try:
         plain = socket.create_connection((address, port), timeout=CONNECT_TIMEOUT_S)
     except OSError as error:
@@ -53,12 +58,20 @@ def dial(address: str, port: int, identity: Identity, node: int, hello: Hello) -
     try:
         tune(plain)
         secure = client_context(identity).wrap_socket(plain, server_hostname=node_name(node))
+        if certificate not in (b"", secure.getpeercert(binary_form=True)):
+            secure.close()
+            raise other_machine(node, address)
         secure.sendall(pack(hello))
         secure.settimeout(None)
     except (ssl.SSLError, OSError) as error:
         plain.close()
         raise PeerRefused("peer-refused", f"Node {node} ({address}) refused the connection: {error}.", 3) from None
     return secure
+
+
+def other_machine(node: int, address: str) -> PeerRefused:
+    """The error for a wrong certificate.  A machine that has been shut out can still make one that a shim accepts."""
+    return PeerRefused("peer-stranger", f"The machine at the address of node {node} ({address}) is another one.", 3)
 
 
 def answer(listener: socket.socket, identity: Identity, home: int, expected: Hello, timeout_s: float) -> ssl.SSLSocket:
