@@ -146,6 +146,9 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         "TOKEN|-", 1, 3, "make this machine a member of the cluster that gave TOKEN; - reads it from standard input",
         lambda i: _join(i),
     ),
+    "remove": Subcommand(
+        "NODE ...", 1, 256, "shut machines out of the cluster; all others get a new cluster key", lambda i: _remove(i)
+    ),
     "key": Subcommand("init|show", 1, 1, "make or check the cluster key", lambda i: _key(i)),
 }  # fmt: skip
 ALIASES = {alias: name for name, subcommand in SUBCOMMANDS.items() for alias in subcommand.aliases}
@@ -235,6 +238,13 @@ def _join(given: Invocation) -> int:
 
     _require_this_node(given)
     return join(given.words, given.as_json)
+
+
+def _remove(given: Invocation) -> int:
+    from moscmd.mosctl_remove import remove
+
+    _require_this_node(given)
+    return remove(given.words, given.as_json)
 
 
 def _require_this_node(given: Invocation) -> None:

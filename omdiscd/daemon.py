@@ -43,8 +43,10 @@ from omdiscd.io.interfaces import Interface, present_interfaces
 from omdiscd.io.node_key import load_node_key
 from omdiscd.io.peer_server import PeerRegistry, PeerServer
 from omdiscd.io.sd_notify import notify, notify_leaving, watchdog_period_s
+from omdiscd.joining.granting import Granting
 from omdiscd.joining.inviting import Inviting
 from omdiscd.joining.joining import Joining, Restart
+from omdiscd.joining.removing import Removing
 from omdiscd.migration.log import MoveLog
 from omdiscd.migration.service import Migration
 from omdiscd.placement.service import PlacementService
@@ -122,7 +124,7 @@ class Daemon:
         context = server_context(self.node.identity)
         self.peers = PeerServer(network.address or ANY_ADDRESS, network.peer_port, context, self.peer_verbs)
         self.services: list[Service] = [
-            Remembering(self.node, self.discovery, key, self._restart),
+            remembering := Remembering(self.node, self.discovery, key, self._restart),
             ClusterVerbs(self.node, self.membership, self.peers, self.control, settings),
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
@@ -131,7 +133,10 @@ class Daemon:
             directory := NodeDirectory(self.node, migration, migration.obstacle_to, recorder),
             Inviting(self.node, settings, migration.guest_ports),
             joining := Joining(self.node, settings, Restart(reread, self._restart)),
+            Removing(self.node, settings, node_key, remembering.store_for, self._restart),
+            granting := Granting(self.node, key, node_key),
         ]
+        self.membership.has_retired_key = granting.hear
         administration.service.find_node = directory.find
         migration.refuse_guests_when(administration.refusal_of_guests)
         migration.refuse_guests_when(joining.refusal_of_guests)

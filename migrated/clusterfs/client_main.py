@@ -7,6 +7,7 @@ receives SIGTERM.  It learns which nodes are up from a file that the daemon upda
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 import os
 import signal
@@ -24,8 +25,11 @@ from migrated.mfs.dfsa.mount_point import detach_ours, record_mount_point
 from migrated.mfs.protocol.mount import mount_fuse, open_device, show_inner_root
 from omprotocol.certificates import Identity, client_context
 from omprotocol.cluster_key import load
+from omprotocol.errors import MosixError
 
 log = logging.getLogger(__name__)
+
+_identity = functools.lru_cache(maxsize=1)(Identity.create)
 
 
 class ClientSpec(msgspec.Struct):
@@ -48,7 +52,7 @@ def main() -> int:
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=ClientSpec)
     os.setpriority(os.PRIO_PROCESS, 0, 0)  # it copies users' files, so it must not outrank other jobs
     log_to_syslog("omdiscd-mfs")
-    identity = Identity.create(load(Path(spec.etc_dir) / "cluster.key"), spec.node)
+    identity = _identity(_key_of(spec), spec.node)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(_serve(spec, identity))
     return 0
@@ -61,7 +65,7 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
     mount_fuse(fd, spec.mount_point, fsname="mfs", subtype="mfs", flags=fs_syscalls.MS_NOSUID | fs_syscalls.MS_NODEV)
     router = Router(fd, spec.node, spec.port, client_context(identity), Path(spec.run_dir))
     serving = asyncio.create_task(router.run(), name="requests")
-    watching = asyncio.create_task(_watch_nodes_file(router, spec.nodes_file), name="nodes")
+    watching = asyncio.create_task(_watch_nodes_file(router, spec), name="nodes")
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
     try:
         await asyncio.to_thread(show_inner_root, spec.mount_point)
@@ -78,13 +82,19 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
             raise error
 
 
-async def _watch_nodes_file(router: Router, path: Path) -> None:
-    changed = asyncio.Event()
+def _key_of(spec: ClientSpec) -> bytes:
+    return load(Path(spec.etc_dir) / "cluster.key")
+
+
+async def _watch_nodes_file(router: Router, spec: ClientSpec) -> None:
+    """The nodes also change when the cluster key does."""
+    changed, path = asyncio.Event(), spec.nodes_file
     asyncio.get_running_loop().add_signal_handler(RELOAD_SIGNAL, changed.set)
     while True:
         changed.clear()
         try:
             router.set_nodes(msgspec.json.decode(path.read_bytes(), type=dict[int, str]))
-        except (OSError, msgspec.DecodeError) as error:
+            router.context = client_context(_identity(_key_of(spec), spec.node))
+        except (MosixError, OSError, msgspec.DecodeError) as error:
             log.warning("mfs.nodes_unknown", extra={"path": str(path), "why": str(error)})
         await changed.wait()

@@ -43,7 +43,7 @@ class Router:
         self._init = b""
         self._own = own
         self._port = port
-        self._context = context
+        self.context = context
         self._run_dir = run_dir
         self._addresses: Mapping[int, str] = {}
         self._root = RootDirectory(lambda: self._addresses)
@@ -147,7 +147,7 @@ class Router:
 
     async def _connect(self, branch: Branch) -> None:
         try:
-            await branch.run(self._addresses[branch.node], self._port, self._context)
+            await branch.run(self._addresses[branch.node], self._port, self.context)
         finally:
             del self._branches[branch.number], self._of_node[branch.node], self._connections[branch.number]
 

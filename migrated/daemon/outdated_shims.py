@@ -16,11 +16,16 @@ _MARK: Final = "outdated"
 _ISSUED_AS: Final = "shims-issued-as"
 
 
+def home_directories(run_dir: Path) -> list[Path]:
+    """The directories of all home shims and placers."""
+    return [*run_dir.glob("away/*/"), *run_dir.glob(f"{PLACERS}/*/")]
+
+
 def mark_outdated(run_dir: Path, identity: Identity) -> None:
     """Call this before the daemon starts a shim.  Raises OSError."""
     path, issued_as = run_dir / _ISSUED_AS, f"{identity.node}\n{identity.authority_pem}"
     if path.exists() and path.read_text() != issued_as:
-        for directory in (*run_dir.glob("away/*/"), *run_dir.glob(f"{PLACERS}/*/")):
+        for directory in home_directories(run_dir):
             with contextlib.suppress(FileNotFoundError):  # the shim has just ended
                 (directory / _MARK).touch()
     path.write_text(issued_as)

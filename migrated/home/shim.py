@@ -34,6 +34,7 @@ from migrated.wire.requests import (
     ShimRequest,
     ShimResult,
     ShimStatus,
+    ShutOutRequest,
     StatusRequest,
 )
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -42,6 +43,7 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 IDLE_S = scaled(20.0)
 _AT_REST = State.LOCAL, State.HOME, State.DEAD
+_UNDO_S = scaled(10.0)
 _REQUEST_BYTES = 65536
 _CLOSE_TIMEOUT_S = scaled(5.0)
 
@@ -172,10 +174,21 @@ class HomeShim:
             if not self._home.is_recalled:
                 self._home.cancellation.request()
             return NoResult()
+        if isinstance(request, ShutOutRequest):
+            self._shut_out(request)
+            return NoResult()
         if self._busy.locked():
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
             return await self._moves.carry_out(request, progress, is_recall=self._recalls.is_under_way)
+
+    def _shut_out(self, request: ShutOutRequest) -> None:
+        """A recovery needs the file server for its undo, and then ends it."""
+        for session in self._home.sessions:
+            if request.covers(session.node, session.destination.node_id):
+                session.link.close()
+                if session.file_server is not None:
+                    asyncio.get_running_loop().call_later(_UNDO_S, session.file_server.kill)
 
     def _status(self) -> ShimStatus:
         home = self._home

@@ -53,6 +53,7 @@ class GuestRecord(msgspec.Struct, frozen=True):
     host_pid: int = 0
     came_from: int = 0
     hints: Hints = Hints()
+    home_id: str = ""
 
 
 class _GuestFile(msgspec.Struct):
@@ -66,6 +67,7 @@ class _GuestFile(msgspec.Struct):
     came_from: int = 0
     hints: Hints = Hints()
     version: int = GUEST_FILE_VERSION
+    home_id: str = ""
 
 
 def reported_descendants(told: dict[str, Any]) -> dict[int, int]:
@@ -118,6 +120,7 @@ def read_guest(directory: Path) -> GuestRecord | None:
         host_pid=entry.host_pid,
         came_from=entry.came_from,
         hints=entry.hints,
+        home_id=entry.home_id,
     )
 
 
@@ -133,6 +136,7 @@ def write_guest(directory: Path, spec: GuestSpec, shim_pid: int, host_pid: int) 
         host_pid=host_pid,
         came_from=spec.pages_from,
         hints=spec.hints,
+        home_id=spec.home_id,
     )
     draft = directory / ".guest.json"
     draft.write_bytes(msgspec.json.encode(entry))

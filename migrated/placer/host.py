@@ -45,7 +45,7 @@ from migrated.wire.link import Link, LinkLost, connect
 from migrated.wire.messages import BadMessage, Failed, LeaseGranted, LeaseRequest, Message, Prepare
 from migrated.wire.offer import Reservation
 from migrated.wire.placement_messages import BuildJail, JailBuilt, NewDirectoryName, StartJob, enclose
-from migrated.wire.requests import Destination
+from migrated.wire.requests import Destination, ShutOutRequest
 from migrated.wire.standing_offer import reserve_standing
 from migrated.wire.standing_requests import PlacerSpec
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
@@ -166,6 +166,11 @@ class StandingHost:
             self._end("no sign of life")
         elif not self._jobs and (now() > self._used_at + IDLE_S or not self.takes_jobs):
             self._end("it is idle")
+
+    def shut_out(self, request: ShutOutRequest) -> None:
+        """End the link if the request names this host."""
+        if request.covers(self.node, self._reservation.destination.node_id):
+            self._end("it has been removed from the cluster")
 
     def new_session(self) -> tuple[int, HostSession]:
         """The number and the session of a new job.  The caller must call `end_session`."""

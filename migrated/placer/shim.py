@@ -25,7 +25,7 @@ from migrated.placer.mapping_search import MappingSearch
 from migrated.placer.preconditions import check_can_return
 from migrated.wire.placed_records import PlacerRecords
 from migrated.wire.request_socket import serve_placer_requests
-from migrated.wire.requests import Destination, NoResult, ReportProgress
+from migrated.wire.requests import Destination, NoResult, ReportProgress, ShutOutRequest
 from migrated.wire.standing_requests import (
     JobHomeRequest,
     JobStatusRequest,
@@ -120,6 +120,10 @@ class PlacerShim:
                 return await self._job(pid).bring_home(progress)
             case JobStatusRequest(pid=pid):
                 return self._job(pid).status()
+            case ShutOutRequest():
+                for host in self._hosts.values():
+                    host.shut_out(request)
+                return NoResult()
             case _:
                 return StandingLinks([host.migration_id for host in self._hosts.values()])
 

@@ -64,8 +64,22 @@ class CancelRequest(msgspec.Struct, frozen=True, tag_field="op", tag="cancel"):
     """Call off the move in progress, unless it has committed.  The result is NoResult.  Unknown to release 0.1.0."""
 
 
+class ShutOutRequest(msgspec.Struct, frozen=True, tag_field="op", tag="shut-out"):
+    """Treat these hosts as lost, at once.  The result is NoResult.  Unknown to releases 0.1.0 and 0.2.0.
+
+    `nodes`: their numbers, for a host whose node ID is not known.
+    """
+
+    node_ids: frozenset[str]
+    nodes: frozenset[int]
+
+    def covers(self, node: int, node_id: str) -> bool:
+        """Whether that machine is one of them."""
+        return node_id in self.node_ids if node_id else node in self.nodes
+
+
 MovingRequest = MoveRequest | HomeRequest | RejoinRequest | RecoverRequest
-ShimRequest = MovingRequest | StatusRequest | CancelRequest
+ShimRequest = MovingRequest | StatusRequest | CancelRequest | ShutOutRequest
 
 
 class MoveProgress(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -8,7 +8,7 @@ from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
-from migrated.wire.requests import Destination
+from migrated.wire.requests import Destination, ShutOutRequest
 from omprotocol.certificates import Identity
 
 
@@ -63,4 +63,4 @@ class StandingLinks(msgspec.Struct, frozen=True):
     migrations: list[str]
 
 
-PlacerRequest = LinkRequest | JobHomeRequest | JobStatusRequest | LinksRequest
+PlacerRequest = LinkRequest | JobHomeRequest | JobStatusRequest | LinksRequest | ShutOutRequest

@@ -34,7 +34,7 @@ def load_known_nodes(state_dir: Path, key: bytes) -> KnownNodes:
 
 
 def save_known_nodes(state_dir: Path, key: bytes, known: KnownNodes) -> None:
-    """Replace the file atomically.  Only root can read it.  Raises OSError."""
+    """Replace the file atomically.  Only root can read it, since it has retired keys.  Raises OSError."""
     path = state_dir / FILE_NAME
     draft = path.with_suffix(".new")
     with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:

@@ -60,6 +60,8 @@ class Membership:
         self.discovery = discovery
         self.drops: Counter[str] = Counter()
         self.sockets: DatagramSockets | None = None
+        self.has_retired_key: Callable[[bytes, str, float], bool] = lambda _datagram, _address, _now: False
+        """Sees each datagram of another cluster.  Its sender counts as a stranger unless this returns True."""
         self._sealer = sealer
         self._opener = opener
         self._find_interfaces = find_interfaces
@@ -138,6 +140,8 @@ class Membership:
             self.drops[opened.value] += 1
             log.debug("membership.dropped", extra={"address": source[0], "why": opened.value})
             if opened is Drop.OTHER_CLUSTER:
+                if self.has_retired_key(datagram, source[0], now):
+                    return
                 self._strangers.pop(source[0], None)
                 self._strangers[source[0]] = now
                 if len(self._strangers) > STRANGERS_KEPT:

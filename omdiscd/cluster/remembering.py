@@ -19,6 +19,7 @@ from omdiscd.core.known_nodes import KnownNode, KnownNodes
 from omdiscd.core.member import MemberState
 from omdiscd.io import node_key
 from omdiscd.io.peer_server import PeerRegistry
+from omprotocol.errors import MosixError
 from omprotocol.whereabouts import Whereabouts, publish
 
 log = logging.getLogger(__name__)
@@ -32,6 +33,7 @@ class Remembering:
         self._node, self._discovery, self._key, self._restart = node, discovery, key, restart
         self._has_news = asyncio.Event()
         self._saving = asyncio.Lock()
+        self._has_new_key = False
         self._set_contacts()
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -46,10 +48,21 @@ class Remembering:
             self._set_contacts()
             try:
                 async with self._saving:
-                    await self._save(self._key, node.known)
+                    if not self._has_new_key:
+                        await self._save(self._key, node.known)
             except OSError as error:
                 log.warning("membership.known_nodes_not_stored", extra={"error": error.strerror})
             await asyncio.sleep(_SAVE_EVERY_S)
+
+    async def store_for(self, key: bytes, known: KnownNodes) -> None:
+        """Store what the next daemon is to know under a new cluster key, and nothing after it.  Raises MosixError."""
+        async with self._saving:
+            try:
+                await self._save(key, known)
+            except OSError as error:
+                text = f"The known nodes cannot be stored in {self._node.paths.state_dir}: {error.strerror}"
+                raise MosixError("not-stored", f"{text}. Nothing changed.") from None
+            self._has_new_key = True
 
     async def _save(self, key: bytes, known: KnownNodes) -> None:
         await asyncio.to_thread(save_known_nodes, self._node.paths.state_dir, key, copy.copy(known))

@@ -5,14 +5,15 @@ Unlike the member list, this outlasts the daemon, and follows a machine from one
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 import msgspec
 
 from omdiscd.core.roster import MEMBERS_MAX
 
-_FORMER_MAX: Final = 8
+_FORMER_MAX, _RETIRED_MAX, _SHUT_OUT_MAX = 8, 16, 256
+_ID_PREFIX_MIN: Final = 8
 
 
 class KnownNode(msgspec.Struct, frozen=True):
@@ -36,9 +37,14 @@ class KnownNode(msgspec.Struct, frozen=True):
 
 
 class KnownNodes(msgspec.Struct):
-    """The known machines, this one included.  The one heard last is at the end."""
+    """The known machines, this one included.  The one heard last is at the end.
+
+    `shut_out`: those that were removed.  `retired_keys`: the cluster keys that this node had before such a removal.
+    """
 
     nodes: list[KnownNode] = []
+    shut_out: list[KnownNode] = []
+    retired_keys: list[bytes] = []
 
     def __iter__(self) -> Iterator[KnownNode]:
         return iter(self.nodes)
@@ -53,7 +59,29 @@ class KnownNodes(msgspec.Struct):
             return False
         others = [one for one in self.nodes if one.key not in (heard.key, heard.node)]  # the latter: now upgraded
         self.nodes = [*others[-MEMBERS_MAX:], heard]
+        self.shut_out = [one for one in self.shut_out if one.key != heard.key]  # it has been invited again
         return True
+
+    def has(self, node_id: str) -> bool:
+        """Whether the machine with this node ID is known, and not shut out."""
+        return bool(node_id) and any(one.node_id == node_id for one in self.nodes)
+
+    def called(self, name: str) -> list[KnownNode]:
+        """The machines whose number, address or host name is `name`, or whose node ID begins with it."""
+        may_be_id = len(name) >= _ID_PREFIX_MIN
+        return [
+            one
+            for one in self.nodes
+            if name in (str(one.node), one.address, one.name) or (may_be_id and one.node_id.startswith(name))
+        ]
+
+    def after_key_change(self, old_key: bytes, members: Collection[str]) -> KnownNodes:
+        """What is known once all machines but those with these node IDs are shut out."""
+        return KnownNodes(
+            [one for one in self.nodes if one.node_id in members],
+            [*self.shut_out, *(one for one in self.nodes if one.node_id not in members)][-_SHUT_OUT_MAX:],
+            [*self.retired_keys, old_key][-_RETIRED_MAX:],
+        )
 
     def successor(self, number: int) -> int:
         """The number of the machine that has last given up `number`; 0 if there is none."""

@@ -30,8 +30,10 @@ async def check_absent(own: ThisNode, node: int, address: str) -> Finding:
             return Finding("key", "failed", f"it has another cluster key; {_JOIN}")
         if error.code == "peer-stranger":
             return Finding("member", "failed", "it has another node number by now; use the same map on all nodes")
-        why = f"it is down: {error.message.rstrip('.')}; start the machine and its omdiscd, or open the firewall"
-        return Finding("member", "failed", why)
+        cure = (
+            f"start the machine and its omdiscd, or open the firewall; if it is gone for good, `mosctl remove {node}`"
+        )
+        return Finding("member", "failed", f"it is down: {error.message.rstrip('.')}; {cure}")
     why = (
         f"its daemon answers, but its datagrams do not arrive; open UDP {network.gossip_port} and "
         f"{network.discovery_port} on both nodes, and give both the same [network] label"

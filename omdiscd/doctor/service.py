@@ -140,6 +140,8 @@ class Doctor:
                 expected[number] = seed
         if numbering.table is not None:
             expected |= {node: str(address) for node, address in numbering.table.nodes()}
+        for removed in self._node.known.shut_out:
+            expected.pop(removed.node, None)
         expected |= {member.node: member.address for member in self._node.members()}
         expected.pop(self._node.number, None)
         return expected

@@ -22,6 +22,8 @@ from omprotocol.errors import EXIT_REFUSED, MosixError
 INVITER, JOINER = 1, 2
 """The two roles, as the node numbers in their certificates."""
 TERMS_VERB, KEY_VERB = "terms", "key"
+NODE_ID_VERB, GRANT_VERB = "node-id", "key-grant"
+"""The peer verbs by which a member passes a new key on, under the old one."""
 SHARED_SETTINGS = ("label", "group", "discovery_port", "gossip_port", "peer_port", "mfs_port")
 """The keys of [network] in which all nodes must agree."""
 ADVISED_SETTINGS = ("multicast", "multicast_ttl")
@@ -45,7 +47,14 @@ class KeyAnswer(msgspec.Struct, frozen=True):
     key: Annotated[bytes, msgspec.Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
 
 
-def require_root(caller: Caller) -> None:
+class SealedGrant(msgspec.Struct, frozen=True):
+    """The arguments of `key-grant`: the sender's node ID, and what `omdiscd.joining.key_grant` has sealed."""
+
+    sender: str
+    grant: bytes
+
+
+def require_root(caller: Caller, what: str = "invite and join") -> None:
     """Raise MosixError unless root asks: the group openmosix may neither read nor replace the cluster key."""
     if caller.uid != 0:
-        raise MosixError("permission", "Permission denied: only root may invite and join.", EXIT_REFUSED)
+        raise MosixError("permission", f"Permission denied: only root may {what}.", EXIT_REFUSED)

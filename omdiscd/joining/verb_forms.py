@@ -20,7 +20,29 @@ class JoinResult(SeedResult):
     key_fingerprint: str
 
 
+class KnownMachine(TypedDict):
+    node: int
+    address: str
+    name: str
+    node_id: str
+    since: Annotated[float, "when this node first heard it, in seconds of the epoch"]
+    is_up: bool
+
+
+class RemoveResult(TypedDict):
+    removed: list[KnownMachine]
+    remaining: Annotated[list[KnownMachine], "the other machines, which get the new key"]
+    boot_id: Annotated[str, "of this daemon, before its restart"]
+    key_fingerprint: str
+
+
 FORMS = {
+    "cluster.remove": VerbForm(
+        "Shuts machines out by making a new cluster key, and restarts the daemon.",
+        RemoveResult,
+        {"nodes": VerbArgument(list[str], "numbers, addresses, host names or node IDs", True)},
+        is_for_root=True,
+    ),
     "cluster.invite": VerbForm(
         "Makes a token with which one machine can join.",
         InviteResult,

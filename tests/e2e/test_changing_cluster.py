@@ -12,6 +12,7 @@ from tests.support.recovery_lab import CHAIN, Chain, ask
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 STATE = "/var/lib/openmosix"
+KEY = "/etc/openmosix/cluster.key"
 NO_MULTICAST = "table inet t { chain i { type filter hook input priority 0; ip daddr 224.0.0.0/4 drop; }; }\n"
 
 
@@ -87,3 +88,54 @@ def test_jobs_go_on_when_a_node_gets_another_address_and_a_third_takes_its_old_o
             assert not ask(home, "away")["away"]
             assert cat.communicate(b"end\n")[0] == b"end\n"
             chain.ends()
+
+
+def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str) -> None:
+    with own_cluster(4, f"{run_label}-remove", start_daemon=False) as cluster:
+        home, admin, stolen, absent = cluster.nodes.values()
+        for node in cluster.nodes.values():
+            configure(node, '[balancing]\npolicy = "none"\n[migration]\nlease_s = 3\n')
+            node.path_of("/tmp/chain.py").write_bytes(CHAIN.read_bytes())
+        start_daemons(*cluster.nodes.values())
+        wait_for_map(cluster)
+        absent.wait_for(
+            lambda: absent.path_of(f"{STATE}/known-nodes.json").read_text().count("address") == 4, "its file"
+        )
+        absent.kill_daemon()
+        admin.wait_for(lambda: map_states(admin)[4] == "dead", "the absence of node 4")
+        old_key = home.path_of(KEY).read_bytes()
+        with (
+            Chain(home, "kept", "silent") as kept,
+            Chain(home, "recovered", "silent") as recovered,
+            Chain(home, "lost", "silent", prefix=("mosrun", "--no-recovery")) as lost,
+            Chain(stolen, "foreign", "silent", prefix=("mosrun", "--no-recovery")) as foreign,
+        ):
+            for chain, to in (kept, 2), (recovered, 3), (lost, 3), (foreign, 2):
+                chain.move(to)
+            assert "only root" in admin.run(["mosctl", "remove", "3"], user="om", check=False).stderr
+            assert "that is this node" in admin.run(["mosctl", "remove", "2"], check=False).stderr
+            lines = admin.run(["mosctl", "remove", "node3"]).stdout.splitlines()
+            assert [(line[:6], line.rpartition(": ")[2]) for line in lines[:3]] == [
+                ("node 3", "shut out"),
+                ("node 1", "has the new key"),
+                ("node 4", "gets the new key when it is heard again"),
+            ]
+            lost.was_killed()
+            admin.wait_for(lambda: [one["home"] for one in ask(admin, "guests")["guests"]] == [1], "one guest less")
+            recovered.until_home()
+            recovered.ends()
+            assert stolen.run(["ls", "/mfs/1/tmp"], check=False).returncode
+            assert kept.node == 2
+            kept.goes_on()
+
+            absent.start_daemon(wait=False)
+            home.wait_for(lambda: map_states(home) == {1: "self", 2: "alive", 4: "alive"}, "the return of node 4")
+            assert [node.path_of(KEY).read_bytes() == old_key for node in cluster.nodes.values()] == [0, 0, 1, 0]
+            admin.wait_for(
+                lambda: not admin.run(["ls", "/mfs/1/tmp"], check=False).returncode, "/mfs under the new key"
+            )
+            kept.move(4)
+            kept.ends()
+        assert not [one for one in ask(home, "doctor")["findings"] if "10.77.0.3" in str(one)]
+        stolen.run(home.run(["mosctl", "invite"]).stdout.split())
+        wait_for_map(cluster)

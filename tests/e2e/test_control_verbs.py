@@ -88,6 +88,10 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
         for verb in sorted(FORMS.keys() - called, reverse=True):
             if not any(one.is_required for one in FORMS[verb].arguments.values()):
                 call(home, verb)
+        address = call(home, "node.whois", node=2)["address"]
+        old_boot_id = call(home, "cluster.remove", nodes=["2"])["boot_id"]
+        home.wait_for(lambda: call(home, "status")["boot_id"] != old_boot_id, "the restart")
+        host.wait_for(lambda: not call(host, "guests")["guests"], "the end of the guests")
         call(host, "cluster.join", token=call(home, "cluster.invite", valid_s=60)["token"])
-        call(home, "cluster.seed", address=call(home, "node.whois", node=2)["address"])
+        call(home, "cluster.seed", address=address)
     assert called == FORMS.keys()

@@ -45,5 +45,6 @@ complete -c mosctl -n __fish_use_subcommand -a 'config' -d 'the configuration in
 complete -c mosctl -n __fish_use_subcommand -a 'doctor' -d 'check this node, and the way to every other node or to NODE; says what to do'
 complete -c mosctl -n __fish_use_subcommand -a 'invite' -d 'print the command that joins a new machine; it works once, for 15m or DURATION (90s, 2h)'
 complete -c mosctl -n __fish_use_subcommand -a 'join' -d 'make this machine a member of the cluster that gave TOKEN; - reads it from standard input'
+complete -c mosctl -n __fish_use_subcommand -a 'remove' -d 'shut machines out of the cluster; all others get a new cluster key'
 complete -c mosctl -n __fish_use_subcommand -a 'key' -d 'make or check the cluster key'
 complete -c mosctl -n '__fish_seen_subcommand_from getload getspeed status isup getmem getfree getutil whois doctor' -a '(ls /run/openmosix/hpc/nodes 2>/dev/null)'
