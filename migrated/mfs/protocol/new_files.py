@@ -11,8 +11,17 @@ import os
 from typing import Final, NamedTuple
 
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, Opcode
-from migrated.mfs.protocol.fuse_structs import ATTR, CREATE_IN, ENTRY_HEAD, GETATTR_IN, READ_IN, WRITE_IN, Attr
-from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, HEADER_BYTES, REPLY_HEADER_BYTES, pack_attr_out, reply
+from migrated.mfs.protocol.fuse_structs import (
+    ATTR,
+    ATTR_HEAD,
+    CREATE_IN,
+    ENTRY_HEAD,
+    GETATTR_IN,
+    READ_IN,
+    WRITE_IN,
+    Attr,
+)
+from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, HEADER_BYTES, REPLY_HEADER_BYTES, reply
 
 MAX_FILES, MAX_FILE_BYTES = 16, 1 << 20
 _KEPT_S: Final = 0.5
@@ -73,7 +82,7 @@ class NewFiles:
         if copy is None or now >= copy.until_s:
             return b""
         if opcode == Opcode.GETATTR and GETATTR_IN.unpack(request, HEADER_BYTES).flags & GETATTR_FH:
-            return reply(unique, pack_attr_out(0, 0, *copy.attributes._replace(size=len(copy.contents))))
+            return reply(unique, ATTR_HEAD.pack(0, 0) + ATTR.pack(*copy.attributes._replace(size=len(copy.contents))))
         if opcode == Opcode.READ:
             args = READ_IN.unpack(request, HEADER_BYTES)
             return reply(unique, copy.contents[args.offset : args.offset + args.size])
