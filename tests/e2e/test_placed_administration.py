@@ -89,7 +89,7 @@ def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, 
         pair[node].run(command)
         assert [(where(home, job)[0], ask(job, "")) for job in (first, second)] == [(0, "1"), (0, "1")]
     home.wait_for(lambda: total()["placed"] >= before["placed"] + 2, "both in the report")
-    assert total()["cpu_s"] > before["cpu_s"]
+    home.wait_for(lambda: total()["cpu_s"] > before["cpu_s"], "their CPU time in the report")
     for one in pair:
         one.run(["mosctl", "noblock"])
         one.run(["mosctl", "nolstay"])

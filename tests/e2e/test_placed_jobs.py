@@ -251,7 +251,7 @@ def test_a_signal_to_the_process_group_reaches_the_children(home: Node) -> None:
     job = "(trap 'echo child; exit' TERM; echo ready; sleep 60 & wait) & wait"
     script = (
         f'set -m; away() {{ exec mosrun -2 sh -c "$1"; }}; away {shlex.quote(job)} > out & '
-        "until pgrep -P $! om-children > /dev/null; do sleep 0.1; done; kill %1; "
+        "until pgrep -P $! om-children > /dev/null && grep -q ready out; do sleep 0.1; done; kill %1; "
         "until grep -q child out; do sleep 0.1; done; cat out"
     )
     assert "ready\nchild\n" in shell(home, script)
