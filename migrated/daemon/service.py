@@ -158,21 +158,16 @@ class MigrationService:
             if self._node.number_now(entry.node) == to:
                 self._node.address_of(to)  # that the node is down is more important
                 return None
-            if placed is not None or self._homes.is_outdated(pid):
+            if placed is not None:
                 self._destination(pid, to)  # refuse while it is still untouched
-                return await self._move_by_way_of_home(pid, to, progress, hints)
+                return await self._move_placed_on(pid, to, progress, hints)
         if placed is not None:
             return await self._bring_placed_home(pid, progress)
         return await self._move_tree(pid, to, progress, hints)
 
-    async def _move_by_way_of_home(
-        self, pid: int, to: int, progress: ReportProgress, hints: Hints
-    ) -> MoveReport | None:
-        """For a process that has no move onward: it comes home, and leaves again like any other process."""
-        if self._homes.entry(pid) is None:
-            back = await self._bring_placed_home(pid, progress)
-        else:
-            back = await self._ask_shim(read_facts(pid), RejoinRequest(), progress)
+    async def _move_placed_on(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
+        """A placed process has no move onward: it comes home, and leaves again like any other process."""
+        back = await self._bring_placed_home(pid, progress)
         out = await self._move_tree(pid, to, progress, hints)
         if back is None or out is None:
             return back or out
@@ -216,6 +211,8 @@ class MigrationService:
         return destination
 
     def _shim_obstacle(self, pid: int) -> str:
+        if self._homes.entry(pid) is not None and self._homes.is_outdated(pid):
+            return f"it left before this node's number or key changed, and can only come home (`migrate {pid} home`)"
         if self._homes.entry(pid) is None or not self._homes.is_of_other_release(pid):
             return ""
         return f"it left under another release of openMosix and can only come home (`migrate {pid} home`)"

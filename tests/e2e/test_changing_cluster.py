@@ -82,8 +82,7 @@ def test_jobs_go_on_when_a_node_gets_another_address_and_a_third_takes_its_old_o
             if who == "host":
                 host.run(["mosctl", "expel"])
             else:
-                chain.move(1)
-                assert chain.node == 1
+                assert "can only come home" in home.run(["migrate", str(chain.pid), "1"], check=False).stderr
                 home.run(["mosctl", "bring"])
             assert not ask(home, "away")["away"]
             assert cat.communicate(b"end\n")[0] == b"end\n"
@@ -134,7 +133,8 @@ def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str)
             admin.wait_for(
                 lambda: not admin.run(["ls", "/mfs/1/tmp"], check=False).returncode, "/mfs under the new key"
             )
-            kept.move(4)
+            assert "can only come home" in home.run(["migrate", str(kept.pid), "4"], check=False).stderr
+            kept.move("home")
             kept.ends()
         assert not [one for one in ask(home, "doctor")["findings"] if "10.77.0.3" in str(one)]
         stolen.run(home.run(["mosctl", "invite"]).stdout.split())
