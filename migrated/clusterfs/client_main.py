@@ -19,7 +19,7 @@ import uvloop
 
 from migrated.clusterfs.router import Router
 from migrated.linux import fs_syscalls
-from migrated.linux.spawn import RELOAD_SIGNAL
+from migrated.linux.spawn import RELOAD_SIGNAL, tell_pid
 from migrated.linux.syslog import log_to_syslog
 from migrated.mfs.dfsa.mount_point import detach_ours, record_mount_point
 from migrated.mfs.protocol.mount import mount_fuse, open_device, show_inner_root
@@ -70,8 +70,8 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
     try:
         await asyncio.to_thread(show_inner_root, spec.mount_point)
         record_mount_point(Path(spec.run_dir), spec.mount_point)
-        sys.stdout.write(f"{os.getpid()}\n")
-        sys.stdout.flush()
+        if not tell_pid():
+            return
         await asyncio.wait({serving, watching}, return_when=asyncio.FIRST_COMPLETED)
     finally:
         watching.cancel()

@@ -20,6 +20,7 @@ import msgspec
 from migrated.clusterfs.handshakes import FilesClient, Handshakes
 from migrated.clusterfs.inode_numbers import GREETING, GREETING_MAGIC, MAX_WRITE_BYTES
 from migrated.linux.fork_child import Child, fork_child
+from migrated.linux.spawn import tell_pid
 from migrated.linux.syslog import log_to_syslog
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.server import serve
@@ -52,8 +53,8 @@ def main() -> int:
     context = server_context(identity)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the children's exit status is not needed
     listener = socket.create_server((spec.address, spec.port), backlog=64)
-    sys.stdout.write(f"{os.getpid()}\n")
-    sys.stdout.flush()
+    if not tell_pid():
+        return 0
     clients: list[Child] = []
     for new in Handshakes(listener, context, HANDSHAKE_S):
         clients = [client for client in clients if not client.ended()]

@@ -173,6 +173,15 @@ class _Zygote:
         self._process.wait()
 
 
+def tell_pid() -> bool:
+    """In a helper: say that it is ready.  False if the daemon has exited meanwhile, and so has no record of it."""
+    try:
+        os.write(1, b"%d\n" % os.getpid())
+    except BrokenPipeError:
+        return False
+    return True
+
+
 def answer_daemon(line: str) -> None:
     """In a shim: print the line that `Shims.start` returns, then close the pipes to the daemon."""
     print(line, flush=True)
