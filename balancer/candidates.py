@@ -58,7 +58,9 @@ def pair_reason(
     """
     if process.allowed is not None and peer.node not in process.allowed:
         return "not among the nodes its user allowed"
-    if peer.incompatible and peer.node != process.home:
+    if peer.node in process.avoided:
+        return "it lacks an instruction that the process uses"
+    if peer.incompatible and peer.node != process.home and peer.node not in process.also_allowed:
         return peer.incompatible
     size = process.rss_bytes + process.soon_bytes
     if not fits(size, peer.mem_free, peer.mem_total) and not (paging and size <= peer.mem_total):

@@ -32,6 +32,8 @@ class ProcessSample(msgspec.Struct, gc=False):
     arguments: int = 0  # a checksum of the job's arguments
     group: int = 0  # its process group
     uncounted_s: float = 0.0  # the part of `cpu_s` spent on calls, other than reads and writes, that home may serve
+    avoided: frozenset[int] = frozenset()  # nodes that lack an instruction which it uses
+    also_allowed: frozenset[int] = frozenset()  # incompatible nodes that can run it all the same
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):

@@ -164,9 +164,10 @@ class BalancerCore:
             self.departures.is_full,
             self.steadiness.lasted_s(now),
         )
+        usable = {process.home for process in processes}.union(*(process.also_allowed for process in processes))
         return View(
             own,
-            self.peers.facts(self.gossip, self.trust, now, also, {process.home for process in processes}),
+            self.peers.facts(self.gossip, self.trust, now, also, usable),
             processes,
             self.move_cost,
             settings.policy,

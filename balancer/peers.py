@@ -58,7 +58,7 @@ class PeerBook:
     ) -> tuple[PeerFacts, ...]:
         """Facts about the live members with the freshest entries, plus node `also`. Distrusted ones carry the reason.
 
-        An incompatible member refuses all processes, unless it is in `homes`, the home nodes of the processes here.
+        An incompatible member refuses all processes, unless it is in `homes`: some process here can run there.
         """
         living, corrected = self.living, self.told or self.floors
         peers: list[PeerFacts] = []

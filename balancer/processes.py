@@ -130,6 +130,8 @@ class TrackedProcess:
             bool(self.held_until),
             sample.may_hold and now >= self.may_hold_at,
             FORESIGHT_S * self.growth_per_s,
+            avoided=sample.avoided,
+            also_allowed=sample.also_allowed,
         )
 
 

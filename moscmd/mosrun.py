@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from moscmd.command import CommandParser, run
@@ -24,6 +25,7 @@ from omprotocol.at_home import NotAtHome, require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
 from omprotocol.job_mark import JOB_VARIABLE, NO_RECOVERY_VARIABLE
+from omprotocol.portable import portable_variables
 from omprotocol.timeouts import scaled
 
 EXIT_CANNOT_EXECUTE = 126
@@ -63,7 +65,7 @@ def parser() -> CommandParser:
     )
     arg_parser.usage = (
         "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
-        "[--no-recovery] PROGRAM [ARG ...]"
+        "[--no-recovery] [--portable] PROGRAM [ARG ...]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -93,6 +95,9 @@ def parser() -> CommandParser:
         "--no-io-uring", action="store_true", help="let Node.js and Julia migrate; implies -l unless a node is given"
     )
     other.add_argument("--no-recovery", action="store_true", help="take no recovery points, and never hold its output")
+    other.add_argument(
+        "--portable", action="store_true", help="hide AVX-512, to use more nodes; implies -l unless a node is given"
+    )
     return arg_parser
 
 
@@ -107,6 +112,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
         preload()
     if not options.has_recovery:
         os.environ[NO_RECOVERY_VARIABLE] = "1"
+    if options.is_portable and " avx2" in Path("/proc/cpuinfo").read_text():
+        os.environ.update(portable_variables(os.environ))
     try:
         require_home()
         _prepare(options)

@@ -41,6 +41,7 @@ class Wishes:
     is_mpi: bool = False
     has_io_uring: bool = True
     has_recovery: bool = True
+    is_portable: bool = False
 
     @property
     def names_a_node(self) -> bool:
@@ -66,6 +67,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             result.has_io_uring = False
         elif word == "--no-recovery":
             result.has_recovery = False
+        elif word == "--portable":
+            result.is_portable = True
         elif word == "--node":
             if position >= len(arguments):
                 raise usage("--node needs a node")
@@ -186,7 +189,8 @@ def _custom_decay(result: Wishes, letter: str, text: str) -> None:
 def _lock(result: Wishes, letter: str | None) -> bool | None:
     if letter is not None:
         return None if letter == "k" else letter == "L"
-    if result.is_mpi or not (result.has_io_uring or result.is_home or result.names_a_node):  # meant to migrate
+    is_meant_to_migrate = result.is_portable or not result.has_io_uring
+    if result.is_mpi or (is_meant_to_migrate and not (result.is_home or result.names_a_node)):
         return False
     # As in openMosix: lock the process if a placement is given, or if no decay option is given.
     return True if result.is_home or result.names_a_node or result.decay is None else None

@@ -16,6 +16,8 @@ from ipaddress import IPv4Address
 from random import SystemRandom
 from typing import Any
 
+import msgspec
+
 from migrated.core.compatibility import Profile, encode_profile
 from migrated.daemon.own_profile import read_own_profile
 from omdiscd import __version__
@@ -28,7 +30,7 @@ from omdiscd.cluster.node import ThisNode, view_of
 from omdiscd.cluster.remembering import Remembering
 from omdiscd.cluster.service import Service
 from omdiscd.configuration.config import Config, section
-from omdiscd.configuration.sections import BalancingForm, FilesForm
+from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
 from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.credentials import admin_group_id
 from omdiscd.control.registry import Caller, Registry
@@ -90,7 +92,7 @@ class Daemon:
         if not found:
             raise _no_address(settings.interfaces)
         number, found = settings.numbering.own(found)
-        profile, problems = read_own_profile()
+        profile, problems = _own_profile(config, paths)
         for problem in problems:
             log.error("node.cannot_migrate", extra={"why": problem})
         node_key = load_node_key(paths.state_dir)
@@ -130,7 +132,7 @@ class Daemon:
             migration,
             UsersElsewhere(self.node),
             recorder := ActivityRecorder(administration.service, migration),
-            directory := NodeDirectory(self.node, migration, migration.obstacle_to, recorder),
+            directory := NodeDirectory(self.node, migration, migration.obstacle_to_any, recorder),
             Inviting(self.node, settings, migration.guest_ports),
             joining := Joining(self.node, settings, Restart(reread, self._restart)),
             Removing(self.node, settings, node_key, remembering.store_for, self._restart),
@@ -230,7 +232,7 @@ class Daemon:
         """Reread the settings and the node's profile. If they changed, restart and return True. Raises MosixError."""
         self.control.admin_gid = await asyncio.to_thread(admin_group_id)
         settings = await asyncio.to_thread(self._reread)  # resolves host names
-        profile, _ = await asyncio.to_thread(read_own_profile)
+        profile, _ = await asyncio.to_thread(_own_profile, settings.config, self.node.paths)
         if settings == self._settings and profile == self.node.profile_of(self.node.number):
             return False
         self._restart()
@@ -252,6 +254,12 @@ class Daemon:
 
     async def _reload_verb(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
         return {"changed": await self._reload()}
+
+
+def _own_profile(config: Config, paths: Paths) -> tuple[Profile, list[str]]:
+    profile, problems = read_own_profile()
+    form = section(config.migration, MigrationForm, paths.config_file, "migration")
+    return msgspec.structs.replace(profile, catches_sigill=form.unequal_processors), problems
 
 
 def _announcement(config: Config, found: list[Interface], profile: Profile, node_id: str) -> Announce:

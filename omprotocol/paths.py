@@ -45,6 +45,11 @@ class Paths:
         return self.run_dir / "hpc"
 
     @property
+    def traced_dir(self) -> Path:
+        """The links and sockets of the shims that trace processes at home to catch SIGILL."""
+        return self.run_dir / "traced"
+
+    @property
     def journal_dir(self) -> Path:
         """Where migrations are journaled; survives a restart of the machine."""
         return self.state_dir / "journal"

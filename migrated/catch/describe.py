@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-import re
 import resource
 import time
 from collections.abc import Iterable
@@ -17,6 +16,7 @@ from typing import Final
 
 from migrated.catch.command import read_exec_call
 from migrated.catch.description import JobOwner, ProgramStart
+from migrated.core.processor import native_argument
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.x86 import WORD
 from migrated.linux.cgroup_limits import JobLimits
@@ -37,7 +37,6 @@ _PERSONALITY: Final = 0x0020000 | 0x0040000 | 0x0200000  # UNAME26, ADDR_NO_RAND
 _SYS_KCMP, _KCMP_FILE, _KCMP_FS = 312, 0, 3
 _SPARE_DESCRIPTORS: Final = 6  # for the deputy, after a recall
 _LIMITS_KEPT_S: Final = 2.0
-_NATIVE: Final = re.compile(rb"(-m(arch|tune|cpu)|target-cpu)=native|^-xHost$|^@", re.IGNORECASE)
 _limits_by_group: dict[tuple[str, ...], tuple[float, JobLimits]] = {}
 
 
@@ -51,8 +50,8 @@ def owner_of(status: dict[str, str]) -> JobOwner:
 
 def check_processor_use(arguments: Iterable[bytes]) -> None:
     """Raise StaysHome if the arguments ask a compiler to detect the processor, or name a file with more arguments."""
-    if native := next(filter(_NATIVE.search, arguments), None):
-        raise StaysHome(NotPlaced.START_NATIVE(argument=os.fsdecode(native[:64])))
+    if native := native_argument(list(arguments)):
+        raise StaysHome(NotPlaced.START_NATIVE(argument=native))
 
 
 def describe(pid: int) -> ProgramStart:

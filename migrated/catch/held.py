@@ -66,6 +66,11 @@ class HeldProcess:
         """For how long the placer may still wait for the host."""
         return max(0.0, (self._caught.deadline_ns + self._caught.extra_ns - time.monotonic_ns()) / 1e9)
 
+    @property
+    def is_compiler(self) -> bool:
+        """Whether its program is a compiler's driver."""
+        return self._caught.is_compiler
+
     def describe(self) -> ProgramStart:
         """What the host needs to start the program.  Raises StaysHome."""
         start = describe(self.pid)

@@ -39,6 +39,7 @@ class Caught(msgspec.Struct, tag="Caught"):
     has_same_processor: bool = False
     extra_ns: int = 0
     may_fork: bool = True
+    is_compiler: bool = False
 
 
 class OpenHosts(msgspec.Struct, tag="OpenHosts"):

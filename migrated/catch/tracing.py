@@ -18,6 +18,7 @@ from typing import ClassVar, Final, NamedTuple
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Registers
 from migrated.linux.libc import libc
+from migrated.ptrace.child_events import on_child_event
 
 _CONT, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 12, 13, 17, 24
 _SETOPTIONS, _GETSIGINFO, _SEIZE, _INTERRUPT, _LISTEN = 0x4200, 0x4202, 0x4206, 0x4207, 0x4208
@@ -58,7 +59,6 @@ class Traced:
     """
 
     _all: ClassVar[dict[int, Traced]] = {}
-    _loop: ClassVar[asyncio.AbstractEventLoop | None] = None
 
     def __init__(self, pid: int, *, dies_with_us: bool = False) -> None:
         """Seize the process without stopping it.  Raises PermissionError if it has a tracer."""
@@ -73,9 +73,7 @@ class Traced:
     @classmethod
     def listen_for_stops(cls) -> None:
         """Take over SIGCHLD in the running loop, unless that has been done."""
-        if (loop := asyncio.get_running_loop()) is not cls._loop:
-            loop.add_signal_handler(signal.SIGCHLD, cls._collect)
-            cls._loop = loop
+        on_child_event(cls._collect)
 
     @classmethod
     def _collect(cls) -> None:

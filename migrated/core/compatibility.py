@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from migrated.core.processor import Processor, lacking, misplaced
+from migrated.core.processor import AVX512, Processor, lacking, misplaced
 
 PROTOCOL: Final = 2
 """The version of everything that two nodes exchange for a move: offer, shim messages, page stream and MFS.
@@ -32,12 +32,14 @@ class Profile(msgspec.Struct, frozen=True):
     """What decides whether two nodes can exchange processes.  If `protocol` is not ours, the rest is unknown.
 
     `criu`: CRIU's version, () if there is none.  `problem`: why no process can move to or from this node, or empty.
+    `catches_sigill`: it moves a process that meets a missing instruction, and so takes part with unequal processors.
     """
 
     protocol: int = FIRST_PROTOCOL
     criu: tuple[int, ...] = ()
     processor: Processor = Processor("0")
     problem: str = ""
+    catches_sigill: bool = False
 
 
 class _Versioned(msgspec.Struct):
@@ -76,7 +78,21 @@ def obstacle(home_node: int, home: Profile, host_node: int, host: Profile, waive
             f"node {home_node} has CRIU {dotted(home.criu)} and node {host_node} has CRIU {dotted(host.criu)}, "
             "whose images are not compatible; install the same version on both"
         )
-    return _processor_obstacle(home_node, home.processor, host_node, host.processor, waived)
+    if not (home.catches_sigill and host.catches_sigill):
+        return _processor_obstacle(home_node, home.processor, host_node, host.processor, waived)
+    if not (home.processor.is_level_3 and host.processor.is_level_3):
+        return _feature_obstacle(home_node, home.processor, host_node, host.processor, waived)
+    if home.processor.has_avx512 != host.processor.has_avx512 and AVX512 not in waived:
+        wide, narrow = (home_node, host_node) if home.processor.has_avx512 else (host_node, home_node)
+        return (
+            f"node {wide} has AVX-512 and node {narrow} has not, so only jobs of `mosrun --portable` move between them"
+        )
+    return ""
+
+
+def crossing_waiver(home: Profile, host: Profile) -> tuple[str, ...]:
+    """What to waive for a job that is portable or placed, and so may move between nodes with and without AVX-512."""
+    return (AVX512,) if all(one.catches_sigill and one.processor.is_level_3 for one in (home, host)) else ()
 
 
 def protocol_obstacle(home_node: int, home_protocol: int, host_node: int, host_protocol: int) -> str:
@@ -96,6 +112,14 @@ def dotted(version: tuple[int, ...]) -> str:
 def _processor_obstacle(
     home_node: int, home: Processor, host_node: int, host: Processor, waived: Collection[str]
 ) -> str:
+    """For a node that cannot convert registers."""
+    why = _feature_obstacle(home_node, home, host_node, host, waived)
+    if not why and (names := misplaced(home, host)):
+        return f"the processors of nodes {home_node} and {host_node} differ in the XSAVE layout of {', '.join(names)}"
+    return why
+
+
+def _feature_obstacle(home_node: int, home: Processor, host_node: int, host: Processor, waived: Collection[str]) -> str:
     remedy = "see waive_cpu_features in openmosix.toml(5)"
     if missing := lacking(host, home, waived):
         return f"the processor of node {host_node} lacks {', '.join(missing)}; {remedy}"
@@ -104,6 +128,4 @@ def _processor_obstacle(
             f"the processor of node {home_node} lacks {', '.join(missing)}, "
             f"which a program could begin to use on node {host_node} and then not come home; {remedy}"
         )
-    if names := misplaced(home, host):
-        return f"the processors of nodes {home_node} and {host_node} differ in the XSAVE layout of {', '.join(names)}"
     return ""

@@ -1,13 +1,14 @@
 """The instruction sets that a processor offers to user programs, and how two processors differ in them.  Pure.
 
 A program may choose its instructions by CPUID at any time, and libc sizes its register save area once, at start.
-Neither is visible from outside, so a move is safe only if each processor has all features of the other.
+Neither is visible from outside; docs/dev/processors.md says what follows from that.
 Source: Intel SDM volume 2A (CPUID) and volume 1, chapter 13 (XSAVE); AMD APM volume 3, appendix E.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import re
+from collections.abc import Callable, Collection, Iterable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -54,6 +55,12 @@ FEATURES: Final = (
 )
 WAIVABLE: Final = frozenset(feature.name for feature in FEATURES) - {"xsave"}
 """Features that may be waived.  Not XSAVE: CRIU cannot restore registers saved by it on a processor without it."""
+AVX512: Final = "avx512f"
+_LEVEL_3: Final = frozenset(
+    {"pni", "ssse3", "sse4_1", "sse4_2", "popcnt", "cx16", "lahf_lm"}  # x86-64-v2
+    | {"avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "abm", "movbe", "xsave"}
+)
+_NATIVE: Final = re.compile(rb"(-m(arch|tune|cpu)|target-cpu)=native|^-xHost$", re.IGNORECASE)
 _FEATURE_OF_COMPONENT: Final = {
     2: "avx",
     3: "mpx",
@@ -92,6 +99,16 @@ class Processor(msgspec.Struct, frozen=True):
         bits = int(self.bitmap, 16)
         return [feature.name for at, feature in enumerate(FEATURES) if bits >> at & 1]
 
+    @property
+    def is_level_3(self) -> bool:
+        """Whether it has x86-64-v3.  Older processors run some newer instructions as other ones, without a fault."""
+        return _LEVEL_3.issubset(self.features)
+
+    @property
+    def has_avx512(self) -> bool:
+        """Whether it has AVX-512, and so more registers."""
+        return AVX512 in self.features
+
 
 def identify(cpuid: Cpuid, enabled_components: Callable[[], int]) -> Processor:
     """Identify a processor through `cpuid`.  `enabled_components` reads XCR0, and is called only if that exists."""
@@ -122,6 +139,12 @@ def misplaced(processor: Processor, other: Processor) -> list[str]:
     places = {number: place for number, *place in processor.xsave}
     numbers = [number for number, *place in other.xsave if places.get(number, place) != place]
     return list(dict.fromkeys(map(_component_name, numbers)))
+
+
+def native_argument(arguments: Collection[bytes]) -> str:
+    """An argument that asks a compiler to detect the processor, or else an @FILE, which may hold one; "" if none."""
+    found: Iterable[bytes] = (*filter(_NATIVE.search, arguments), *(one for one in arguments if one.startswith(b"@")))
+    return next((one[:64].decode(errors="replace") for one in found), "")
 
 
 def _component_name(number: int) -> str:

@@ -33,6 +33,10 @@ class Cause(enum.StrEnum):
     """Of a placed job only."""
     NO_POINT = "no-point"
     """Of a placed job only: its exec no longer serves as its recovery point."""
+    INSTRUCTION = "instruction"
+    """The name is the address of the instruction.  If the recall fails, the thread gets its SIGILL."""
+    NATIVE = "native"
+    """The name is the argument of the new program.  If the recall fails, the process is killed."""
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -76,6 +80,8 @@ RULES: Final = {
     Cause.PRECAUTION: RecallRule("it was about to {name}", 0, True, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", 0, True),
     Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", 0, True),
+    Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks", 0, True),
+    Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ", errno.ENOEXEC, True),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""

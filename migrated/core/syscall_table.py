@@ -20,6 +20,7 @@ SEMAPHORE_PID: Final = MARKER_PID + 1
 """With getsid(2) of this PID, a guest asks for a call on a semaphore at home."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
+PTRACE_OPTION: Final = "ptrace"
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -50,7 +51,15 @@ def _self_or_tree(argument: int) -> Rule:
 _PRIO_PROCESS, _IOPRIO_WHO_PROCESS, _PTRACE_TRACEME = 0, 1, 0
 _PRIORITY: Final = ByArgument(0, {(_PRIO_PROCESS,): _self_or_tree(1)}, _IN_PLACE)
 _IO_PRIORITY: Final = ByArgument(0, {(_IOPRIO_WHO_PROCESS,): _self_or_tree(1)}, _IN_PLACE)
-_PTRACE: Final = ByArgument(0, {(_PTRACE_TRACEME,): ANYWHERE}, _in_tree(1))
+_PTRACE_ATTACH, _PTRACE_SEIZE = 16, 0x4206
+_PTRACE: Final = ByArgument(
+    0,
+    {
+        (_PTRACE_TRACEME,): ByOption(PTRACE_OPTION, ANYWHERE),
+        (_PTRACE_ATTACH, _PTRACE_SEIZE): ByOption(PTRACE_OPTION, _in_tree(1)),
+    },
+    _in_tree(1),
+)
 _GETSID: Final = ByArgument(0, {(MARKER_PID,): Recall(Cause.COMMAND), (SEMAPHORE_PID,): EMULATED}, _self_or_tree(0))
 _SCHED_RESET_ON_FORK = 0x4000_0000
 _SCHEDULER: Final = ByArgument(

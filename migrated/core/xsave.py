@@ -1,8 +1,8 @@
 """Converts floating-point and vector registers saved on one processor to the form ptrace takes on another.  Pure.
 
 ptrace accepts only a buffer of exactly this processor's size that names no component unknown to it.  Both buffers are
-in the standard (uncompacted) XSAVE format, and the components that they share are at the same offsets.  A processor
-without XSAVE has only the legacy FXSAVE area.
+in the standard (uncompacted) XSAVE format, in which each processor has its own offsets.  A processor without XSAVE
+has only the legacy FXSAVE area.
 Source: Intel SDM volume 1, chapter 13; arch/x86/include/asm/user.h.
 """
 
@@ -16,23 +16,45 @@ _ENABLED_AT: Final = 464
 """The offset at which ptrace stores XCR0, the mask of enabled components."""
 _IN_USE_AT: Final = 512
 """The offset of XSTATE_BV, the mask of components that are not in their initial state."""
+_COMPONENTS_AT: Final = 576
+DATA_COMPONENTS: Final = frozenset({2, 5, 6, 7, 19})
+"""The registers of AVX, AVX-512 and APX.  MPX is obsolete, and a process that uses AMX or protection keys stays."""
+Layout = tuple[tuple[int, int, int], ...]
+"""See `Processor.xsave`."""
 _X87_AND_SSE: Final = 0b11
 _MASK: Final = struct.Struct("=Q")
 
 
-def converted(state: bytes, local: bytes) -> bytes:
+def converted(state: bytes, local: bytes, theirs: Layout = (), ours: Layout = ()) -> bytes:
     """Convert `state` to the layout of `local`, the current buffer of the thread that will receive it.
 
     Components that this processor lacks are dropped.  Those that the other one lacked keep their values from `local`.
+    Without `theirs`, the layout of `state`, the shared components are taken to be at the same offsets.
     """
     if len(local) == FXSAVE_BYTES:
         return state[:FXSAVE_BYTES]
     enabled_there, in_use_there = _masks(state)
     enabled_here, in_use_here = _masks(local)
-    buffer = bytearray(state[: len(local)] + local[len(state) :])
+    same = state[: _COMPONENTS_AT if theirs else len(local)]
+    buffer = bytearray(same + local[len(same) :])
+    contents = dict(_components(state, theirs))
+    for number, offset, size in ours:
+        if len(contents.get(number, b"")) == size and offset + size <= len(buffer):
+            buffer[offset : offset + size] = contents[number]
     _MASK.pack_into(buffer, _ENABLED_AT, enabled_here)
     _MASK.pack_into(buffer, _IN_USE_AT, in_use_there & enabled_here | in_use_here & ~enabled_there)
     return bytes(buffer)
+
+
+def would_lose_data(state: bytes, theirs: Layout, ours: Layout) -> bool:
+    """Whether `state`, whose layout is `theirs`, has data in registers that a processor with `ours` lacks."""
+    lacked = DATA_COMPONENTS - {number for number, _, _ in ours}
+    in_use = _masks(state)[1]
+    return any(number in lacked and in_use >> number & 1 and any(data) for number, data in _components(state, theirs))
+
+
+def _components(state: bytes, layout: Layout) -> list[tuple[int, bytes]]:
+    return [(number, state[offset : offset + size]) for number, offset, size in layout]
 
 
 def _masks(state: bytes) -> tuple[int, int]:

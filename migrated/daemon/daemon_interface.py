@@ -52,6 +52,9 @@ class LocalNode(Protocol):
     def obstacle_to(self, node: int) -> str:
         """Return why this node's processes cannot run on `node`, judged by its profile; empty if they can."""
 
+    def profile_of(self, node: int) -> Profile | None:
+        """Return the profile that this node or a member has announced."""
+
     def address_of(self, node: int) -> str:
         """Return the address of a live node.  Raises MosixError if it is unknown or down."""
 

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from migrated.catch.description import JobOwner
+from migrated.core.compatibility import crossing_waiver, obstacle
 from migrated.core.errors import Incompatible
 from migrated.core.hints import Hints
 from migrated.core.lease import LeaseTerms
@@ -45,6 +46,7 @@ from migrated.wire.requests import (
     ShimStatus,
 )
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.portable import is_portable_process
 from omprotocol.reason import Reason
 
 _NEW_SHIM = RetryRule(ShimExited, times=1)
@@ -67,6 +69,8 @@ class MigrationService:
         self._placers = Placers(node, self.shims, terms, self._homes.recover_orphans)
         self._hosting = Hosting(node, self.shims, veto, ports)
         self._jails = StandingJails(node, self.shims, veto, lambda: MAX_GUESTS - len(self._hosting.guests()), ports)
+        self.crossing: set[int] = set()
+        """The trees that need AVX-512 now, and so may go to a node that has it although this one has not."""
         self._kinds = [resource.daemon() for resource in RESOURCES]
 
     async def run(self) -> None:
@@ -185,7 +189,7 @@ class MigrationService:
     async def _move_tree(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
         facts, entry, node = read_facts(pid), self._homes.entry(pid), self._node
         if to == node.number:
-            here = Destination(to, node.address, node.peer_port, node.id_of(to))
+            here = Destination(to, node.address, node.peer_port, node.id_of(to), node.profile.processor)
             return await self._ask_shim(facts, HomeRequest(here, hints), progress) if entry is not None else None
         there = self._destination(pid, to)
         if entry is None:
@@ -205,10 +209,20 @@ class MigrationService:
 
     def _destination(self, pid: int, to: int) -> Destination:
         """Raises MosixError if the node is down, or cannot run the process."""
-        destination = Destination(to, self._node.address_of(to), self._node.peer_port, self._node.id_of(to))
-        if why := self._node.obstacle_to(to) or self._shim_obstacle(pid):
+        destination, why = self._other_node(to, is_portable=pid in self.crossing or is_portable_process(pid))
+        if why := why or self._shim_obstacle(pid):
             raise Incompatible(pid, to, why)
         return destination
+
+    def _other_node(self, to: int, *, is_portable: bool) -> tuple[Destination, str]:
+        """Also returns why the job cannot run there, or "".  Raises MosixError if the node is down."""
+        node = self._node
+        destination = Destination(to, node.address_of(to), node.peer_port, node.id_of(to))
+        if (theirs := node.profile_of(to)) is None:
+            return destination, ""
+        waived = crossing_waiver(node.profile, theirs) if is_portable else ()
+        why = obstacle(node.number, node.profile, to, theirs, (*node.waived, *waived))
+        return msgspec.structs.replace(destination, processor=theirs.processor, waived=waived), why
 
     def _shim_obstacle(self, pid: int) -> str:
         if self._homes.entry(pid) is not None and self._homes.is_outdated(pid):
@@ -256,8 +270,8 @@ class MigrationService:
 
     async def open_standing(self, owner: JobOwner, to: int) -> None:
         """Return when programs of `owner` can be started on the other node `to`.  Raises MosixError."""
-        destination = Destination(to, self._node.address_of(to), self._node.peer_port, self._node.id_of(to))
-        if why := self._node.obstacle_to(to):
+        destination, why = self._other_node(to, is_portable=True)  # the placer judges each program
+        if why:
             raise MosixError("incompatible", f"Programs cannot be started on node {to}: {why}.", 255)
         await self._placers.link(owner, destination)
 

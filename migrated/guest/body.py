@@ -81,7 +81,8 @@ def _start_jail(guest: GuestState, calls: GuestCalls, arrival: Arrival) -> None:
         raise ValueError(f"no relay for a {min(unknown)}")
     guest.home_revision = prepare.revision
     guest.affinities = {tid: one.processors for tid, one in prepare.attributes.items()}
-    needs.adjusting = needs_adjusting(prepare)
+    needs.adjusting = needs_adjusting(prepare) or prepare.is_traced
+    needs.intercepts_ptrace = prepare.is_traced
     guest.kinds = [resource.guest(guest, arrival) for resource in RESOURCES]
     spec = jail_spec(guest.spec, prepare.jail, needs, str(guest.directory / "jail"), str(guest.images))
     guest.started_jail = Jail.start(spec, root.device, needs.terminal_fd, init=root.init)

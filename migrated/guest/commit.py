@@ -51,6 +51,8 @@ async def start_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arr
     if guest.spec.protocol > FIRST_PROTOCOL:
         calls.begin_recalls()
     await maker.start()
+    if arrival.prepare.is_traced:
+        guest.create_tracing(is_placed=False).attach()
     if guest.jail.spec.starts_frozen:
         adjust(guest, arrival)
     guest.relays.handed_over()

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from migrated.core.page_runs import Run
 from migrated.core.refusals import listed
-from migrated.guest.freeze import freeze_for_dump
+from migrated.guest.freeze import freeze_for_dump, freeze_jail
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.image import read_images
@@ -90,6 +90,9 @@ class GuestDump:
         self._waits, lasting = await freeze_for_dump(guest, self._calls)
         if why := listed(flag_reasons(jail.pids())) or lasting:
             raise Stays(why)
+        if guest.tracing is not None:
+            guest.tracing.detach_frozen(guest.pids())
+            await freeze_jail(jail, self._calls)
         answer = Dumped(keys={}, unread={}, offsets={})
         departure = Departure(guest.pids(), answer)
         await guest.detach(departure)

@@ -18,7 +18,7 @@ from migrated.guest.shared_mappings import new_mapping
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status, read_threads
-from migrated.probe.status import children_or_empty
+from migrated.probe.status import children_or_empty, foreign_tracer
 from migrated.probe.sysv_ipc import objects
 from migrated.wire.recall_messages import RecallWanted
 
@@ -49,7 +49,8 @@ class RecallCauses:
         if not isinstance(verdict, Recall):
             return None
         status = read_status(call.tid)
-        if (tracer := int(status["TracerPid"])) and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
+        tracer = foreign_tracer(call.tid, int(status["TracerPid"]))
+        if tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
             return None  # CRIU's parasite
         match verdict.cause:
             case Cause.MAPPING:

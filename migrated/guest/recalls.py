@@ -102,6 +102,10 @@ class GuestRecalls:
         else:
             self._hold(recall_request(call.tid, cause, name), partial(self._end_call, call))
 
+    def hold_thread(self, tid: int, cause: Cause, name: str, end: Callable[[int], None]) -> None:
+        """Ask home about a thread that its tracer holds.  See `on_host.AskHome`.  Raises ProcessGone."""
+        self._hold(recall_request(tid, cause, name), end)
+
     def enter_mount(self, tid: int, end: Callable[[int], None], cause: Cause = Cause.HPC_TREE) -> None:
         """Hold a thread that enters a RecallMount."""
         try:

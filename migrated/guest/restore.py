@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import asyncio
 
+from migrated.core.reasons.staying import Why
 from migrated.guest.body import BodyMaker
 from migrated.guest.migrate_in import next_order
 from migrated.guest.state import GuestState
 from migrated.images.droppable import adapt_droppable
 from migrated.images.pagemap import remove_pages
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
+from migrated.images.vector_registers import has_data_beyond
 from migrated.jail.jail import Jail
+from migrated.linux.cpuid import this_processor
 from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
+from migrated.processors.loader import enlarge_save_area, save_area_bytes
 from migrated.ptrace.vdso import complete_proxy
+from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.messages import ImageFiles
 from omprotocol.timeouts import scaled
@@ -33,6 +38,8 @@ class CriuBodyMaker(BodyMaker):
         self._memory.begin(_PAGES_TIMEOUT_S)
         await next_order(self._guest.link, ImageFiles, self._images)
         adapt_droppable(str(self._images))
+        if has_data_beyond(self._images, this_processor()):
+            raise Stays(Why.REGISTERS_IN_USE(node=self._guest.spec.node))
         arrival.images_dir = str(self._images)
         arrival.is_confined = (self._images / GUESTS_FILTERS).exists()
 
@@ -54,6 +61,8 @@ class CriuBodyMaker(BodyMaker):
         check_files(self._images, arrival.host_pids, self._guest.served_jail, jail.spec.dfsa)
         for pid in jail.pids():
             complete_proxy(pid)
+            if arrival.prepare.had_other_layout and not enlarge_save_area(pid, save_area_bytes(this_processor())):
+                raise Stays(Why.UNKNOWN_LOADER())
 
     async def start(self) -> None:
         self._guest.jail.send("go")

@@ -92,6 +92,8 @@ class GuestShim:
         guest = self._guest
         guest.root.end()  # first: a dying process closes its files, and the FUSE proxy would wait for home
         self.departures.kill_captured()
+        if guest.tracing is not None:
+            guest.tracing.reap_in_background()
         if guest.started_events is not None:
             guest.events.close()
         if guest.started_jail is not None:

@@ -18,6 +18,7 @@ from migrated.jail.interface import TreeJail
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.status import state_of
+from migrated.processors.on_host import GuestTracing
 from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import Data
 from migrated.resources.interface.guest_side import Departure, GuestSide, Severity
@@ -52,6 +53,8 @@ class GuestState:
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
         self.home_revision = 0
         self.recalls = GuestRecalls(link.post, table)
+        self.tracing: GuestTracing | None = None
+        """Set before the body runs, if the tree has run on a processor of another kind."""
         self.kinds: list[GuestSide] = []
         self.cleanup = contextlib.ExitStack()
 
@@ -100,6 +103,12 @@ class GuestState:
     def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
         self.recalls.hold(listener, call, cause, name)
 
+    def create_tracing(self, *, is_placed: bool) -> GuestTracing:
+        """Set `tracing`, which is not attached yet."""
+        is_at_home = self.spec.home == self.spec.node
+        self.tracing = GuestTracing(self.jail, self.recalls.hold_thread, is_at_home=is_at_home, is_placed=is_placed)
+        return self.tracing
+
     def updates(self) -> Iterable[Message]:
         """The messages that must precede the next observable one."""
         return *self.kinds_updates(), *self.descendants.new_child_reports()
@@ -135,5 +144,7 @@ class GuestState:
     def reattach(self) -> None:
         """Undo a complete or partial `detach` and `saving`, because the body stays."""
         self.relays.give_back()
+        if self.tracing is not None:
+            self.tracing.attach()
         for kind in self.kinds:
             kind.resume()

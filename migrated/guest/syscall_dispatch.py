@@ -17,6 +17,7 @@ from migrated.guest.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.interface import TreeJail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
+from migrated.processors.on_host import PTRACE
 from omprotocol.paths import Paths
 from omprotocol.timeouts import scaled
 
@@ -94,7 +95,10 @@ class GuestCalls:
             self.close()
 
     def _dispatch(self, call: InterceptedCall) -> None:
+        tracing = self._guest.tracing
         try:
+            if call.number == PTRACE and tracing is not None and tracing.make_way(self._listener, call):
+                return
             kinds = (kind for kind in self._guest.kinds if call.number in kind.syscalls)
             if not any(kind.intercept(self._listener, call) for kind in kinds):
                 self.recalls.take(self._listener, call)

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import time
+from collections.abc import AsyncIterator
 
+from migrated.core.commit_states import State
 from migrated.core.reasons.staying import Why
+from migrated.home.state import HomeState
 from migrated.home.tree_locks import TreeLocks
 from migrated.probe.relatives import is_exiting
 from migrated.probe.status import descendants
@@ -19,6 +24,22 @@ from omprotocol.timeouts import scaled
 FREEZE_TIMEOUT_S = scaled(5.0)
 _FREEZE_TRIES = 100
 _ENDING = Why.ENDING()
+
+
+@contextlib.asynccontextmanager
+async def temporary_freezer(home: HomeState) -> AsyncIterator[Freezer]:
+    """Take the step to OFFERED, with a freezer that crash recovery knows.  The tree runs again after the context."""
+    freezer = Freezer.create(home.pid, f"{home.pid}")
+    try:
+        home.record.freezer = freezer.to_json()
+        home.step(State.OFFERED)
+        await asyncio.to_thread(freezer.enter)
+        yield freezer
+    finally:
+        if freezer.frozen:
+            thaw_and_resume(freezer.tree, freezer, home.record.waits)
+        freezer.release()
+        home.record.freezer, home.record.waits = None, []
 
 
 async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[Wait]:

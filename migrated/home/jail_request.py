@@ -28,6 +28,7 @@ def preparation(home: HomeState, move: Move) -> Prepare:
         prepare.relays = home.relays.specs(dumped.keys, dumped.unread)
         prepare.attributes = dumped.attributes
         prepare.jail["personality"] = dumped.personality
+    home.describe_processors(prepare, move.target)
     for kind in home.kinds:
         kind.describe(prepare, move)
     return prepare

@@ -26,6 +26,7 @@ from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.create import Deputy
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
+from migrated.home.processors import register_reasons, repair_loaders, trace_returned
 from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession
@@ -72,6 +73,8 @@ class PlannedReturn:
         groups = {one.facts.pgid for one in home.tree.all_processes} | set(self.new_children.groups.values())
         for side in sides:
             side.fill(self.restore, groups)
+        living = list(self.restore.held)
+        repair_loaders(home, living)
         await home.at("home-refilled")
         home.cancellation.check()
         home.step(State.HOME)
@@ -81,7 +84,7 @@ class PlannedReturn:
         for side in sides:
             side.requeue()
         sync_attributes(list(self.deputies), self.back.captured.attributes, self.back.captured.processors)
-        self.restore.finish()
+        self.restore.finish(lambda: trace_returned(home, living))
         self.new_children.close()
         self.back.is_home = True
 
@@ -197,7 +200,7 @@ def _plan(home: HomeState, back: Return, sides: list[ReturnSide], new_children: 
 def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[int]:
     """The children forked on the host.  Raises NotInPlace if the tree is known not to be restorable in place."""
     born = forked_on_host(home, back)
-    reasons = list(back.reasons)
+    reasons = [*back.reasons, *register_reasons(back.states)]
     if born and not are_allowed:
         reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
     if back.states[0].forked.would_multiply and home.can_be_local_guest:

@@ -26,6 +26,7 @@ from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.precopy import Rounds, precopy_out, reason_against
+from migrated.home.processors import take_over_tracing, trace_again, untrace_frozen
 from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
 from migrated.home.state import HomeState, HostSession
@@ -77,6 +78,7 @@ async def _attempt_move(
     home: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: ReportProgress
 ) -> MoveReport:
     began = time.monotonic()
+    await take_over_tracing(home)
     await _check(home, precopy)
     await home.tree_locks.hold_when_free([one.facts.pid for one in home.tree.members], _SHIM_EXIT_S)
     await progress(MoveProgress("offer"))
@@ -213,6 +215,7 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
     home.record.freezer = freezer.to_json()
     home.step(State.FROZEN)
     await home.at("home-frozen")
+    untrace_frozen(home, freezer)
     until_asleep(freezer.tree)
     found = survey(home.pid)
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
@@ -269,6 +272,7 @@ def _undo(home: HomeState, session: HostSession | None, freezer: Freezer) -> Non
     """Roll back to LOCAL: fence off the copy, if there is one, and resume the original."""
     if session is not None:
         close_session(home, session)
+    trace_again(home, freezer)
     if freezer.frozen:
         thaw_and_resume(freezer.tree, freezer, home.record.waits)
     freezer.release()

@@ -16,15 +16,13 @@ from dataclasses import dataclass
 from migrated.core import precopy_policy as policy
 from migrated.core.commit_states import State
 from migrated.home.dispatch import HomeDispatcher
-from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
+from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled, temporary_freezer
 from migrated.home.state import HomeState
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S, Precopy
 from migrated.memory.stream import STALL_S, PageSink, PageStream
 from migrated.memory.tracking import needs_freeze
 from migrated.probe.thread_activity import until_asleep
-from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.wire.link import LinkLost
 from migrated.wire.memory_messages import Area, InspectMemory, MemoryLayout, RoundsStatus, StartRounds
 from migrated.wire.offer import Reservation
@@ -174,11 +172,7 @@ async def _start_tracking(home: HomeState, layout: MemoryLayout, precopy: Precop
         home.step(State.OFFERED)
         precopy.track(layout.areas, pids, None)
         return
-    freezer = Freezer.create(home.pid, f"{home.pid}")
-    try:
-        home.record.freezer = freezer.to_json()
-        home.step(State.OFFERED)
-        await asyncio.to_thread(freezer.enter)
+    async with temporary_freezer(home) as freezer:
         home.record.waits = await freeze_settled(home.pid, freezer, home.tree_locks)
         home.record.freezer = freezer.to_json()
         home.journal.write(home.record, sync=False)
@@ -186,11 +180,6 @@ async def _start_tracking(home: HomeState, layout: MemoryLayout, precopy: Precop
         await home.at("home-arming")
         precopy.track(layout.areas, {pid: pid for pid in freezer.tree}, freezer)
         freezer.freeze(FREEZE_TIMEOUT_S)
-    finally:
-        if freezer.frozen:
-            thaw_and_resume(freezer.tree, freezer, home.record.waits)
-        freezer.release()
-        home.record.freezer, home.record.waits = None, []
     home.journal.write(home.record, sync=False)
 
 

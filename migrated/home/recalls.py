@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from migrated.core.commit_states import State
+from migrated.core.processor_history import FaultSite
 from migrated.core.recall import RULES, Cause
 from migrated.home.state import HomeState
 from migrated.linux.clock import now
@@ -34,9 +36,10 @@ RETRY_TIMEOUT_S = scaled(20.0)
 OPTIONAL_RETRY_TIMEOUT_S = scaled(2.0)
 _CALL_PAUSE_S: Final = 1.0
 _INPUT_PAUSE_S: Final = 0.5
-_CALL_OUTAGES: Final = frozenset({"no-daemon", "bad-answer", "timeout", "waiting"})
+_CALL_OUTAGES: Final = frozenset({"no-daemon", "bad-answer", "timeout", "waiting", "no-processor"})
 _INPUT_OUTAGES: Final = frozenset({"no-daemon", "busy", "waiting"})
 _NAME_CHARACTERS: Final = 200
+_ADDRESS: Final = re.compile("0x[0-9a-f]{1,16}")
 _ENDED: Final = "the process that was moved has ended"
 
 
@@ -138,7 +141,20 @@ class HomeRecalls:
         return self._home.state is not State.HOME and session is not None and session.link is link
 
     async def _needs_recall(self, link: Link, wanted: RecallWanted) -> bool:
-        return await self._is_current(link) and not await self._home.may_stay_away(wanted)
+        if not await self._is_current(link):
+            return False
+        if wanted.cause is Cause.INSTRUCTION:
+            return bool(self._needed_features(wanted))
+        return not await self._home.may_stay_away(wanted)
+
+    def _needed_features(self, wanted: RecallWanted) -> list[str]:
+        """For a missing instruction: what the next node must have.  Empty if no processor will do."""
+        session, history = self._home.session, self._home.processors
+        is_valid = wanted.cause is Cause.INSTRUCTION and _ADDRESS.fullmatch(wanted.name)
+        if not is_valid or session is None or session.destination.processor is None:
+            return []
+        history.note_fault(site := FaultSite(wanted.pid, int(wanted.name, 16)), session.destination.processor)
+        return history.needs(site)
 
     async def _recall(self, link: Link, wanted: RecallWanted, asked_at: float) -> int:
         """Bring the process home.  Returns the errno for the system call that caused the recall, or 0 to let it run."""
@@ -172,7 +188,8 @@ class HomeRecalls:
             return MosixError("too-soon", "an attempt has just failed")
         self.is_under_way = True
         try:
-            failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name)
+            needs = self._needed_features(wanted)
+            failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
             if failure is not None and failure.code == "no-daemon" and wanted.cause is Cause.MAPPED:
                 failure = await _without_daemon(self._home)
         finally:
@@ -182,10 +199,15 @@ class HomeRecalls:
         return failure
 
 
-async def _ask_daemon(home: HomeState, why: str, caller: int, cause: str, name: str = "") -> MosixError | None:
-    """Have the daemon bring the process home, so that it knows of the move and its reason.  Returns the failure."""
+async def _ask_daemon(
+    home: HomeState, why: str, caller: int, cause: str, name: str = "", needs: Sequence[str] = ()
+) -> MosixError | None:
+    """Have the daemon bring the process home, so that it knows of the move and its reason.  Returns the failure.
+
+    With `needs`, the process goes to another node if home's processor lacks these features.
+    """
     recall = {"why": why, "pid": caller, "cause": cause, "name": name[:_NAME_CHARACTERS]}
-    order = {"pid": home.pid, "to": "home", "recall": recall}
+    order = {"pid": home.pid, "to": "home", "recall": recall, "needs": list(needs)}
     try:
         await asyncio.to_thread(control.request, "migrate", order, None, REQUEST_TIMEOUT_S, Paths(run_dir=home.run_dir))
     except MosixError as error:

@@ -54,7 +54,7 @@ def reserve(
         offer = GuestOffer(
             protocol=PROTOCOL,
             profile=spec.profile,
-            waived=spec.waived,
+            waived=(*spec.waived, *destination.waived),
             users=_users(facts),
             guard_regions=_has_guard_regions(facts.pid),
             migration_id=secrets.token_hex(16),

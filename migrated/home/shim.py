@@ -90,7 +90,10 @@ class HomeShim:
         with contextlib.suppress(OSError):
             self._home.journal.remove(self._home.pid)
         clear_directory(self._home.work_dir / "images")
+        if self._home.state is State.HOME:
+            self._home.close_resources()  # or the next shim would take this one for another reader of the input
         self._home.lock.release()
+        await self._home.at("home-unlocked")
         if self._home.state is State.HOME:
             for descendant in self._home.descendants.members.values():
                 descendant.close()

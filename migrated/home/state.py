@@ -20,6 +20,7 @@ from migrated.core.commit_states import State, advance, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
+from migrated.core.processor_history import ProcessorHistory
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
 from migrated.core.recovery.outlook import LossOutlook
@@ -46,6 +47,7 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.probe.status import ProcessVanished, descendants, parent_of
 from migrated.probe.tree import Survey
+from migrated.processors.at_home import HomeTracing
 from migrated.registry.table import RESOURCES
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
@@ -53,7 +55,15 @@ from migrated.resources.interface.home import JobControl, RecallJudge, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
-from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, DescendantGone, DescendantStopped, UsageReport
+from migrated.wire.messages import (
+    BodyContinued,
+    BodyEnded,
+    BodyStopped,
+    DescendantGone,
+    DescendantStopped,
+    Prepare,
+    UsageReport,
+)
 from migrated.wire.offer import Reservation
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import Destination
@@ -137,6 +147,9 @@ class HomeState:
     """The current session, and the one opened by a move in progress."""
     lease: HomeLease = field(init=False)
     points: PointLedger = field(init=False)
+    processors: ProcessorHistory = field(init=False)
+    tracing: HomeTracing | None = None
+    """Set once this shim traces processes of the tree at home."""
     stop_state: StopState = field(default_factory=StopState)
     stopped_in_image: set[int] = field(default_factory=set)
     signals_in_image: list[int] = field(default_factory=list)
@@ -165,6 +178,7 @@ class HomeState:
         self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.points = PointLedger(self.spec.recovery, self.relays)
+        self.processors = ProcessorHistory([self.spec.profile.processor])
         self.remote_children = RemoteChildren(lambda: self.deputies)
         self.kinds = self._make_kinds()
 
@@ -278,6 +292,8 @@ class HomeState:
     def switching(self, session: HostSession, move: Move | None) -> Iterator[None]:
         """Accept the output of the body at `session`.  The context spans its start; see `HomeSide.switching`."""
         self.relays.attach(session.link.post, None if session.is_local else self.recall_needed.set)
+        if session.destination.processor is not None:
+            self.processors.add(session.destination.processor)
         if session.undo is not None:
             is_from_home = move is not None and move.source is None
             self.points.arrive(session.link, session.undo, self._rss_bytes(), is_from_home=is_from_home)
@@ -286,6 +302,13 @@ class HomeState:
         with KindContexts() as contexts:
             contexts.enter(kind.switching(session, move) for kind in self.kinds)
             yield
+
+    def describe_processors(self, prepare: Prepare, target: Session) -> None:
+        """Tell the host how its processor differs from those on which the tree has run."""
+        assert isinstance(target, HostSession)
+        if (processor := target.destination.processor) is not None:
+            prepare.is_traced = self.processors.differs_from(processor)
+            prepare.had_other_layout = self.processors.has_other_layout_than(processor)
 
     def _rss_bytes(self) -> int:
         return max(self.usage.rss_bytes, sum(one.facts.rss_bytes for one in self.tree.all_processes))

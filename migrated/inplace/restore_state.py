@@ -48,7 +48,7 @@ def restore_thread_state(tracee: Tracee, thread: ThreadState, scratch: int) -> N
         if os.getpriority(os.PRIO_PROCESS, tracee.tid) != thread.nice:
             tracee.call(Call.SETPRIORITY, 0, 0, thread.nice)
     tracee.register_rseq(Rseq(*thread.rseq))
-    tracee.set_xstate(thread.xstate)
+    tracee.set_xstate(thread.xstate, thread.xsave_layout)
 
 
 def restore_process_state(

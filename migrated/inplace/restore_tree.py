@@ -11,7 +11,7 @@ import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
@@ -120,7 +120,7 @@ class TreeRestore:
         if pid in self._restores:
             self._restores[pid].take_foreground(number, group)
 
-    def finish(self) -> None:
+    def finish(self, before_detach: Callable[[], None] = lambda: None) -> None:
         """Run the steps of InPlaceRestore.finish for every process, and let the tree run."""
         for process in self._restores.values():
             process.restore()
@@ -144,6 +144,7 @@ class TreeRestore:
         for process in self._restores.values():
             with contextlib.suppress(ProcessGone):  # it was killed; too late to abort the others
                 process.end_deputy()
+        before_detach()
         for process in self._restores.values():
             process.detach()
 

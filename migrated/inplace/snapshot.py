@@ -20,6 +20,7 @@ from migrated.images.processes import signal_number
 from migrated.inplace.confinement import read_confinement
 from migrated.inplace.replace_exe import read_program
 from migrated.inplace.sparse_file import CHUNK_BYTES, data_in
+from migrated.linux.cpuid import this_processor
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
 from migrated.linux.syscalls import user_siginfo
 from migrated.probe.maps import Mapping, read_locked, read_mappings, read_status
@@ -231,6 +232,7 @@ class BodySnapshot:
             death_signal=_prctl_int(tracee, _PR_GET_PDEATHSIG, scratch),
             personality=tracee.call(Call.PERSONALITY, _PERSONALITY_QUERY),
             nice=os.getpriority(os.PRIO_PROCESS, tracee.tid),
+            xsave_layout=this_processor().xsave,
         )
 
     def _namespace_tid(self, tid: int) -> int:

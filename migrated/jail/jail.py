@@ -42,10 +42,10 @@ class Jail:
     """A running jail.  Create it with `start`, and always `kill` it in the end.
 
     Requests (`send`):
-      restore(keys, tty_keys, track, attributes, heard, stats, polls, lazy_pages), with a descriptor per entry of keys
+      restore(keys, tty_keys, track, attributes, heard, stats, polls, ptrace, lazy_pages), with a descriptor per key
           tty_keys: CRIU's keys that get the jail's terminal.  track: key -> descriptor number of the guest, or
           [pid, number], whose file offset is to be reported.  heard: intercept system calls; the caller must serve
-          the listener.  stats: intercept the stat calls too.  polls: and poll(2) and its relatives.
+          the listener.  stats, polls, ptrace: see `filter_program`.
       go(), refuse()        at the post-restore barrier: let the guest run, or abort the restore
       signal(signo, pid, group, turn), queue(siginfo, pid, turn)
           Send a signal.  siginfo: 128 bytes in base64.  pid: the guest by default.  group: send it to the whole
@@ -153,6 +153,7 @@ class Jail:
             heard=True,
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
+            ptrace=needs.intercepts_ptrace,
         )
 
     def receive(self, timeout_s: float | None = None) -> tuple[dict[str, Any], list[int]]:

@@ -216,6 +216,7 @@ class Subreaper:
             heard=bool(message.get("heard")),
             stats=bool(message.get("stats")),
             polls=bool(message.get("polls")),
+            ptrace=bool(message.get("ptrace")),
             lazy_pages=bool(message.get("lazy_pages")),
         )
 

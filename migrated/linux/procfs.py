@@ -12,6 +12,8 @@ import re
 from collections.abc import Iterable
 from typing import BinaryIO, NamedTuple
 
+from migrated.core.watched_threads import GROUP_STOPPED
+
 TaskPath = int | str
 """A directory below /proc: a process or thread id, "self", or "PID/task/TID"."""
 
@@ -48,7 +50,10 @@ def read_proc(task: TaskPath, name: str, limit: int = -1) -> bytes:
 def read_stat_line(task: TaskPath) -> tuple[bytes, list[str]]:
     """The command name, and the fields after it: index 0 is the state, field 3 of proc_pid_stat(5)."""
     head, _, rest = read_proc(task, "stat", _STAT_BYTES).rpartition(b")")
-    return head.partition(b"(")[2], rest.decode().split()
+    fields = rest.decode().split()
+    if task in GROUP_STOPPED and fields[0] == "t":
+        fields[0] = "T"
+    return head.partition(b"(")[2], fields
 
 
 def status_fields(task: TaskPath) -> dict[str, str]:

@@ -132,6 +132,8 @@ class DeputyPhase:
         with contextlib.suppress(OSError):
             home.journal.remove(home.pid)
         clear_directory(home.work_dir / "images")
+        if home.state is State.HOME:
+            home.close_resources()  # or the next shim would take this one for another reader of the input
         home.lock.release()
         if home.channel is not None:
             home.channel.close()

@@ -20,6 +20,7 @@ from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.recall import Cause
 from migrated.core.recovery.outlook import LossOutlook
 from migrated.home.state import HostSession
@@ -92,7 +93,7 @@ class JobAtHome:
         return home
 
     async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:
-        await take_resources(home, session)
+        await take_resources(home, session, is_compiler=self._held.is_compiler)
         self._recovery = recovery = JobRecovery(home, session, self._host.undo, self._site.spec.recovery, self._unlist)
         cleanup.callback(recovery.point.close)
         await until_ready(home, session, self._host, self._held.time_left_s)
@@ -158,7 +159,9 @@ class JobAtHome:
         """
         try:
             return await self._restore_in_place(progress)
-        except MosixError:
+        except MosixError as error:
+            if self._recovery is not None and WhyNotBack.WIDER_REGISTERS.is_among(error.causes):
+                await self._recovery.take_back()  # only a new start can run at home
             if self._recovery is None or (report := await self._recovery.hurry()) is None:
                 raise
             return report

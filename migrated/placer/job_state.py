@@ -93,7 +93,8 @@ class JobState(HomeState):
 
 def _home_spec(spec: PlacerSpec, program: ProgramStart) -> HomeSpec:
     where = spec.node, spec.run_dir, spec.state_dir, spec.identity
-    return HomeSpec(program.pid, program.start_ticks, *where, spec.lease_s, spec.grace_s, spec.carry_cpu_time)
+    terms = spec.lease_s, spec.grace_s, spec.carry_cpu_time
+    return HomeSpec(program.pid, program.start_ticks, *where, *terms, spec.profile, spec.waived)
 
 
 def _first_record(site: PlacerSite, program: ProgramStart) -> Record:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import signal
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -52,8 +51,6 @@ class PlacerShim:
         run_dir = Path(spec.run_dir)
         self._site = PlacerSite(spec, PlacerRecords(run_dir, spec.owner, spec.node), ChildPids())
         self._intake = Intake(run_dir, spec.owner, self._caught)
-        # A restore in place causes thousands of SIGCHLD in one turn of the loop, and one of them is enough.
-        signal.set_wakeup_fd(signal.set_wakeup_fd(-1), warn_on_full_buffer=False)
         self._search = MappingSearch()
         self._hosts: dict[int, StandingHost] = {}
         self._open_nodes: set[int] = set()

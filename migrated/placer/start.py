@@ -9,6 +9,7 @@ from typing import Final
 
 from migrated.catch.description import ProgramStart
 from migrated.core.compatibility import REVISION
+from migrated.core.processor import AVX512
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
 from migrated.jail.parent_cmdline import read_names
@@ -21,14 +22,19 @@ from migrated.resources.interface.home_side import Move
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import AtBarrier, BadMessage, Failed, Prepare
 from migrated.wire.placement_messages import enclose
+from omprotocol.portable import is_portable
 from omprotocol.reason import Reason
 
 _NAME_BYTES: Final = 15
 
 
-async def take_resources(home: JobState, session: HostSession) -> None:
+async def take_resources(home: JobState, session: HostSession, *, is_compiler: bool) -> None:
     """Let the kinds take what stays at home, and complete the order.  Raises StaysHome."""
-    order = home.placement.order
+    order, theirs = home.placement.order, session.destination.processor
+    is_wider = theirs is not None and theirs.has_avx512 and not home.spec.profile.processor.has_avx512
+    hides_avx512 = is_wider and AVX512 not in home.spec.waived and not is_portable(order.program.environment)
+    if hides_avx512 and not is_compiler:  # it would see the variable, or use AVX-512 through another library
+        raise StaysHome(NotPlaced.START_WIDER_HOST(node=session.node))
     try:
         descriptors = order.program.descriptors
         for side in home.sides:
@@ -39,6 +45,8 @@ async def take_resources(home: JobState, session: HostSession) -> None:
         home.relays.take(home.survey)
         home.holding.enter(kind.holding() for kind in home.kinds)
         prepare, move = Prepare({}, home.relays.specs(), revision=REVISION), Move(None, session)
+        home.describe_processors(prepare, session)
+        prepare.hides_avx512 = hides_avx512
         for kind in home.kinds:
             kind.describe(prepare, move)
     except (ProcessVanished, ProcessLookupError):

@@ -17,8 +17,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_fields
+from migrated.core.watched_threads import WATCHED
+from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_field, status_fields
 from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
 
 _LINE_BYTES = 256
 _LIMITS = (
@@ -154,7 +156,7 @@ def read_facts(pid: int) -> ProcessStatus:
         uids=_four(status["Uid"]),
         gids=_four(status["Gid"]),
         groups=tuple(int(word) for word in status.get("Groups", "").split()),
-        tracer_pid=int(status.get("TracerPid", "0")),
+        tracer_pid=foreign_tracer(pid, int(status.get("TracerPid", "0"))),
         seccomp=int(status.get("Seccomp", "0")),
         locked_bytes=_kilobytes(status.get("VmLck", "0 kB")),
         shared_bytes=_kilobytes(status.get("RssShmem", "0 kB")),
@@ -164,6 +166,19 @@ def read_facts(pid: int) -> ProcessStatus:
         cpu_ticks=int(fields[11]) + int(fields[12]),
         kernel_thread="VmSize" not in status and fields[0] not in "ZX",
     )
+
+
+def foreign_tracer(tid: int, tracer: int) -> int:
+    """`tracer`, which is the thread's TracerPid; or 0 if that is a shim that only catches SIGILL."""
+    return 0 if not tracer or tid in WATCHED or sigill_tracer_of(tid) == tracer else tracer
+
+
+def sigill_tracer_of(pid: int) -> int:
+    """The shim that traces this process at home to catch SIGILL, or 0.  See `migrated.processors.at_home`."""
+    with contextlib.suppress(OSError, ValueError):
+        tracer = os.readlink(Paths.from_environment().traced_dir / str(pid))
+        return int(tracer) if tracer == status_field(pid, "TracerPid") else 0  # a shim that was killed leaves its links
+    return 0
 
 
 def state_of(pid: int) -> str:

@@ -36,6 +36,7 @@ class ThreadState(msgspec.Struct, array_like=True):
     death_signal: int
     personality: int
     nice: int
+    xsave_layout: tuple[tuple[int, int, int], ...] = ()  # of `xstate`; release 0.2.0 sends none
 
 
 class TimerDescriptor(msgspec.Struct, array_like=True):

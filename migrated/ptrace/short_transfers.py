@@ -8,6 +8,7 @@ on that. Stopping a thread, however, also ends the call with a partial count. Th
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import socket
 import stat
@@ -15,7 +16,8 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from typing import Final
 
 from migrated.core.errors import ProcessGone
-from migrated.core.x86 import PAGE_BYTES, Registers
+from migrated.core.x86 import PAGE_BYTES, WORD, Registers
+from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS
 from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.probe.fd_kinds import PTY_MAJORS
 from migrated.probe.fds import open_flags
@@ -90,6 +92,14 @@ def repair_threads(pid: int, tracees: Sequence[Tracee], waits: Sequence[Wait] = 
                 _finish(pid, tracee)
             finally:
                 tracee.put_back()
+
+
+def may_be_disturbed(registers: Registers) -> bool:
+    """Whether `repair_threads` may have something to do for a stopped thread with these registers."""
+    if registers.rax == WORD + 1 - errno.EINTR:
+        return registers.orig_rax in INTERRUPTED_BY_STOPS
+    is_whole = registers.orig_rax in (_READ, _WRITE, _SENDTO, _RECVFROM) and registers.rax == registers.rdx
+    return registers.orig_rax in _CALLS and 0 < registers.rax < 1 << 63 and not is_whole
 
 
 def _repair_calls(

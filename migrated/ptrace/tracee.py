@@ -17,6 +17,9 @@ import os
 import signal
 import struct
 import time
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
 
 from migrated.core import xsave
 from migrated.core.errors import ProcessGone
@@ -24,6 +27,7 @@ from migrated.core.syscall_rules import PASS_MARK
 from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, WORD, Call, Registers
 from migrated.images.processes import signal_number
 from migrated.images.syscall_restart import INTERRUPTED_BY_STOPS
+from migrated.linux.cpuid import this_processor
 from migrated.linux.libc import libc
 from migrated.probe.maps import read_layout, read_status, vdso_of
 from migrated.ptrace.rseq import address_to_resume
@@ -36,6 +40,7 @@ _GET_RSEQ_CONFIGURATION = 0x420F
 _O_TRACESYSGOOD, _O_TRACECLONE, _O_EXITKILL = 1, 8, 0x100000
 _EVENT_CLONE, _EVENT_STOP = 3, 128
 _SYSEMU = 31
+_ILL_ILLOPN = 2
 _NT_PRFPREG, _NT_X86_XSTATE = 2, 0x202
 _XSTATE_BYTES_MAX = 65536
 WAIT_ALL = 0x40000000
@@ -52,7 +57,36 @@ CALL_TIMEOUT_S = scaled(20.0)
 _REAP_TIMEOUT_S = scaled(2.0)
 
 
-def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
+class ThreadLender(Protocol):
+    """A tracer in this process that keeps its threads.  A Tracee borrows such a thread, and gives it back."""
+
+    def has(self, tid: int) -> bool:
+        """Whether it traces the thread."""
+
+    def run(self, work: Callable[[], int]) -> int:
+        """Call `work` in the tracing thread, from any thread.  The remaining methods must be called in this way."""
+
+    def borrow(self, tid: int) -> int:
+        """In place of PTRACE_SEIZE.  Raises ProcessGone, PermissionError."""
+
+    def filter_stop(self, tid: int, status: int) -> int:
+        """Take note of a stop that the borrower has not asked for, and return the signal to deliver."""
+
+    def give_back(self, tid: int, signo: int) -> int:
+        """In place of PTRACE_DETACH.  Raises ProcessGone if the thread is not stopped."""
+
+
+_lender: ThreadLender | None = None
+
+
+def lend_threads(lender: ThreadLender) -> None:
+    """Have every Tracee of this process go through `lender` for the threads that it has."""
+    global _lender
+    _lender = lender
+
+
+def ptrace_request(request: int, tid: int, address: int = 0, data: int = 0) -> int:
+    """ptrace(2).  Raises ProcessGone if the thread is not a stopped tracee, OSError."""
     ctypes.set_errno(0)
     result: int = libc.ptrace(request, tid, address, data)
     number = ctypes.get_errno()
@@ -61,6 +95,21 @@ def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
             raise ProcessGone(tid)
         raise OSError(number, f"ptrace {request:#x} of {tid}: {os.strerror(number)}")
     return result
+
+
+def _ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> int:
+    if _lender is None or not _lender.has(tid):
+        return ptrace_request(request, tid, address, data)
+    if request == _SEIZE:
+        return _lender.run(partial(_lender.borrow, tid))
+    if request == _DETACH:
+        return _lender.run(partial(_lender.give_back, tid, data))
+    return _lender.run(partial(ptrace_request, request, tid, address, data))
+
+
+def is_missing_instruction(siginfo: bytes) -> bool:
+    """Whether this signal is the processor's, for an instruction that it does not know."""
+    return struct.unpack_from("=i4xi", siginfo) == (signal.SIGILL, _ILL_ILLOPN)
 
 
 def raw_syscall(number: int, *arguments: int) -> int:
@@ -155,11 +204,21 @@ class Tracee:
     def _wait_event_stop(self, deadline: float) -> None:
         while True:
             status = self._wait(deadline)
-            if status >> 16 == _EVENT_STOP:
+            lender = _lender if _lender is not None and _lender.has(self.tid) else None
+            if status >> 16 == _EVENT_STOP and lender is not None and self._has_pending_fault():
+                _ptrace(_CONT, self.tid)  # to the stop for its SIGILL, which must not stay pending
+            elif status >> 16 == _EVENT_STOP:
                 self.stopped, self.stop_signal = True, _stop_signal(status)
                 return
-            received = 0 if status >> 16 else os.WSTOPSIG(status)
-            _ptrace(_CONT, self.tid, 0, received)
+            else:
+                received = 0 if status >> 16 else os.WSTOPSIG(status)
+                if lender is not None:
+                    received = lender.run(partial(lender.filter_stop, self.tid, status))
+                self.interrupt()  # any stop ends the earlier request
+                _ptrace(_CONT, self.tid, 0, received)
+
+    def _has_pending_fault(self) -> bool:
+        return any(map(is_missing_instruction, self.pending(shared=False)))
 
     def registers(self) -> Registers:
         """The general registers."""
@@ -188,9 +247,9 @@ class Tracee:
             _ptrace(_GETREGSET, self.tid, _NT_PRFPREG, ctypes.addressof(vector))
         return buffer.raw[: vector[1]]
 
-    def set_xstate(self, state: bytes) -> None:
-        """Set the registers that `xstate` returned on this or another processor (see core/xsave.py). Raises OSError."""
-        state = xsave.converted(state, self.xstate())
+    def set_xstate(self, state: bytes, layout: xsave.Layout = ()) -> None:
+        """Set the registers that `xstate` returned on a processor with `layout` (see core/xsave.py). Raises OSError."""
+        state = xsave.converted(state, self.xstate(), layout, this_processor().xsave)
         buffer = ctypes.create_string_buffer(state, len(state))
         vector = (ctypes.c_ulong * 2)(ctypes.addressof(buffer), len(state))
         kind = _NT_PRFPREG if len(state) == xsave.FXSAVE_BYTES else _NT_X86_XSTATE

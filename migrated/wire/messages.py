@@ -132,7 +132,8 @@ class Prepare(Sectioned, tag="Prepare"):
     """From home: build a jail for this process while it is being dumped.
 
     `members`: the descendants that have deputies; `attributes`: by thread, the scheduling state that CRIU's images
-    lack; `revision`: see `core.compatibility.REVISION`.
+    lack; `revision`: see `core.compatibility.REVISION`.  `is_traced`: the tree has run on a processor of another kind;
+    `had_other_layout`: on one with other registers.  `hides_avx512`: a placed program is not to use it.
     """
 
     jail: JailFacts
@@ -140,6 +141,9 @@ class Prepare(Sectioned, tag="Prepare"):
     members: list[int] = []
     attributes: dict[int, Attributes] = {}
     revision: int = 0
+    is_traced: bool = False
+    had_other_layout: bool = False
+    hides_avx512: bool = False
 
 
 class ImageFiles(Message, tag="Images"):

@@ -13,6 +13,7 @@ import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import NO_HINTS, Hints
+from migrated.core.processor import Processor
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import MosixError
 from omprotocol.whereabouts import Whereabouts, locate
@@ -21,12 +22,17 @@ _Result = TypeVar("_Result")
 
 
 class Destination(msgspec.Struct, frozen=True):
-    """A node to move to: number, address and the port of its daemon.  `node_id` is empty if its release has none."""
+    """A node to move to: number, address and the port of its daemon.  `node_id` is empty if its release has none.
+
+    `processor` is None if it is unknown.  `waived`: processor features that are waived for this job only.
+    """
 
     node: int
     address: str
     port: int
     node_id: str = ""
+    processor: Processor | None = None
+    waived: tuple[str, ...] = ()
 
     @property
     def whereabouts(self) -> Whereabouts:

@@ -63,7 +63,7 @@ async def reserve_standing(spec: PlacerSpec, destination: Destination) -> Reserv
     offer = StandingOffer(
         protocol=PROTOCOL,
         profile=spec.profile,
-        waived=spec.waived,
+        waived=(*spec.waived, *destination.waived),
         users=[(spec.owner.uid, await asyncio.to_thread(account_name, spec.owner.uid))],
         migration_id=hello.migration_id,
         token=hello.token,

@@ -79,6 +79,7 @@ class Explaining:
             identity = process_facts.read_stat(pid).identity
             here = self._explain_local(pid, node)
             here.text[1:1] = self._migration.recalls.history(pid, identity.start_ticks, time.monotonic())
+            here.text[1:1] = self._migration.instructions.history((pid, identity.start_ticks))
             here.text.extend(self.explain_start(pid))
             return _plain(here)
         host = away.node

@@ -43,6 +43,7 @@ from omdiscd.io.program_keys import (
 )
 from omdiscd.migration.recalls import Recalls
 from omprotocol.errors import MosixError
+from omprotocol.portable import is_portable_process
 
 REASONS_FOR_S = 5.0
 REFUSED_FOR_S = 30.0
@@ -83,6 +84,10 @@ class ProcessFactsOfHere:
         self._held: dict[int, float] = {}
         self.is_placeable: Callable[[int], bool] = lambda _pid: False
         """Whether a process runs a program that is started on other nodes."""
+        self.avoided: Callable[[tuple[int, int]], frozenset[int]] = lambda _process: frozenset()
+        """By PID and start time: the nodes that lack an instruction of a process."""
+        self.portable_only: frozenset[int] = frozenset()
+        """The nodes that run only portable jobs of this node."""
 
     def refused(self, pid: int, reason: str, now: float, code: str = "") -> None:
         """Record a failed move, so that the process is left alone for a while or until its next exec."""
@@ -143,6 +148,9 @@ class ProcessFactsOfHere:
                 spawner = spawner_arguments(entry.pid, arguments)
                 sample.program = program_key(entry.uid, entry.command, names, arguments, spawner)
                 sample.arguments = arguments_key(arguments)
+                sample.avoided = self.avoided((entry.pid, entry.start_ticks))
+                if self.portable_only and is_portable_process(entry.pid):
+                    sample.also_allowed = self.portable_only
                 if is_held_for_system_time(sample):
                     in_the_kernel.add((entry.pid, entry.start_ticks))
                     local_s = entry.system_s * self._local_calls.share(entry.pid, entry.start_ticks, sample.program)

@@ -87,6 +87,7 @@ class Balancing:
         self._migration = migration
         self._form = form
         self._facts = ProcessFactsOfHere(administration.service, migration, selection_of(form), migration.recalls)
+        self._facts.avoided = migration.instructions.avoided
         self._lending = Lending(node.number, form, migration, node.paths.run_dir)
         migration.refuse_guests_when(self._lending.refusal_of_guests)
         self._admin.nodes.lending = self._lending
@@ -189,7 +190,16 @@ class Balancing:
         """Pass the live members and their incompatibilities to the core."""
         alive = tuple(view.node for view in self._node.members() if view.is_up and view.state != "joining")
         self._obstacles[member.node] = self._migration.obstacle_to(member.node)
+        if self._obstacles[member.node] and not self._migration.obstacle_to_any(member.node):
+            self._facts.portable_only |= {member.node}
+        else:
+            self._facts.portable_only -= {member.node}
         self._feed(MembersChanged(alive, {node: why for node in alive if (why := self._obstacles.get(node))}))
+
+    @property
+    def portable_only(self) -> frozenset[int]:
+        """The nodes that are incompatible only by AVX-512, and so take portable jobs and placed programs."""
+        return self._facts.portable_only
 
     def count_moves_by(self, count: Callable[[], int]) -> None:
         """Set the function whose migration count is gossiped with the load."""

@@ -43,6 +43,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     frozen after that before they are killed. `first_port`, `last_port`: the TCP ports for incoming guests.
     `accept_root`: whether root's processes are accepted as guests. `carry_cpu_time`: whether our processes see the CPU
     time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
+    `unequal_processors`: whether processes move to and from processors that differ in other features too.
     For the other keys, see RecoveryTerms.
     """
 
@@ -52,6 +53,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     last_port: Port = GUEST_PORTS[1]
     accept_root: bool = True
     carry_cpu_time: bool = True
+    unequal_processors: bool = True
     waive_cpu_features: tuple[str, ...] = ()
     recover: bool = _RECOVERY.is_on
     recover_after_s: LongSeconds = _RECOVERY.after_s

@@ -7,7 +7,8 @@ from typing import Annotated
 
 import msgspec
 
-from migrated.core.compatibility import Profile, dotted
+from migrated.core.compatibility import Profile, crossing_waiver, dotted
+from migrated.core.processor import lacking
 from omdiscd.configuration.config import NetworkSection
 from omdiscd.core.admin import AdminSettings
 from omdiscd.doctor.finding import Finding, judged
@@ -50,8 +51,22 @@ def compatibility(own_release: str, own: Profile, release: str, theirs: Profile,
         return judged("release", [*mismatch, obstacle], "")
     return [
         *judged("release", mismatch, f"{release}, CRIU {dotted(theirs.criu)}"),
-        *judged("processor", [obstacle] if obstacle else [], "processes can run on both"),
+        _processors(own, theirs, obstacle),
     ]
+
+
+def _processors(own: Profile, theirs: Profile, obstacle: str) -> Finding:
+    if obstacle and crossing_waiver(own, theirs):
+        placed = "any program" if own.processor.has_avx512 else "compilers"
+        return Finding("processor", "skipped", f"{obstacle}; {placed} of this node can be started there")
+    if obstacle and not (own.catches_sigill and theirs.catches_sigill):
+        return Finding("processor", "failed", f"{obstacle}; or upgrade both nodes, and leave unequal_processors on")
+    if obstacle:
+        return Finding("processor", "failed", obstacle)
+    lacks = {"it": lacking(theirs.processor, own.processor), "this node": lacking(own.processor, theirs.processor)}
+    differences = [f"{who} lacks {', '.join(names)}" for who, names in lacks.items() if names]
+    remedy = ["a process that needs one of these is moved"] if differences and theirs.catches_sigill else []
+    return Finding("processor", "ok", "; ".join(["processes can run on both", *differences, *remedy]))
 
 
 def accounts(own: UserNames, theirs: UserNames) -> list[Finding]:

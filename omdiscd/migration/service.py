@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from migrated.catch.description import JobOwner
-from migrated.core.compatibility import Profile, obstacle
+from migrated.core.compatibility import Profile, crossing_waiver, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import LeaseTerms
 from migrated.daemon.admission import offered_uids
@@ -37,6 +37,7 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.io.program_keys import program_of
 from omdiscd.migration.attempt import Attempt
+from omdiscd.migration.instructions import InstructionMoves
 from omdiscd.migration.precedence import Rank, Turns
 from omdiscd.migration.recalls import RecallOrder, Recalls
 from omprotocol.certificates import Identity
@@ -89,6 +90,7 @@ class Migration:
         self._requested: dict[int, asyncio.Event] = {}
         """By PID, the move in progress that the verb `migrate` has requested.  The event is set when it is over."""
         self.recalls = Recalls()
+        self.instructions = InstructionMoves(node, self._current, self._move_for_instruction)
         self._boot_ids: dict[int, str] = {}
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
         terms = LeaseTerms(form.lease_s, form.grace_s, form.carry_cpu_time, form.recovery)
@@ -154,12 +156,16 @@ class Migration:
         """
         is_new = self._boot_ids.get(member.node) != member.boot_id
         self._boot_ids[member.node] = member.boot_id
-        if is_new and not self._facts.profile.problem and (why := self.obstacle_to(member.node)):
+        if is_new and not self._facts.profile.problem and (why := self.obstacle_to_any(member.node)):
             log.warning("node.incompatible", extra={"node": member.node, "why": why})
 
     def obstacle_to(self, node: int) -> str:
         """Why this node's processes cannot run on `node`, judging by its announced profile; empty if they can."""
         return self._facts.obstacle_to(node)
+
+    def obstacle_to_any(self, node: int) -> str:
+        """Like `obstacle_to`, but empty if at least portable jobs and placed programs can run there."""
+        return self._facts.obstacle_to(node, is_portable=True)
 
     def can_start_programs(self) -> bool:
         """Whether this node is able to host placed processes.  It may still be refusing guests."""
@@ -277,16 +283,28 @@ class Migration:
         facts = _own_process(caller, args)
         try:
             recall = msgspec.convert(args.get("recall") if caller.is_admin else None, RecallOrder | None)
+            needs = msgspec.convert(args.get("needs", ()) if caller.is_admin else (), tuple[str, ...])
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The reason for the recall cannot be read: {error}.", 255) from None
         if recall is not None:  # already now: other runs may be about to leave, and this one may end once it is back
             for pid in {facts.pid, recall.pid}:
                 self.recalls.note_program(program_of(pid), recall, time.monotonic())
         with self._cancellable(facts.pid):
-            report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
-        if recall is not None and (report.get("in_place") or report["origin"] != report["target"]):
+            if needs:
+                report = dict(await self.instructions.move((facts.pid, facts.start_ticks), needs))
+            else:
+                report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
+        has_moved = report.get("in_place") or report["origin"] != report["target"]
+        if recall is not None and has_moved and report["target"] == self._node.number:
             self._note_recall(facts.pid, recall)
         return report
+
+    async def _move_for_instruction(self, pid: int, to: int) -> Mapping[str, Any]:
+        self.service.crossing.add(pid)
+        try:
+            return await self.move(pid, to, _no_progress)
+        finally:
+            self.service.crossing.discard(pid)
 
     async def _recover(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = _own_process(caller, args).pid
@@ -380,6 +398,8 @@ class Migration:
         advisor, to = self._advisor, args.get("to", "home")
         by_balancer = hints != NO_HINTS  # only a balancer's request carries hints
         objection = advisor.objection(facts.pid, self._target(to)) if advisor is not None and by_balancer else ""
+        if by_balancer and self._target(to) in self.instructions.avoided((facts.pid, facts.start_ticks)):
+            objection = f"node {self._target(to)} lacks an instruction that it uses"
         if objection:
             raise MosixError("unwanted", f"Process {facts.pid} stays on node {peer.node}: {objection}.", 255)
         report = dict(await self.move(facts.pid, to, _no_progress, hints if by_balancer else None))
@@ -426,10 +446,16 @@ class _Facts:
         """This node's certificate."""
         return self._node.identity
 
-    def obstacle_to(self, node: int) -> str:
+    def obstacle_to(self, node: int, *, is_portable: bool = False) -> str:
         """Why this node's processes cannot run on `node`; empty if they can or the node is unknown."""
-        theirs = self._node.profile_of(node)
-        return obstacle(self.number, self.profile, node, theirs, self.waived) if theirs is not None else ""
+        if (theirs := self._node.profile_of(node)) is None:
+            return ""
+        crossing = crossing_waiver(self.profile, theirs) if is_portable else ()
+        return obstacle(self.number, self.profile, node, theirs, (*self.waived, *crossing))
+
+    def profile_of(self, node: int) -> Profile | None:
+        """See `ThisNode.profile_of`."""
+        return self._node.profile_of(node)
 
     def address_of(self, node: int) -> str:
         """The address of a live node.  Raises MosixError when it is unknown or down."""

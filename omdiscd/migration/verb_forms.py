@@ -74,6 +74,7 @@ FORMS = {
             "pid": PID,
             "to": VerbArgument(int | Literal["home", "balance"], "the destination; 0 or absent is home, -1 is balance"),
             "recall": VerbArgument(RecallOrder, "sent by a home shim; ignored unless the caller is an administrator"),
+            "needs": VerbArgument(list[str], "likewise; in place of `to`, any node with these processor features"),
         },
     ),
     "migrate-cancel": VerbForm(

@@ -15,7 +15,8 @@ from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.programs import control_group
 from omdiscd.balancing.sampler import Seen
 from omdiscd.io.program_keys import arguments_of, is_interpreter, program_names, script_checksum
-from omdiscd.placement.messages import CatchPrograms, CatchRules
+from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
+from omprotocol.portable import is_portable_process
 
 
 class ExecCaller(NamedTuple):
@@ -51,6 +52,13 @@ def allowed_nodes(pid: int, rules: CatchRules) -> frozenset[int] | None:
         if ancestor.pid in allowed:
             return allowed[ancestor.pid]
     return allowed.get(process_facts.job_of(pid))
+
+
+def runnable_on(allowed: frozenset[int] | None, pid: int, path: str, loads: CatchLoads | None) -> frozenset[int] | None:
+    """`allowed` without the hosts with AVX-512 from which the program at `path` could not be recalled."""
+    if loads is None or not loads.wider or Executable(path).is_compiler or is_portable_process(pid):
+        return allowed
+    return (frozenset(host.node for host in loads.hosts) if allowed is None else allowed) - loads.wider
 
 
 def check_before_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> None:

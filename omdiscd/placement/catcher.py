@@ -33,6 +33,7 @@ from omdiscd.placement.candidates import (
     check_after_exec,
     check_before_exec,
     read_caller,
+    runnable_on,
 )
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import (
@@ -205,7 +206,7 @@ class Catcher:
         try:
             if not path or not (order or self._may_place(now)) or not self._home.is_ours(pid):
                 raise NotWanted
-            allowed = None if order else allowed_nodes(pid, self._rules)
+            allowed = None if order else runnable_on(allowed_nodes(pid, self._rules), pid, path, self._loads)
             if not order and not self._slots.better_hosts(now, allowed):
                 raise NotWanted
             caller = read_caller(pid)
@@ -279,6 +280,6 @@ class Catcher:
         else:
             is_alike = self._loads is not None and attempt.node in self._loads.alike
             extra_ns = int(DELAY_S * (self._slowness - 1) * 1e9)
-            may_fork = self._wanted.may_all_fork or attempt.program.is_compiler
-            caught = Caught(attempt.pid, attempt.node, deadline_ns, attempt.is_ordered, is_alike, extra_ns, may_fork)
-            self._starts.pass_on(attempt, caught)
+            is_compiler = attempt.program.is_compiler
+            how = attempt.is_ordered, is_alike, extra_ns, self._wanted.may_all_fork or is_compiler, is_compiler
+            self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, deadline_ns, *how))

@@ -27,6 +27,7 @@ class CatchLoads(msgspec.Struct, tag=True):
     """Sent at each tick of the balancer.  Without them, or without `hosts`, only ordered programs are placed.
 
     `busy`: the load of each process that runs at home, by PID.  `alike`: the hosts with home's model of processor.
+    `wider`: those with AVX-512, if home has none.
     """
 
     at: float
@@ -34,6 +35,7 @@ class CatchLoads(msgspec.Struct, tag=True):
     hosts: list[NodeSize]
     busy: dict[int, float]
     alike: frozenset[int] = frozenset()
+    wider: frozenset[int] = frozenset()
 
 
 class CatchRules(msgspec.Struct, tag=True):

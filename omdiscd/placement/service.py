@@ -75,7 +75,7 @@ class PlacementService:
     ) -> None:
         self._node, self._admin, self._migration, self._form = node, administration.service, migration, form
         self._core, self._note_placement = balancing.core, balancing.note_placement
-        self._model = processor_model()
+        self._balancing, self._model = balancing, processor_model()
         self._start_listeners: list[Callable[[str, int], None]] = []
         balancing.start_programs_while(migration.can_start_programs, self._model)
         if not form.place_at_exec:
@@ -176,7 +176,8 @@ class PlacementService:
 
     def _hosts(self, now: float) -> list[NodeSize]:
         core = self._core
-        peers = filter(_takes_jobs, core.peers.facts(core.gossip, core.trust, now))
+        crossing = self._balancing.portable_only
+        peers = filter(_takes_jobs, core.peers.facts(core.gossip, core.trust, now, homes=crossing))
         return [NodeSize(peer.node, peer.cpus, peer.speed, peer.load) for peer in peers]
 
     def _tell_all(self) -> None:
@@ -198,7 +199,9 @@ class PlacementService:
         models = ((host.node, self._core.gossip.fields_of(host.node, now).processor_model) for host in hosts)
         alike = frozenset(node for node, model in models if model is not None and model == self._model)
         hosts = [] if self._why_off() else hosts
-        self._catcher.send(CatchLoads(self._sampled_at, home, hosts, self._busy if hosts else {}, alike))
+        own = self._node.profile_of(self._node.number)
+        wider = frozenset() if own is None or own.processor.has_avx512 else self._balancing.portable_only
+        self._catcher.send(CatchLoads(self._sampled_at, home, hosts, self._busy if hosts else {}, alike, wider))
 
     def _rules(self, hosts: list[NodeSize]) -> CatchRules:
         allowed = {who.pid: _allowed(rules, hosts) for who, rules in self._admin.processes.all_rules().items()}
@@ -286,7 +289,7 @@ def _files_of(paths: set[str]) -> list[ProgramFile]:
 
 def _takes_jobs(peer: PeerFacts) -> bool:
     has_memory = peer.mem_free >= min(_FREE_BYTES, _FREE_SHARE * peer.mem_total)
-    return bool(peer.starts_programs) and has_memory and not (peer.refuses or peer.distrust or peer.incompatible)
+    return bool(peer.starts_programs) and has_memory and not (peer.refuses or peer.distrust)
 
 
 def _allowed(rules: ProcessRules, hosts: list[NodeSize]) -> frozenset[int] | None:

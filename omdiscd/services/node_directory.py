@@ -56,7 +56,7 @@ class _Answer(NamedTuple):
 
 
 class NodeDirectory:
-    """The directory service (see `omdiscd.cluster.service.Service`). `obstacle_to` is `Migration.obstacle_to`."""
+    """The directory service (see `omdiscd.cluster.service.Service`). `obstacle_to`: see `Migration.obstacle_to_any`."""
 
     def __init__(
         self,

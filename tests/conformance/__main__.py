@@ -22,6 +22,7 @@ from tests.conformance.table import write_table
 from tests.support.clusters import start_daemons, wait_for_map
 from tests.support.placed_lab import placed_lab
 from tests.support.recovery_lab import FREQUENT
+from tests.support.unequal_processors import start_daemon_that_has
 
 BUILD = Path("build/conformance")
 
@@ -38,6 +39,7 @@ def main() -> int:
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
     parser.add_argument("--name", default="conf", help="name of the virtual cluster")
     parser.add_argument("--oldest-kernel", action="store_true", help="switch off every feature that Linux 6.1 lacks")
+    parser.add_argument("--unequal", action="store_true", help="announce unequal processors, so that jobs are traced")
     options = parser.parse_args()
     if options.mode and (options.way or options.write):
         parser.error("--mode goes with neither --way nor --write")
@@ -52,7 +54,8 @@ def main() -> int:
     ways = [options.mode] if options.mode else options.way or [*WAYS, PLACED]
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
     for some in filter(None, ([way for way in ways if way != PLACED], [way for way in ways if way == PLACED])):
-        found = run(rows, some, options.name, options.jobs, logs=options.logs, is_oldest=options.oldest_kernel)
+        how = {"logs": options.logs, "is_oldest": options.oldest_kernel, "is_unequal": options.unequal}
+        found = run(rows, some, options.name, options.jobs, **how)
         for row in rows:
             verdicts[row] |= found[row]
     if options.write:
@@ -71,15 +74,21 @@ WORDS = ("pass", "refused", KILLED, "fail")
 
 
 def run(
-    rows: list[Row], ways: list[str], name: str, jobs: int, *, logs: bool = False, is_oldest: bool = False
+    rows: list[Row],
+    ways: list[str],
+    name: str,
+    jobs: int,
+    *,
+    logs: bool = False,
+    is_oldest: bool = False,
+    is_unequal: bool = False,
 ) -> dict[Row, dict[str, Verdict]]:
     """Run every row in every way on one cluster.  PLACED and the MODES must each be the only way.  Blocks."""
     verdicts: dict[Row, dict[str, Verdict]] = {row: {} for row in rows}
     with contextlib.ExitStack() as stack:
         lab = stack.enter_context(placed_lab(name, "accept_root = true\n")) if ways == [PLACED] else None
-        cluster = (
-            lab.cluster if lab else stack.enter_context(_moving_cluster(name, FREQUENT if ways[0] in MODES else ""))
-        )
+        settings = FREQUENT if ways[0] in MODES else ""
+        cluster = lab.cluster if lab else stack.enter_context(_moving_cluster(name, settings, is_unequal))
         install(cluster.nodes[1], BUILD)
 
         def one(row: Row) -> Row:
@@ -98,12 +107,18 @@ def run(
 
 
 @contextlib.contextmanager
-def _moving_cluster(name: str, settings: str) -> Iterator[Cluster]:
+def _moving_cluster(name: str, settings: str, is_unequal: bool) -> Iterator[Cluster]:
     """`settings`: for the section [migration] at home."""
     with Cluster(4, name=name, start_daemon=False) as cluster:
         with cluster.nodes[1].path_of("/etc/openmosix/openmosix.toml").open("a") as config:
             config.write(f"[migration]\n{settings}")
-        start_daemons(*cluster.nodes.values())
+        if is_unequal:
+            for node in cluster.nodes.values():
+                start_daemon_that_has(node, *(["sm3"], ["sm4"], ["sm3", "sm4"])[node.number % 3])
+            for node in cluster.nodes.values():
+                node.wait_for_daemon()
+        else:
+            start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
         for node in cluster.nodes.values():
             node.run(["mosctl", "stay"])  # only what the runner asks for is moved

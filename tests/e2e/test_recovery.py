@@ -51,6 +51,17 @@ def test_a_job_is_recovered_from_its_first_point(rare: FaultLab) -> None:
     assert losses(rare.home) == (recovered + 1, lost)
 
 
+def test_the_shim_of_the_last_return_does_not_count_as_a_reader_of_the_input(rare: FaultLab) -> None:
+    with Chain(rare.home, "again") as chain:
+        chain.move()
+        with held(rare.home, "home-unlocked") as reached:
+            chain.move("home")
+            reached()
+            chain.move()
+        chain.say("polled")
+        chain.ends()
+
+
 def test_a_tree_is_recovered_from_its_first_point_with_its_scheduling_policy(rare: FaultLab) -> None:
     with Chain(rare.home, "parent", prefix=("chrt", "--batch", "0", "sh", "-c", '"$@"; exit', "sh")) as chain:
         chain.move()

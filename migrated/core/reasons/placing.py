@@ -33,6 +33,7 @@ class NotPlaced(Catalog):
     START_FILE_CHANGED = "its program or directory was removed or replaced"
     START_INTERPRETER = "its program needs binfmt_misc, or a script as its interpreter"
     START_NATIVE = "it compiles for the processor on which it runs ({argument}), and the processors differ"
+    START_WIDER_HOST = "only node {node} has AVX-512, and it is neither a compiler nor a job of mosrun --portable"
 
     # The moment.
     START_LATE = "it was not caught in time"

@@ -23,6 +23,7 @@ class WhyNotBack(Catalog):
     RESTRICTED_CALLS = "it has restricted its system calls"
     UNREADABLE_STATE = "its state is unreadable ({error})"
     RESTORE_FAILED = "{error}"
+    WIDER_REGISTERS = "it has data in registers that home's processor lacks"
 
     # Its program and memory.
     OTHER_PROGRAM = "it has begun {path} while away"

@@ -47,6 +47,11 @@ class Why(Catalog):
     STARTED_32_BIT = "it runs a 32-bit program", _LATER
     PERSONALITY = "personality {personality:#x}", _START_THERE
     AMX = "it has enabled the processor's AMX tiles", _START_THERE
+    REGISTERS_IN_USE = (
+        "it has data in registers that the processor of node {node} lacks",
+        "Start it with mosrun --portable, and switch AVX-512 off in any other library that it uses.",
+    )
+    UNKNOWN_LOADER = "its dynamic loader cannot be adapted to a processor with other registers", _START_THERE
     MPI_RANK = (
         "it is an MPI rank, which can move by itself if the job is started with mosrun --mpi",
         "Start the job with mosrun --mpi.",

@@ -36,9 +36,11 @@ from migrated.wire.messages import AtBarrier, Failed, Go
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.placement_messages import StartJob, enclosed_prepare
 from omprotocol.errors import MosixError
+from omprotocol.portable import tunables_without_avx512
 from omprotocol.rhythm import BEAT_S
 
 _log = logging.getLogger(__name__)
+_TUNABLES = b"GLIBC_TUNABLES="
 
 
 class JobSite(NamedTuple):
@@ -124,6 +126,8 @@ class StandingJob:
         await guest.expect("ready")
         guest.body, arrival.host_pids = job.body, {guest.spec.pid: job.body}
         guest.cleanup.callback(site.numbers.remove, self._order.job, site.numbers.add(self._order.job, job.body))
+        if arrival.prepare.is_traced:
+            guest.create_tracing(is_placed=True).attach()
         guest.descendants.take(job, (), arrival.host_pids)
         for kind in guest.kinds:
             kind.at_barrier(arrival)
@@ -136,9 +140,10 @@ class StandingJob:
 
     def _fork(self, arrival: Arrival) -> PlacedJob:
         order, needs, relays = self._order, arrival.needs, self.guest.relays.by_number
+        program = _with_inherited_paths(order)
         try:
             return self._site.jail.start(
-                _with_inherited_paths(order),
+                _without_avx512(program) if arrival.prepare.hides_avx512 else program,
                 {fd: relays[number].body_fd for fd, number in order.relayed.items()},
                 range(*order.children),
                 needs.job_terminal,
@@ -189,6 +194,14 @@ class StandingJob:
         if self._supervisor is None:
             return None
         return usage_of(self.guest.body, {}).cpu_s if self._supervisor.cpu_s is None else self._supervisor.cpu_s
+
+
+def _without_avx512(program: ProgramStart) -> ProgramStart:
+    """The description, with the variable that keeps glibc from using registers that home lacks."""
+    own = [entry.removeprefix(_TUNABLES) for entry in program.environment if entry.startswith(_TUNABLES)]
+    tunables = os.fsencode(tunables_without_avx512(os.fsdecode(b":".join(own))))
+    others = [entry for entry in program.environment if not entry.startswith(_TUNABLES)]
+    return msgspec.structs.replace(program, environment=[*others, _TUNABLES + tunables])
 
 
 def _with_inherited_paths(order: StartJob) -> ProgramStart:

@@ -16,6 +16,7 @@ from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import status_field
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, answer, still_waits
 from migrated.probe.maps import read_layout
+from migrated.probe.status import foreign_tracer
 from migrated.ptrace.seize import release_all
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, WAIT_ALL, Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
@@ -73,4 +74,4 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
 def _may_be_hooked(tid: int) -> bool:
     """Whether the process has one thread, no tracer, and no seccomp filter that could kill it for an injected call."""
     threads, tracer, filters = (status_field(tid, name) for name in ("Threads", "TracerPid", "Seccomp_filters"))
-    return (threads, tracer) == ("1", "0") and int(filters) <= FILTERS_OF_A_JAIL
+    return threads == "1" and not foreign_tracer(tid, int(tracer)) and int(filters) <= FILTERS_OF_A_JAIL

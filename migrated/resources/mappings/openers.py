@@ -12,7 +12,7 @@ from migrated.core.errors import ProcessGone
 from migrated.linux.process_title import PREFIX
 from migrated.probe.file_users import descends_from
 from migrated.probe.maps import read_status
-from migrated.probe.status import read_syscall
+from migrated.probe.status import foreign_tracer, read_syscall
 
 _FLAGS_AT: Final = {2: 1, 257: 2, 304: 2}
 """open, openat, open_by_handle_at -> the argument that has the flags."""
@@ -40,7 +40,8 @@ def identify(tid: int, own: Collection[int]) -> WaitingOpener | None:
         return None
     if descends_from(int(status["Tgid"]), own):
         return None
-    shims = frozenset(int(status[name]) for name in ("Tgid", "PPid", "TracerPid"))
+    pid = int(status["Tgid"])
+    shims = frozenset({pid, int(status["PPid"]), foreign_tracer(pid, int(status["TracerPid"]))})
     return WaitingOpener(shims, status["Name"] == f"{PREFIX}files")
 
 

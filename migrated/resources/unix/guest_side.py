@@ -16,6 +16,7 @@ from migrated.probe.fds import read_descriptors, socket_links
 from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.probe.maps import read_status
 from migrated.probe.socket_state import copy_socket
+from migrated.probe.status import foreign_tracer
 from migrated.relay.descriptor_channel import SHARES_PASSED_FILE, DescriptorChannel
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Broken, DescriptorsFollow
@@ -244,7 +245,7 @@ class GuestUnix(GuestSide):
         if not sent.fds or (found := socket_of_call(call, pids := self.guest.jail.pids())) is None:
             return False
         with found[1] as sock:
-            if int(read_status(call.tid)["TracerPid"]) not in (0, *pids):
+            if foreign_tracer(call.tid, int(read_status(call.tid)["TracerPid"])) not in (0, *pids):
                 return False  # CRIU's parasite, which sends the body's descriptors to CRIU
             if sock.family != socket.AF_UNIX or not self._namespace.leads_outside(sock, has_address=sent.has_address):
                 return False

@@ -2,7 +2,7 @@
 
 import struct
 
-from migrated.core.xsave import FXSAVE_BYTES, converted
+from migrated.core.xsave import FXSAVE_BYTES, converted, would_lose_data
 
 SSE, AVX, AVX_512, PKRU = 0b11, 0b100, 0b1110_0000, 1 << 9
 AVX_BYTES, PKRU_BYTES = 832, 2696
@@ -36,3 +36,21 @@ def test_a_processor_without_xsave_has_the_legacy_area() -> None:
     assert converted(state, legacy) == state[:FXSAVE_BYTES]
     richer = converted(legacy, buffer(AVX_BYTES, SSE | AVX, 0, b"h"))
     assert (richer[:464], richer[512:520], len(richer)) == (legacy[:464], struct.pack("=Q", SSE), AVX_BYTES)
+
+
+INTEL, AMD = ((2, 576, 256), (9, 2688, 8)), ((2, 576, 256), (9, 2432, 8))
+
+
+def test_components_are_copied_to_their_places_here() -> None:
+    everything = SSE | AVX | PKRU
+    state = buffer(PKRU_BYTES, everything, everything, b"t")[:2688] + b"the keys"
+    result = converted(state, buffer(2440, everything, SSE, b"h"), INTEL, AMD)
+    assert result == state[:AVX_BYTES] + b"h" * (2432 - AVX_BYTES) + b"the keys"
+
+
+def test_only_data_in_missing_registers_is_a_loss() -> None:
+    wide, everything = (*INTEL, (7, 1664, 1024)), SSE | AVX | AVX_512 | PKRU
+    assert would_lose_data(buffer(PKRU_BYTES, everything, everything, b"t"), wide, AMD)
+    assert not would_lose_data(buffer(PKRU_BYTES, everything, everything, b"t"), wide, wide)
+    assert not would_lose_data(buffer(PKRU_BYTES, everything, everything, b"\0"), wide, AMD)
+    assert not would_lose_data(buffer(PKRU_BYTES, everything, SSE | AVX | PKRU, b"t"), wide, AMD[:1])

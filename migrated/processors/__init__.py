@@ -1,0 +1,1 @@
+"""Moves between unequal processors: the tracer that catches a missing instruction, and the repair of the loader."""
