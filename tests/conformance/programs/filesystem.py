@@ -139,7 +139,7 @@ def rights() -> None:
         refused(errno.EACCES, os.open, "/etc/new", os.O_CREAT | os.O_WRONLY)
         refused(errno.EPERM, os.chown, "mine", 0, 0)
         refused(errno.EPERM, os.chmod, "private", 0o666)
-        refused(errno.EACCES, os.mkdir, "/usr/made")
+        refused(errno.EACCES, os.mkdir, "/var/made")
         equal(os.access("private", os.R_OK), False)
         equal(os.access("mine", os.R_OK | os.W_OK), True)
         os.chmod("mine", 0o400)
