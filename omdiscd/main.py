@@ -98,7 +98,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--evacuate",
         action="store_true",
-        help="start no daemon: empty this node before a shutdown, and keep it empty until the next start",
+        help="start no daemon: empty this node before a shutdown or sleep, and keep it empty until the next start",
     )
     parser.add_argument("--version", action="version", version=f"omdiscd {__version__}")
     return parser

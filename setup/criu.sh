@@ -1,7 +1,7 @@
 # CRIU and libcriu in DIRECTORY/{bin,lib}, built from a tested release. Sourced by setup.sh and by omsetup.
 #
-# All nodes need the same version, because images of different versions are not compatible. So the distribution's
-# own is used only on request. From the environment:
+# All nodes need the same version, because images of different versions are not compatible. So one that is
+# already installed is taken only if it has the tested minor version, or on request. From the environment:
 #   CRIU_VERSION  one of the tested versions (default: the first), or "system" for the distribution's
 #   CRIU_SOURCE   a file or URL with the source archive, instead of the usual sources
 
@@ -34,8 +34,11 @@ set_up_criu() {
     wanted=${CRIU_VERSION:-}
     # The choice of the distribution's CRIU holds until another version is asked for.
     if [ -z "$wanted" ] && [ -e "$criu_directory/.system" ]; then wanted=system; fi
-    [ -n "$wanted" ] || wanted=$(tested_versions | cut -d' ' -f1)
     present=$(present_criu)
+    if [ -z "$wanted" ]; then
+        wanted=$(tested_versions | cut -d' ' -f1)
+        [ -n "$present${CRIU_SOURCE:-}" ] || consider_system_criu
+    fi
     if [ "$wanted" = system ]; then
         if [ -n "$present" ] && [ -e "$criu_directory/.system" ]; then return; fi
         criu_from_system
@@ -54,6 +57,24 @@ set_up_criu() {
         say "WARNING: CRIU $present is not a tested version ($(tested_versions)); every node needs the same one"
 }
 
+# The version of the system's CRIU; empty unless it is there with its library.
+system_criu() (
+    PATH=$PATH:/usr/sbin:/sbin
+    if command -v criu >/dev/null && [ -n "$(system_libcriu)" ]; then criu --version | sed -n 's/^Version: //p'; fi
+)
+
+system_libcriu() { ldconfig -p | sed -n 's/.*libcriu\.so\.2 .*=> //p' | head -n 1; }
+
+# Changes $wanted to "system" if that CRIU is as good.
+consider_system_criu() {
+    installed=$(system_criu)
+    if [ "$(echo "$installed" | cut -d. -f1,2)" = "$(echo "$wanted" | cut -d. -f1,2)" ]; then
+        wanted=system
+    elif [ -n "$installed" ] && at_least "$installed" "$CRIU_MINIMUM"; then
+        say "CRIU $installed is installed; CRIU_VERSION=system takes it in place of $wanted, if all nodes have it"
+    fi
+}
+
 # put_criu BINARY LIBRARY: by renaming, because the shims of running jobs may start it at any time.
 put_criu() {
     install -D -m 755 "$1" "$criu_directory/bin/criu.new" &&
@@ -64,13 +85,11 @@ put_criu() {
 
 criu_from_system() {
     PATH=$PATH:/usr/sbin:/sbin
-    if ! command -v criu >/dev/null || ! ldconfig -p | grep -q 'libcriu\.so\.2 '; then
-        apt_install "migration" criu libcriu2
-    fi
-    version=$(criu --version | sed -n 's/^Version: //p')
+    [ -n "$(system_criu)" ] || apt_install "migration" criu libcriu2
+    version=$(system_criu)
     at_least "$version" "$CRIU_MINIMUM" ||
         fail "this system's CRIU is version ${version:-unknown}; $CRIU_MINIMUM or newer is needed"
-    put_criu "$(command -v criu)" "$(ldconfig -p | sed -n 's/.*libcriu\.so\.2 .*=> //p' | head -n 1)"
+    put_criu "$(command -v criu)" "$(system_libcriu)"
     : >"$criu_directory/.system"
 }
 
@@ -92,16 +111,16 @@ criu_from_source() {
     trap - EXIT
 }
 
-# On other distributions the build itself shows what is missing.
+# Without a known package manager, the build itself shows what is missing.
 install_build_packages() {
-    command -v apt-get >/dev/null || return 0
     build_needs=""
     for package in $CRIU_BUILD_PACKAGES; do
-        status=$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null || true)
-        [ "$status" = installed ] || build_needs="$build_needs $package"
+        for local_name in $(local_names "$package"); do
+            is_installed "$local_name" || build_needs="$build_needs $local_name"
+        done
     done
-    # Newer releases call it libnet-dev, and that package provides the old name.
-    [ -e /usr/include/libnet.h ] || build_needs="$build_needs libnet1-dev"
+    # Newer releases of Debian call it libnet-dev, and that package provides the old name.
+    [ -e /usr/include/libnet.h ] || [ -z "$(package_manager)" ] || build_needs="$build_needs libnet1-dev"
     # shellcheck disable=SC2086
     [ -z "$build_needs" ] || apt_install "building CRIU" $build_needs
 }

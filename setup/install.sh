@@ -95,6 +95,9 @@ install_support_files() {
     install_file 644 "$root/packaging/prometheus/alerts.yml" "$prefix/share/openmosix/prometheus-alerts.yml"
     install_file 644 "$root/packaging/grafana/openmosix.json" "$prefix/share/openmosix/grafana-dashboard.json"
     install_file 644 "$root/packaging/profile.d-openmosix.sh" /etc/profile.d/openmosix.sh
+    install_file 644 "$root/packaging/firewall/firewalld.xml" /usr/lib/firewalld/services/openmosix.xml
+    install_file 644 "$root/packaging/firewall/ufw" /etc/ufw/applications.d/openmosix
+    install_file 755 "$root/packaging/network-manager-pre-down.sh" /usr/lib/NetworkManager/dispatcher.d/pre-down.d/openmosix
     for script in openmosix omdiscd; do install_file 755 "$root/init.d/$script" "/etc/init.d/$script"; done
     for unit in "$root"/init.d/*.service "$root"/init.d/*.slice; do
         if [ -f "$unit" ]; then install_file 644 "$unit" "/lib/systemd/system/$(basename "$unit")"; fi
@@ -148,7 +151,9 @@ install_all() {
 # Guests leave and local processes come home while the commands and CRIU are still there.
 deactivate() {
     if has_systemd; then
-        if grep -q openmosix-metrics.service "$list"; then systemctl disable --quiet --now openmosix-metrics.service; fi
+        for unit in openmosix-metrics.service openmosix-sleep.service; do
+            if grep -q $unit "$list"; then systemctl disable --quiet --now $unit; fi
+        done
         systemctl disable --quiet --now openmosix.service && systemctl disable --quiet --now omdiscd.service || return
     fi
     if find_daemon "$library"; then PATH=$prefix/sbin:$prefix/bin:$PATH /etc/init.d/openmosix stop; fi

@@ -1,4 +1,5 @@
-# Debian packages at run time. Sourced by setup.sh.
+# System packages, by Debian's names. apt installs those that are missing; for dnf and pacman they are only named.
+# Sourced by setup.sh and by omsetup.
 
 # command or file that must exist -> package that has it
 RUNTIME_NEEDS="
@@ -8,6 +9,60 @@ RUNTIME_NEEDS="
 /usr/bin/ps=procps
 /usr/bin/setpriv=util-linux
 "
+
+# Debian's name, then those of dnf and pacman, where they differ. A comma separates several, and "-" is none.
+OTHER_NAMES="
+iproute2 iproute iproute2
+procps procps-ng procps-ng
+python3-venv python3 python
+criu criu criu
+libcriu2 criu-libs -
+build-essential gcc,make gcc,make
+pkg-config pkgconf-pkg-config pkgconf
+xz-utils xz xz
+libprotobuf-dev protobuf-devel protobuf
+libprotobuf-c-dev protobuf-c-devel protobuf-c
+protobuf-c-compiler protobuf-c-compiler -
+protobuf-compiler protobuf-compiler -
+python3-protobuf python3-protobuf python-protobuf
+uuid-dev libuuid-devel util-linux-libs
+libbsd-dev libbsd-devel libbsd
+libnftables-dev nftables-devel nftables
+libcap-dev libcap-devel libcap
+libnl-3-dev libnl3-devel libnl
+libnl-genl-3-dev - -
+libaio-dev libaio-devel libaio
+libgnutls28-dev gnutls-devel gnutls
+libnet1-dev libnet-devel libnet
+"
+
+package_manager() {
+    for manager in apt-get dnf pacman; do
+        if command -v "$manager" >/dev/null; then
+            echo "$manager"
+            return
+        fi
+    done
+}
+
+# local_names PACKAGE…: their names on this system.
+local_names() {
+    for name in "$@"; do
+        echo "$OTHER_NAMES" | awk -v name="$name" -v manager="$(package_manager)" '
+            $1 == name && manager == "dnf" { name = $2; exit }
+            $1 == name && manager == "pacman" { name = $3; exit }
+            END { gsub(",", " ", name); if (name != "-") print name }'
+    done | xargs
+}
+
+# is_installed LOCAL_NAME: true also if there is no known package manager to ask.
+is_installed() {
+    case $(package_manager) in
+    apt-get) [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2>/dev/null)" = installed ] ;;
+    dnf) rpm --query --quiet --whatprovides "$1" ;;
+    pacman) pacman -T "$1" >/dev/null ;;
+    esac
+}
 
 # missing_packages NEEDS
 missing_packages() {
@@ -21,12 +76,17 @@ missing_packages() {
     done
 }
 
-# apt_install PURPOSE PACKAGE…
+# apt_install PURPOSE PACKAGE…: without apt, it fails and says what to install.
 apt_install() {
     purpose=$1
     shift
-    command -v apt-get >/dev/null || fail "missing for $purpose: $*" \
-        "this is no Debian; install their equivalents and run again"
+    # shellcheck disable=SC2046
+    set -- $(local_names "$@")
+    case $(package_manager) in
+    dnf) fail "missing for $purpose: $*" "run again after this, as root: dnf install $*" ;;
+    pacman) fail "missing for $purpose: $*" "run again after this, as root: pacman -S --needed $*" ;;
+    "") fail "missing for $purpose: $*" "these are Debian's names; install their equivalents and run again" ;;
+    esac
     [ "$(id -u)" = 0 ] || fail "missing for $purpose: $*" "run this as root once, or: apt-get install $*"
     say "installing for $purpose: $*"
     log=$(mktemp)

@@ -55,7 +55,7 @@ Description: cluster of Linux machines that share processors and memory
  its PID, terminal, files and sockets at its home node. The commands are those
  of openMosix: migrate, mosctl, mosrun, mosmon, mps, mtop, setpe, showmap.
 CONTROL
-printf '/etc/init.d/omdiscd\n/etc/init.d/openmosix\n/etc/profile.d/openmosix.sh\n' >"$control/conffiles"
+printf '/etc/%s\n' init.d/omdiscd init.d/openmosix profile.d/openmosix.sh ufw/applications.d/openmosix >"$control/conffiles"
 for script in preinst postinst prerm postrm; do
     sed -e "/^#DAEMON.SH#\$/{r $root/setup/daemon.sh" -e 'd}' "$here/$script" >"$control/$script"
     chmod 755 "$control/$script"

@@ -60,7 +60,10 @@ resume_daemon || :
 %files
 %config(noreplace) /etc/init.d/*
 %config(noreplace) /etc/profile.d/openmosix.sh
+%config(noreplace) /etc/ufw/applications.d/openmosix
 /usr/bin/*
+/usr/lib/NetworkManager/dispatcher.d/pre-down.d/openmosix
+/usr/lib/firewalld/services/openmosix.xml
 /usr/sbin/omdiscd
 /usr/lib/openmosix
 /usr/lib/systemd/system/*

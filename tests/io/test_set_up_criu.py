@@ -30,7 +30,7 @@ def archive(tmp_path: Path) -> Path:
 def set_up(archive: Path, sources: list[Path], version: str = "") -> subprocess.CompletedProcess[str]:
     """Set up `criu` beside `archive`, which is the one tested release."""
     script = f"""
-        . {SETUP}/say.sh; . {SETUP}/criu.sh
+        . {SETUP}/say.sh; . {SETUP}/packages.sh; . {SETUP}/criu.sh
         CRIU_TESTED="9.1 {hashlib.sha256(archive.read_bytes()).hexdigest()} 0"
         install_build_packages() {{ :; }}
         criu_sources() {{ printf '%s\\n' {" ".join(map(str, sources))}; }}

@@ -9,5 +9,5 @@ complete -c omdiscd -l multicast_ttl -d 'routers an announcement may pass (1 to 
 complete -c omdiscd -s n -d 'stay in the foreground, log on standard error'
 complete -c omdiscd -l nodaemon -d 'stay in the foreground, log on standard error'
 complete -c omdiscd -l find-map -d 'number the nodes by /etc/openmosix.map, /etc/mosix.map or /etc/hpc.map if there is one, as at boot'
-complete -c omdiscd -l evacuate -d 'start no daemon: empty this node before a shutdown, and keep it empty until the next start'
+complete -c omdiscd -l evacuate -d 'start no daemon: empty this node before a shutdown or sleep, and keep it empty until the next start'
 complete -c omdiscd -l version -d 'show program'\''s version number and exit'
