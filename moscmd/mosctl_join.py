@@ -15,10 +15,11 @@ from pathlib import Path
 from typing import Any
 
 from moscmd.command import print_json
+from moscmd.restarted_daemon import restarted_status
 from moscmd.setpe_daemon import STARTING_S, is_running, start_daemon
 from omprotocol import cluster_key
 from omprotocol.control import request
-from omprotocol.errors import EXIT_NO_DAEMON, EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, EXIT_USAGE, MosixError
+from omprotocol.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, EXIT_USAGE, MosixError
 from omprotocol.join_token import JoinToken
 from omprotocol.paths import Paths
 from omprotocol.routes import route_to
@@ -78,6 +79,8 @@ def join(words: list[str], as_json: bool) -> int:
     if changed:
         print(f"Wrote {', '.join(changed)}.")
     print(f"This machine is node {status['node']} of the cluster. 'mosctl doctor' checks that processes can move.")
+    if request("admin.get")["settings"]["stopped"]:
+        print("openMosix is stopped here, so it takes no part until you run 'mosctl start'.")
     return EXIT_OK
 
 
@@ -105,13 +108,7 @@ def _wait_for_inviter(inviter: int, old_boot_id: str) -> tuple[dict[str, Any], b
     deadline, status = time.monotonic() + STARTING_S, None
     while time.monotonic() < deadline:
         time.sleep(LOOK_S)
-        try:
-            now = request("status")
-        except MosixError as error:
-            if error.exit_status != EXIT_NO_DAEMON and error.code != "bad-answer":
-                raise
-            continue
-        if now["boot_id"] == old_boot_id:
+        if (now := restarted_status(old_boot_id)) is None:
             continue
         if status is None:
             deadline = time.monotonic() + MEETING_S

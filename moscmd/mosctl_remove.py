@@ -6,8 +6,9 @@ import time
 from typing import Any
 
 from moscmd.command import print_json
+from moscmd.restarted_daemon import restarted_status
 from omprotocol.control import request
-from omprotocol.errors import EXIT_NO_DAEMON, EXIT_OK, EXIT_TIMEOUT, MosixError
+from omprotocol.errors import EXIT_OK, EXIT_TIMEOUT, MosixError
 from omprotocol.timeouts import scaled
 
 _SPREADING_S = scaled(30.0)
@@ -45,13 +46,7 @@ def _wait_for_members(awaited: set[int], old_boot_id: str) -> set[int]:
     deadline, up = time.monotonic() + _SPREADING_S, None
     while time.monotonic() < deadline and (up is None or not awaited <= up):
         time.sleep(_LOOK_S)
-        try:
-            status = request("status")
-        except MosixError as error:
-            if error.exit_status != EXIT_NO_DAEMON and error.code != "bad-answer":
-                raise
-            continue
-        if status["boot_id"] != old_boot_id:
+        if (status := restarted_status(old_boot_id)) is not None:
             up = {one["node"] for one in status["members"] if one["is_up"]}
     if up is None:
         raise MosixError("not-started", "The new cluster key is installed, but omdiscd did not restart: see its log.")

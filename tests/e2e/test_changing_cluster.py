@@ -137,5 +137,7 @@ def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str)
             kept.move("home")
             kept.ends()
         assert not [one for one in ask(home, "doctor")["findings"] if "10.77.0.3" in str(one)]
-        stolen.run(home.run(["mosctl", "invite"]).stdout.split())
+        assert {row["node"] for row in ask(home, "node.table")["nodes"]} == {1, 2, 4}  # for the view and /metrics
+        stolen.run(["mosctl", "stop"], check=False)
+        assert "'mosctl start'" in stolen.run(home.run(["mosctl", "invite"]).stdout.split()).stdout
         wait_for_map(cluster)
