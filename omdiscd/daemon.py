@@ -259,7 +259,8 @@ class Daemon:
 def _own_profile(config: Config, paths: Paths) -> tuple[Profile, list[str]]:
     profile, problems = read_own_profile()
     form = section(config.migration, MigrationForm, paths.config_file, "migration")
-    return msgspec.structs.replace(profile, catches_sigill=form.unequal_processors), problems
+    chosen = {"catches_sigill": form.unequal_processors, "accepts_other_accounts": form.accept_other_accounts}
+    return msgspec.structs.replace(profile, **chosen), problems
 
 
 def _announcement(config: Config, found: list[Interface], profile: Profile, node_id: str) -> Announce:

@@ -6,7 +6,6 @@ exceptions are in `migrated.catch.waiting`, since only the process itself can as
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 import resource
@@ -21,12 +20,12 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.x86 import WORD
 from migrated.linux.cgroup_limits import JobLimits
 from migrated.linux.libc import libc
-from migrated.linux.procfs import cgroup_paths, read_proc, status_fields
+from migrated.linux.procfs import cgroup_paths, status_fields
 from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.job_limits import limit_reasons, limits_of
 from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
-from migrated.probe.status import ProcessVanished, children_of_thread, read_rlimits, stat_fields
+from migrated.probe.status import ProcessVanished, children_of_thread, confining_label, read_rlimits, stat_fields
 
 DESCRIPTORS_MAX: Final = 64
 _KINDS: Final = frozenset({"file", "deleted", "pipe", "fifo", "tty", "null", "socket"})
@@ -125,7 +124,7 @@ def _check_confinement(pid: int, status: dict[str, str]) -> None:
         what = "a changed root directory"
     elif _is_in_other_namespaces(pid):
         what = "namespaces"
-    elif b"unconfined" not in (label := _security_label(pid)) and label != _security_label("self"):
+    elif confining_label(pid):
         what = "a security module"
     if what:
         raise StaysHome(NotPlaced.START_CONFINED(what=what))
@@ -148,12 +147,6 @@ def _own_status() -> dict[str, str]:
 def _own_namespaces() -> dict[str, str]:
     present = (name for name in _NAMESPACES if os.path.exists(f"/proc/self/ns/{name}"))
     return {name: os.readlink(f"/proc/self/ns/{name.removesuffix('_for_children')}") for name in present}
-
-
-def _security_label(task: int | str) -> bytes:
-    with contextlib.suppress(OSError):  # no security module has labels
-        return read_proc(task, "attr/current", 256)
-    return b"unconfined"
 
 
 def _descriptors(pid: int, rlimits: dict[int, tuple[int, int]]) -> list[Descriptor]:

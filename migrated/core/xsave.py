@@ -19,13 +19,13 @@ _IN_USE_AT: Final = 512
 _COMPONENTS_AT: Final = 576
 DATA_COMPONENTS: Final = frozenset({2, 5, 6, 7, 19})
 """The registers of AVX, AVX-512 and APX.  MPX is obsolete, and a process that uses AMX or protection keys stays."""
-Layout = tuple[tuple[int, int, int], ...]
+XsaveLayout = tuple[tuple[int, int, int], ...]
 """See `Processor.xsave`."""
 _X87_AND_SSE: Final = 0b11
 _MASK: Final = struct.Struct("=Q")
 
 
-def converted(state: bytes, local: bytes, theirs: Layout = (), ours: Layout = ()) -> bytes:
+def converted(state: bytes, local: bytes, theirs: XsaveLayout = (), ours: XsaveLayout = ()) -> bytes:
     """Convert `state` to the layout of `local`, the current buffer of the thread that will receive it.
 
     Components that this processor lacks are dropped.  Those that the other one lacked keep their values from `local`.
@@ -46,14 +46,14 @@ def converted(state: bytes, local: bytes, theirs: Layout = (), ours: Layout = ()
     return bytes(buffer)
 
 
-def would_lose_data(state: bytes, theirs: Layout, ours: Layout) -> bool:
+def would_lose_data(state: bytes, theirs: XsaveLayout, ours: XsaveLayout) -> bool:
     """Whether `state`, whose layout is `theirs`, has data in registers that a processor with `ours` lacks."""
     lacked = DATA_COMPONENTS - {number for number, _, _ in ours}
     in_use = _masks(state)[1]
     return any(number in lacked and in_use >> number & 1 and any(data) for number, data in _components(state, theirs))
 
 
-def _components(state: bytes, layout: Layout) -> list[tuple[int, bytes]]:
+def _components(state: bytes, layout: XsaveLayout) -> list[tuple[int, bytes]]:
     return [(number, state[offset : offset + size]) for number, offset, size in layout]
 
 

@@ -52,9 +52,16 @@ async def obstacle_to_offer(offer: dict[str, Any], home: int, node: int, own: Pr
     why = obstacle(home, conditions.profile, node, own, conditions.waived)
     if not why and conditions.guard_regions and not kernel_features.has(kernel_features.Feature.GUARD_REGION_SCAN):
         why = f"its memory has guard regions, for which node {node} needs Linux 6.15 or later"
-    if not why and home != node:
+    if not why and home != node and not own.accepts_other_accounts:
         why = await asyncio.to_thread(_account_conflict, conditions.users, home, node)
     return why
+
+
+async def has_other_account(offer: dict[str, Any], own: Profile) -> bool:
+    """For an admitted offer: whether one of its uids belongs to another account here."""
+    if not own.accepts_other_accounts or offer.get("protocol") != PROTOCOL:
+        return False
+    return bool(await asyncio.to_thread(_account_conflict, msgspec.convert(offer, _Conditions).users, 0, 0))
 
 
 def offered_uids(offer: Mapping[str, Any]) -> list[object]:
@@ -75,6 +82,6 @@ def _account_conflict(users: tuple[tuple[int, str], ...], home: int, node: int) 
             at_home = f"is {name}" if name else "has no name"
             return (
                 f"uid {uid} {at_home} on node {home} but is {local_name} on node {node}; "
-                "give each user the same uid on all nodes"
+                f"give each user the same uid on all nodes, or set [migration] accept_other_accounts on node {node}"
             )
     return ""

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from migrated.daemon.admission import admit
+from migrated.daemon.admission import admit, has_other_account
 from migrated.daemon.cleanup import forget_guest, guest_names, remove_old_outcomes, sweep_guests
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.guest.main import NEVER_RAN, RAN
@@ -80,6 +80,7 @@ class Hosting:
             "home_id": self._node.id_of(home),
             "address": self._node.listen_address,
             "ports": self._ports,
+            "has_other_account": await has_other_account(offer, self._node.profile),
             "run_dir": str(paths.run_dir),
             "state_dir": str(paths.state_dir),
             "identity": msgspec.to_builtins(self._node.identity),

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from migrated.daemon.admission import obstacle_to_offer
+from migrated.daemon.admission import has_other_account, obstacle_to_offer
 from migrated.daemon.cleanup import end_cgroups
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.jail.placed_processes import PlacedGuest, jobs_of_jail
@@ -109,6 +109,7 @@ class StandingJails:
         node = self._node
         if why := await obstacle_to_offer(fields, home, node.number, node.profile):
             raise MosixError("incompatible", f"Node {node.number} cannot start programs of node {home}: {why}.", 255)
+        is_other_account = await has_other_account(fields, node.profile)
         offer = _valid_offer(fields, is_own=home == node.number)
         if (refusal := self._veto({"uid": offer.owner.uid})) is not None:
             raise MosixError("blocked", refusal, 255)
@@ -129,6 +130,7 @@ class StandingJails:
             home_port=node.peer_port,
             node=node.number,
             home_id=node.id_of(home),
+            has_other_account=is_other_account,
             address=node.listen_address,
             ports=self._ports,
             run_dir=str(node.paths.run_dir),

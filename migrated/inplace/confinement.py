@@ -10,6 +10,7 @@ import os
 from migrated.core.errors import ProcessGone
 from migrated.probe.maps import read_stat
 from migrated.probe.relatives import thread_reason
+from migrated.probe.status import confining_label
 
 _NAMESPACES = {"user": "user", "mnt": "mount", "net": "network", "uts": "UTS", "pid_for_children": "PID"}
 
@@ -28,4 +29,6 @@ def read_confinement(pid: int) -> list[str]:
         raise ProcessGone(pid) from error
     if not found and (own.st_dev, own.st_ino) != (others.st_dev, others.st_ino):
         found.append("it has changed its root directory")
+    if label := confining_label(pid):
+        found.append(f"it is confined by a security module ({label})")
     return [*found, reason] if (reason := thread_reason(pid)) else found

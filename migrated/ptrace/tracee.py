@@ -247,7 +247,7 @@ class Tracee:
             _ptrace(_GETREGSET, self.tid, _NT_PRFPREG, ctypes.addressof(vector))
         return buffer.raw[: vector[1]]
 
-    def set_xstate(self, state: bytes, layout: xsave.Layout = ()) -> None:
+    def set_xstate(self, state: bytes, layout: xsave.XsaveLayout = ()) -> None:
         """Set the registers that `xstate` returned on a processor with `layout` (see core/xsave.py). Raises OSError."""
         state = xsave.converted(state, self.xstate(), layout, this_processor().xsave)
         buffer = ctypes.create_string_buffer(state, len(state))

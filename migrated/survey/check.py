@@ -22,6 +22,7 @@ from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.status import (
     ProcessStatus,
     ProcessVanished,
+    confining_label,
     descendants,
     is_32_bit,
     namespaces,
@@ -127,6 +128,8 @@ def _class_reasons(facts: ProcessStatus) -> list[Reason]:
         reasons.append(Why.REAL_TIME(pid=facts.pid))
     if facts.seccomp:
         reasons.append(Why.SECCOMP())
+    if label := confining_label(facts.pid):  # a profile of that name on the host may allow more
+        reasons.append(Why.SECURITY_LABEL(label=label))
     return reasons
 
 

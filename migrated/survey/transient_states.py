@@ -21,6 +21,7 @@ from migrated.probe.socket_state import CONNECT_IN_PROGRESS
 from migrated.probe.status import (
     EXIT_CODE,
     ProcessVanished,
+    confining_label,
     read_facts,
     stat_fields,
     syscalls_of_threads,
@@ -92,6 +93,8 @@ def acquired_reason(pids: Collection[int], own_session: int | None) -> Reason:
             facts = read_facts(pid)
             if facts.tracer_pid:
                 return Why.TRACED_AWAY(name=facts.comm)
+            if facts.state != "Z" and (label := confining_label(pid)):
+                return Why.SECURITY_LABEL(label=label)
             if facts.state == "Z" and facts.threads > 1:
                 return Why.NAMED_MAIN_THREAD_ENDED(name=facts.comm)
             if reason := thread_reason(pid):

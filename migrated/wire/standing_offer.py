@@ -55,6 +55,7 @@ class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
     state_dir: str
     identity: Identity
     home_id: str = ""
+    has_other_account: bool = False
 
 
 async def reserve_standing(spec: PlacerSpec, destination: Destination) -> Reservation:

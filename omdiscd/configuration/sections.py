@@ -44,6 +44,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `accept_root`: whether root's processes are accepted as guests. `carry_cpu_time`: whether our processes see the CPU
     time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
     `unequal_processors`: whether processes move to and from processors that differ in other features too.
+    `accept_other_accounts`: whether a guest's uid may belong to another account here.
     For the other keys, see RecoveryTerms.
     """
 
@@ -53,7 +54,6 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     last_port: Port = GUEST_PORTS[1]
     accept_root: bool = True
     carry_cpu_time: bool = True
-    unequal_processors: bool = True
     waive_cpu_features: tuple[str, ...] = ()
     recover: bool = _RECOVERY.is_on
     recover_after_s: LongSeconds = _RECOVERY.after_s
@@ -62,6 +62,8 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     point_max_mib: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)] = _RECOVERY.max_bytes >> 20
     incremental_points: bool = _RECOVERY.is_incremental
     hold_output_s: Annotated[float, msgspec.Meta(ge=0, le=3600)] = _RECOVERY.hold_s
+    unequal_processors: bool = True
+    accept_other_accounts: bool = False
 
     @property
     def recovery(self) -> RecoveryTerms:

@@ -213,9 +213,9 @@ class Doctor:
         untried = []
         if probed.untried and not any(error for _, error in here):
             untried.append(f"its ports for guests could not be tried: {probed.untried}")
-        network = self._node.config.network
+        network, theirs = self._node.config.network, self._node.profile_of(member.node)
         return [
-            *verdicts.accounts(users, probed.users),
+            *verdicts.accounts(users, probed.users, are_accepted=theirs is not None and theirs.accepts_other_accounts),
             *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
             *verdicts.streams(dict(probed.tried), dict(here), untried),
         ]

@@ -69,8 +69,11 @@ def _processors(own: Profile, theirs: Profile, obstacle: str) -> Finding:
     return Finding("processor", "ok", "; ".join(["processes can run on both", *differences, *remedy]))
 
 
-def accounts(own: UserNames, theirs: UserNames) -> list[Finding]:
-    """The check `users`. An account that only one node has is no failure: a guest needs none on its host."""
+def accounts(own: UserNames, theirs: UserNames, *, are_accepted: bool = False) -> list[Finding]:
+    """The check `users`. An account that only one node has is no failure: a guest needs none on its host.
+
+    `are_accepted`: the other node has `accept_other_accounts`.
+    """
     name_there, uid_there = dict(reversed(theirs)), {name: uid for uid, name in theirs}
     conflicts = []
     for uid, name in dict(reversed(own)).items():  # as getpwuid(3), the first name of a uid
@@ -79,7 +82,11 @@ def accounts(own: UserNames, theirs: UserNames) -> list[Finding]:
         elif name_there.get(uid, name) != name:
             conflicts.append(f"uid {uid} is {name} here and {name_there[uid]} there")
     more = f" and {len(conflicts) - _SHOWN} more" if len(conflicts) > _SHOWN else ""
-    failure = f"{', '.join(conflicts[:_SHOWN])}{more}; give each user the same uid on all nodes (usermod -u)"
+    differences = f"{', '.join(conflicts[:_SHOWN])}{more}"
+    if conflicts and are_accepted:
+        return [Finding("users", "ok", f"{differences}; that node accepts other accounts")]
+    remedy = "give each user the same uid on all nodes (usermod -u), or set [migration] accept_other_accounts there"
+    failure = f"{differences}; {remedy}"
     return judged("users", [failure] if conflicts else [], "names and uids agree")
 
 

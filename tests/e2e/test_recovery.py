@@ -63,7 +63,7 @@ def test_the_shim_of_the_last_return_does_not_count_as_a_reader_of_the_input(rar
 
 
 def test_a_tree_is_recovered_from_its_first_point_with_its_scheduling_policy(rare: FaultLab) -> None:
-    with Chain(rare.home, "parent", prefix=("chrt", "--batch", "0", "sh", "-c", '"$@"; exit', "sh")) as chain:
+    with Chain(rare.home, "parent", "silent", prefix=("chrt", "--batch", "0", "sh", "-c", '"$@"; exit', "sh")) as chain:
         chain.move()
         chain.goes_on()
         crash_guests(rare.host)

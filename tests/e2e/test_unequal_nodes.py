@@ -147,18 +147,54 @@ def test_a_home_shim_of_the_second_release_serves_the_upgraded_daemon(nodes: lis
             assert ask(process, "check") == "ok"
 
 
+@pytest.mark.history
+def test_a_job_on_a_host_of_the_second_release_outlives_its_upgrade(nodes: list[Node]) -> None:
+    home, host = nodes
+    home.start_daemon(wait=False)
+    with start_release(host, SECOND_RELEASE) as old_host:
+        meet(home, host)
+        with job(home) as process, job(host) as hosts_own:
+            for node, one, to in (home, process, 2), (host, hosts_own, 1):
+                node.run(["mosctl", "stay"])
+                migrate(node, one, to, "om")
+                assert ask(one, "grow 4096").isdecimal()
+            stop(old_host)
+            host.start_daemon()
+            meet(home, host)
+            assert (away(home), away(host)) == ({process.pid: 2}, {hosts_own.pid: 1})
+            for node, one in (home, process), (host, hosts_own):
+                migrate(node, one, "home", "om")
+                assert (ask(one, "check"), ask(one, "exit 5"), one.wait()) == ("ok", "", 5)
+
+
+def test_a_guest_with_the_uid_of_another_account_needs_a_setting_and_gets_none_of_its_files(nodes: list[Node]) -> None:
+    home, host = nodes
+    passwd = host.path_of("/etc/passwd")
+    passwd.write_text(passwd.read_text().replace("\nom:", "\nbob:"))
+    for node in nodes:
+        node.start_daemon(wait=False)
+    meet(home, host)
+    host.run(["mosctl", "nomfs"])
+    host.run(["sh", "-c", "umask 77; echo private >/tmp/of-bob"], user="bob")
+    with start(home, "sh", "-c", 'echo ready; while read line; do eval "$line"; done', user="om") as shell:
+        said = home.run(["migrate", str(shell.pid), "2"], check=False).stderr
+        assert "is om on node 1 but is bob on node 2" in said
+        assert "set [migration] accept_other_accounts on node 2" in said
+        configure(host, "[migration]\naccept_other_accounts = true\n")
+        host.kill_daemon(signal.SIGTERM)
+        host.start_daemon()
+        meet(home, host)
+        migrate(home, shell, 2, "om")
+        assert (ask(shell, "id -un"), away(home)) == ("om", {shell.pid: 2})
+        assert ask(shell, "cat /mfs/2/tmp/of-bob /mfs/here/tmp/of-bob /tmp/of-bob; echo nothing") == "nothing"
+
+
 def test_damaged_records_are_reported_and_the_job_lives(nodes: list[Node]) -> None:
     home, host = nodes
     for node in nodes:
         node.start_daemon(wait=False)
     meet(home, host)
     with job(home) as process:
-        passwd = host.path_of("/etc/passwd")
-        accounts = passwd.read_text()
-        passwd.write_text(accounts.replace("\nom:", "\nbob:"))
-        assert "uid 1000 is om on node 1 but is bob on node 2" in refusal(home, process, 2)
-        passwd.write_text(accounts)
-
         migrate(home, process, 2, "om")
         for node in nodes:
             node.kill_daemon()

@@ -99,7 +99,7 @@ class StandingShim:
             hostname=order.hostname,
             domainname=order.domainname,
             clocks_ahead_ns=(order.clocks_ns[0] - here_ns[0], order.clocks_ns[1] - here_ns[1]),
-            mfs=mounted_for(run_dir, order.mfs_paths),
+            mfs=None if self._spec.has_other_account else mounted_for(run_dir, order.mfs_paths),
         )
         try:
             self._jail = jail = StandingJail(spec)
