@@ -12,6 +12,7 @@ openssh-server sudo ca-certificates"
 depends="python3 python3-venv procps iproute2 libprotobuf-c1 libnet1 libnl-3-200 libnl-genl-3-200 libbsd0 nftables"
 [ "$suite" = bookworm ] || depends="$depends libgnutls30t64"
 scenarios="nfs-kernel-server nfs-common python3-numpy gcc libc6-dev make dpkg-dev xz-utils strace"
+[ "$suite" != bookworm ] || scenarios="$scenarios openssl ffmpeg default-jdk-headless apparmor"
 conformance="vim-tiny less bsdutils tmux time btrfs-progs e2fsprogs"
 
 # An initramfs with nothing but the drivers of the root disk saves most of a minute under emulation.

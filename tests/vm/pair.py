@@ -27,6 +27,8 @@ PAIRS = {
     "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge", cmdline="ipv6.disable=1")),
     # No XSAVE against XSAVE.
     "westmere+haswell": (Spec(cpu="Westmere"), Spec(cpu="Haswell-noTSX")),
+    # Haswell lacks ADX, SSE4A and protection keys, among others.
+    "intel+amd": (Spec(cpu="Haswell-noTSX"), Spec(cpu="EPYC-Milan")),
     "previous": (Spec(installed="previous"), Spec(installed="previous")),
     "bare": (Spec(12, installed="nothing"), Spec(13, installed="nothing")),
 }

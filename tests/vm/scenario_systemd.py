@@ -6,6 +6,7 @@ from tests.vm.images import CONFIG, SCALE
 from tests.vm.job import Job
 from tests.vm.machine import PROGRAMS, Machine
 from tests.vm.pair import Pair, on
+from tests.vm.waiting import wait_for
 
 LIMITED = f"python3 {PROGRAMS}/limited.py"
 WORKER = f"python3 {PROGRAMS}/worker.py idle"
@@ -76,6 +77,27 @@ def test_a_guest_outlives_a_stop_of_the_daemon(pair: Pair) -> None:
     two.root("systemctl start omdiscd")
     pair.wait_until_ready()
     job.migrate("home")
+    job.goes_on()
+
+
+@on("12+12")
+def test_a_machine_sends_its_guests_home_before_it_sleeps(pair: Pair) -> None:
+    one, two = pair
+    job = one.start(WORKER)
+    job.goes_on()
+    job.migrate(two.number)
+    two.root(
+        r"""
+        mkdir -p /run/systemd/system/systemd-suspend.service.d
+        printf '[Service]\nExecStart=\nExecStart=sh -c "ls /run/openmosix/hpc/remote >/run/asleep"\n' \
+            >/run/systemd/system/systemd-suspend.service.d/stand-in.conf
+        systemctl daemon-reload
+        systemctl start suspend.target
+        """
+    )
+    assert (two.root("cat /run/asleep"), job.where()) == ("", one.number)
+    wait_for("the end of the block", lambda: "block" not in two.root("mosctl status"))
+    job.migrate(two.number)
     job.goes_on()
 
 
