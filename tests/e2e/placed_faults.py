@@ -227,6 +227,8 @@ def _injected(lab: PlacedLab, fault: str, victims: list[tuple[Node, int]]) -> It
         for node, pid in victims:
             send_signal(node, pid, signal.SIGKILL if fault.startswith("kill") else signal.SIGSTOP)
             undo.callback(send_signal, node, pid, signal.SIGCONT)
+            if fault.startswith("kill") and fault.endswith("daemon"):
+                lab.daemons[node].wait()  # or `start_daemons` may still find it running
         if fault == "reset":
             undo.enter_context(resetting(lab.host))
         elif fault in _LASTS_S:
