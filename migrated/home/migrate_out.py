@@ -26,7 +26,7 @@ from migrated.home.descendants import Descendants
 from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.precopy import Rounds, precopy_out, reason_against
-from migrated.home.processors import take_over_tracing, trace_again, untrace_frozen
+from migrated.home.processors import take_over_tracing, untrace_frozen
 from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
 from migrated.home.state import HomeState, HostSession
@@ -272,7 +272,8 @@ def _undo(home: HomeState, session: HostSession | None, freezer: Freezer) -> Non
     """Roll back to LOCAL: fence off the copy, if there is one, and resume the original."""
     if session is not None:
         close_session(home, session)
-    trace_again(home, freezer)
+    if home.tracing is not None:
+        home.tracing.attach_again()
     if freezer.frozen:
         thaw_and_resume(freezer.tree, freezer, home.record.waits)
     freezer.release()

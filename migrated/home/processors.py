@@ -63,12 +63,6 @@ def untrace_frozen(home: HomeState, freezer: Freezer) -> None:
         until_asleep(freezer.tree)
 
 
-def trace_again(home: HomeState, freezer: Freezer) -> None:
-    """Undo `untrace_frozen`: the move has failed."""
-    if home.tracing is not None:
-        home.tracing.attach(freezer.tree)
-
-
 def register_reasons(states: Iterable[BodyState]) -> list[Reason]:
     """Why the registers of these processes do not fit into home's processor; empty if they do."""
     layout = this_processor().xsave

@@ -61,6 +61,7 @@ class HomeTracing(TracerOwner):
         self.tree = tree
         self._paths, self._grace_s = Paths(run_dir=run_dir), grace_s
         self._pids: set[int] = set()
+        self._detached: list[int] = []
         self._is_empty = asyncio.Event()
         self._asking: asyncio.Task[None] | None = None
 
@@ -71,8 +72,14 @@ class HomeTracing(TracerOwner):
 
     def detach_frozen(self, freezer: Freezer) -> None:
         """Leave the processes in `freezer` to CRIU.  See `SigillTracer.detach_frozen`."""
-        if pids := [pid for pid in freezer.tree if pid in self._pids]:
-            sigill_tracer().detach_frozen(pids, freezer)
+        self._detached = [pid for pid in freezer.tree if pid in self._pids]
+        if self._detached:
+            sigill_tracer().detach_frozen(self._detached, freezer)
+
+    def attach_again(self) -> None:
+        """Undo `detach_frozen`, before the thaw.  Idempotent."""
+        pids, self._detached = self._detached, []
+        self.attach(pids)
 
     async def until_released(self) -> None:
         """Return when none of its processes is traced any more."""
