@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable
 
 from migrated.core import xsave
 from migrated.core.commit_states import State
-from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.reasons.staying import Why
 from migrated.home.freeze import FREEZE_TIMEOUT_S, temporary_freezer
 from migrated.home.state import HomeState
 from migrated.linux.cpuid import this_processor
+from migrated.probe.maps import read_threads
 from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.status import descendants
 from migrated.probe.thread_activity import until_asleep
@@ -38,7 +40,7 @@ async def take_over_tracing(home: HomeState) -> None:
             for tracer, pids in tracers_of(freezer.tree).items():
                 trees = await take_over(home.run_dir, tracer, pids, freezer)
                 _trace(home, pids, trees)
-                freezer.freeze(FREEZE_TIMEOUT_S)
+                _until_frozen_again(freezer)
     finally:
         if home.state is not State.LOCAL:
             home.settle(State.LOCAL)
@@ -59,8 +61,14 @@ def untrace_frozen(home: HomeState, freezer: Freezer) -> None:
     """Before the dump: CRIU needs the frozen tree for itself.  Raises MosixError, OSError, TimeoutError."""
     if home.tracing is not None:
         home.tracing.detach_frozen(freezer)
-        freezer.freeze(FREEZE_TIMEOUT_S)
-        until_asleep(freezer.tree)
+        _until_frozen_again(freezer)
+
+
+def _until_frozen_again(freezer: Freezer) -> None:
+    freezer.freeze(FREEZE_TIMEOUT_S)
+    for pid in freezer.tree:
+        with contextlib.suppress(ProcessGone):
+            until_asleep(read_threads(pid))
 
 
 def register_reasons(states: Iterable[BodyState]) -> list[Reason]:

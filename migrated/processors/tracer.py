@@ -27,9 +27,10 @@ from migrated.core.x86 import WORD, Registers
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.status import state_of
 from migrated.ptrace.child_events import on_child_event
+from migrated.ptrace.freezer import is_freezing
 from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.short_transfers import may_be_disturbed, repair_threads
-from migrated.ptrace.tracee import WAIT_ALL, Tracee, is_missing_instruction, lend_threads, ptrace_request
+from migrated.ptrace.tracee import WAIT_ALL, PatientTracee, is_missing_instruction, lend_threads, ptrace_request
 
 _log = logging.getLogger(__name__)
 _PEEKTEXT, _CONT, _GETREGS, _DETACH = 1, 7, 12, 17
@@ -41,6 +42,7 @@ _MEANT_TO_FAULT: Final = (0x0B0F, 0xB90F, 0xFF0F)  # ud2, ud1, ud0
 _IGNORED_BY_DEFAULT: Final = sum(
     1 << signo - 1 for signo in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH)
 )
+_FAULTS: Final = (signal.SIGSEGV, signal.SIGBUS)  # frequent with some garbage collectors
 _RETRY_S: Final = 0.2
 """How often a waiting thread repeats its instruction.  It takes its signals in between."""
 
@@ -104,15 +106,20 @@ class SigillTracer:
             self._add(tid, _Thread(owner))
 
     def detach_frozen(self, pids: Sequence[int], freezer: Freezable) -> None:
-        """Stop tracing these frozen processes.  The caller must wait until they are frozen again.
+        """Stop tracing these frozen processes.  The caller must wait until they are frozen again, and asleep.
 
         Raises ProcessGone, OSError, TimeoutError; they are still traced then.
         """
-        threads = [tracee for tracees in seize_tree(pids, freezer).values() for tracee in tracees]
-        for tracee in threads:
-            self.forget(tracee.tid)
-        freezer.refreeze()
-        release_all(threads)
+        tree = seize_tree(pids, freezer)
+        threads = [tracee for tracees in tree.values() for tracee in tracees]
+        try:
+            for pid, tracees in tree.items():
+                repair_threads(pid, tracees)
+            for tracee in threads:
+                self.forget(tracee.tid)
+        finally:
+            freezer.refreeze()
+            release_all(threads)
 
     def threads_of(self, owner: TracerOwner) -> list[int]:
         """The threads that are traced for `owner`."""
@@ -186,7 +193,7 @@ class SigillTracer:
                 self._continue(tid, thread, repairs=event == _EVENT_STOP and not was_returned)
         elif signo == signal.SIGILL and self._should_wait(tid, thread):
             self._loop.call_later(_RETRY_S, self._retry, tid, thread)
-        elif _is_ignored(tid, signo):
+        elif signo not in _FAULTS and _is_ignored(tid, signo):
             self._continue(tid, thread, repairs=True)
         else:
             self._continue(tid, thread, signo)
@@ -214,14 +221,14 @@ class SigillTracer:
 
     def _continue(self, tid: int, thread: _Thread, signo: int = 0, *, repairs: bool = False) -> None:
         """`repairs`: without a tracer, the cause of the stop would not have interrupted a system call."""
-        if repairs and may_be_disturbed(_registers(tid)):
+        if repairs and may_be_disturbed(_registers(tid)) and not is_freezing(tid):  # a thaw repairs it too
             self._repair(tid)
         else:
             thread.is_stopped = False
             ptrace_request(_CONT, tid, 0, signo)
 
     def _repair(self, tid: int) -> None:
-        tracee = Tracee(tid)
+        tracee = PatientTracee(tid)
         try:
             tracee.stop()
             repair_threads(tid, [tracee])
@@ -248,6 +255,10 @@ class SigillTracer:
 
         self._loop.call_soon_threadsafe(fill)
         return result.result()
+
+    def catch_up(self) -> int:
+        self._collect()
+        return 0
 
     def borrow(self, tid: int) -> int:
         if (thread := self._threads.get(tid)) is None or state_of(tid) in "ZX":

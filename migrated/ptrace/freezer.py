@@ -215,6 +215,17 @@ def hierarchies() -> list[tuple[Path, bool]]:
     return sorted(found, key=lambda entry: not entry[1])
 
 
+def is_freezing(tid: int) -> bool:
+    """Whether a cgroup of the thread is frozen, or on its way to that.  Raises ProcessGone."""
+    for root, is_v2 in hierarchies():
+        group = Path(_cgroup_directory(tid, root, is_v2))
+        for one in (group, *group.parents):
+            with contextlib.suppress(OSError):  # the root has no such file
+                if (one / ("cgroup.freeze" if is_v2 else "freezer.state")).read_text().strip() not in ("0", "THAWED"):
+                    return True
+    return False
+
+
 def _cgroup_directory(pid: int, root: Path, is_v2: bool) -> str:
     return str(root / _group_of(pid, is_v2).lstrip("/"))
 

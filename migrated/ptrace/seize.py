@@ -15,7 +15,7 @@ from typing import Protocol
 from migrated.core.errors import ProcessGone
 from migrated.linux.process_title import PREFIX
 from migrated.probe.maps import read_stat, read_status, read_threads
-from migrated.ptrace.tracee import Tracee
+from migrated.ptrace.tracee import Tracee, let_lender_catch_up
 from omprotocol.timeouts import scaled
 
 # A thread that was asked to stop can be detached only once it has stopped.
@@ -51,6 +51,7 @@ def seize_tree(pids: Sequence[int], freezer: Freezable | None = None) -> dict[in
 
     A process that has exited is left out. Only for the first, the root, is ProcessGone raised.
     """
+    let_lender_catch_up()
     held: dict[int, dict[int, Tracee]] = {pid: {} for pid in pids}
     try:
         # Running threads can create more, so repeat until no new one appears.

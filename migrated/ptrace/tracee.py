@@ -66,6 +66,9 @@ class ThreadLender(Protocol):
     def run(self, work: Callable[[], int]) -> int:
         """Call `work` in the tracing thread, from any thread.  The remaining methods must be called in this way."""
 
+    def catch_up(self) -> int:
+        """Handle the stops that are waiting, which may tell of new threads."""
+
     def borrow(self, tid: int) -> int:
         """In place of PTRACE_SEIZE.  Raises ProcessGone, PermissionError."""
 
@@ -83,6 +86,12 @@ def lend_threads(lender: ThreadLender) -> None:
     """Have every Tracee of this process go through `lender` for the threads that it has."""
     global _lender
     _lender = lender
+
+
+def let_lender_catch_up() -> None:
+    """Call this before seizing a tree, so that the lender knows all threads that the kernel has attached for it."""
+    if _lender is not None:
+        _lender.run(_lender.catch_up)
 
 
 def ptrace_request(request: int, tid: int, address: int = 0, data: int = 0) -> int:
@@ -554,6 +563,22 @@ class Tracee:
         if self._memory >= 0:
             os.close(self._memory)
             self._memory = -1
+
+
+class PatientTracee(Tracee):
+    """A thread that may be frozen at any time, as a guest is for as long as home is unreachable.
+
+    Its waits have no deadline, because it must not be left in the middle of an injected call.
+    """
+
+    def _wait(self, deadline: float) -> int:
+        try:
+            _, status = os.waitpid(self.tid, WAIT_ALL)
+        except ChildProcessError as error:
+            raise ProcessGone(self.tid) from error
+        if not os.WIFSTOPPED(status):
+            raise ProcessGone(self.tid)
+        return status
 
 
 def leave_critical_section(tracee: Tracee, registers: Registers, rseq: Rseq) -> None:

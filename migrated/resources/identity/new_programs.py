@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from typing import Final
 
 from migrated.core.devices import Identities
@@ -18,28 +17,12 @@ from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, an
 from migrated.probe.maps import read_layout
 from migrated.probe.status import foreign_tracer
 from migrated.ptrace.seize import release_all
-from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, WAIT_ALL, Tracee
+from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, PatientTracee, Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.identity.call_hooks import install_hooks, update_table
 
 _log = logging.getLogger(__name__)
 SET_TID_ADDRESS: Final = 218
-
-
-class _RunningTracee(Tracee):
-    """A thread of a jail that may be frozen at any time, for as long as home is unreachable.
-
-    Its waits have no deadline, because it must not be left in the middle of an injected call.  They end with the jail.
-    """
-
-    def _wait(self, deadline: float) -> int:
-        try:
-            _, status = os.waitpid(self.tid, WAIT_ALL)
-        except ChildProcessError as error:
-            raise ProcessGone(self.tid) from error
-        if not os.WIFSTOPPED(status):
-            raise ProcessGone(self.tid)
-        return status
 
 
 class NewPrograms(PendingSyscalls):
@@ -56,7 +39,7 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
     try:
         try:
             if _may_be_hooked(call.tid) and still_waits(listener, call):
-                traced.append(_RunningTracee(call.tid))
+                traced.append(PatientTracee(call.tid))
                 traced[0].interrupt()  # it stops when the call returns
         finally:
             answer(listener, call, None)

@@ -145,7 +145,7 @@ def stopped_child() -> None:
         os.waitpid(child.pid, os.WUNTRACED)
 
         def check() -> None:
-            equal((state_of(child.pid), os.waitpid(child.pid, os.WUNTRACED | os.WNOHANG)), ("T", (0, 0)))
+            equal((state_of(child.pid).upper(), os.waitpid(child.pid, os.WUNTRACED | os.WNOHANG)), ("T", (0, 0)))
             child.send_signal(signal.SIGCONT)
             child.communicate()
             equal(child.returncode, 0)

@@ -71,7 +71,7 @@ def job_control() -> None:
     for turn in turns():
         screen.type("\x1a", "Stopped", _PROMPT)
         screen.type("bg; wait %1; echo waited $?.\n", "waited 149.", _PROMPT)  # 128 + SIGTTIN
-        equal(Path(f"/proc/{pid}/stat").read_text().split()[2], "T")
+        equal(Path(f"/proc/{pid}/stat").read_text().split()[2].upper(), "T")
         screen.type("fg\n", "sh job")
         screen.type(f"{turn}\n", f"heard {turn}")
     screen.end("\x04", 0)
@@ -86,7 +86,7 @@ def stopped_job() -> None:
 
     def suspend() -> None:
         screen.type("\x1a", "Stopped", _PROMPT)
-        eventually(lambda: Path(f"/proc/{child}/stat").read_text().split()[2] == "T", "its child reads no more")
+        eventually(lambda: Path(f"/proc/{child}/stat").read_text().split()[2] in "Tt", "its child reads no more")
 
     suspend()
     for turn in turns():

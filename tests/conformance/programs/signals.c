@@ -341,7 +341,7 @@ ROW(born_away_to_itself, "", "the same for a child that was forked away") {
 ROW(stop_continue, "", "SIGSTOP and SIGCONT from home: stops, and goes on") {
     signal(SIGCONT, note);
     char command[128];
-    snprintf(command, sizeof command, "kill -STOP %d; until grep -q 'State:.T' /proc/%d/status; do sleep 0.02; done; kill -CONT %d",
+    snprintf(command, sizeof command, "kill -STOP %d; until grep -q 'State:.[Tt]' /proc/%d/status; do sleep 0.02; done; kill -CONT %d",
              getpid(), getpid(), getpid());
     while (calm()) {
         caught = 0;

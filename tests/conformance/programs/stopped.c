@@ -95,7 +95,7 @@ ROW(by_turns, "", "a child that is stopped at one place and goes on at the next,
 ROW(from_home, "", "a stopped child goes on by a SIGCONT from home") {
     pid_t child = runner();
     char command[128];
-    snprintf(command, sizeof command, "until grep -q 'State:.T' /proc/%d/status; do sleep 0.02; done; kill -CONT %d",
+    snprintf(command, sizeof command, "until grep -q 'State:.[Tt]' /proc/%d/status; do sleep 0.02; done; kill -CONT %d",
              child, child);
     tell(child, SIGSTOP, 0);
     while (step(command)) {
