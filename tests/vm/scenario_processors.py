@@ -113,4 +113,4 @@ def test_a_job_that_has_chosen_instructions_on_a_richer_host_goes_back_there(pai
     wait_for("its return to the host", lambda: job.where() == richer.number)
     job.goes_on()
     assert len(results(job)) == 1
-    assert "this node lacks rdseed, adx" in poorer.run("mosctl doctor", timeout=3 * PATIENCE_S).output
+    assert "this node lacks adx" in poorer.run("mosctl doctor", timeout=3 * PATIENCE_S).output

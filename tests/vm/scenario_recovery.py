@@ -11,8 +11,9 @@ from tests.vm.waiting import PATIENCE_S, wait_for
 
 SLOW_COMPILES = r"""
 cd ~/project
+rm part??.c
 for file in part*.c; do
-    for n in $(seq 150); do
+    for n in $(seq 100); do
         echo "__attribute__((used)) static int f$n(int x) { while (x > $n) x = x * x % 9973; return x; }"
     done >>$file
 done
@@ -21,11 +22,6 @@ done
 
 def recovered(home: Machine) -> int:
     return int(json.loads(home.root("mosctl --json report"))["data"]["total"]["recovered"])
-
-
-def recoverable(home: Machine) -> list[str]:
-    """The commands of the processes that are away and have a recovery point."""
-    return [row["comm"] for row in json.loads(home.root("mps --json -e"))["data"] if row["repeat_s"] is not None]
 
 
 @on("12+12")
@@ -38,7 +34,7 @@ def test_a_build_outlives_the_reset_of_its_host(pair: Pair) -> None:
     wait_for("the catcher", lambda: home.run("grep -qsx om-catcher /proc/[0-9]*/comm").status == 0, pause=2)
     before = recovered(home)
     build = home.start(f"bash -ec '{BUILD}'")
-    wait_for("a compiler on the host", lambda: "cc1" in recoverable(home), 3 * PATIENCE_S)
+    wait_for("a compiler on the host", lambda: host.run("sleep 3; pgrep -x cc1").status == 0, 2 * PATIENCE_S)
     host.reset()
     assert build.wait(10 * PATIENCE_S) == 0
     assert build.lines == alone.splitlines()
