@@ -218,10 +218,11 @@ class MigrationService:
         """Also returns why the job cannot run there, or "".  Raises MosixError if the node is down."""
         node = self._node
         destination = Destination(to, node.address_of(to), node.peer_port, node.id_of(to))
-        if (theirs := node.profile_of(to)) is None:
-            return destination, ""
-        waived = crossing_waiver(node.profile, theirs) if is_portable else ()
-        why = obstacle(node.number, node.profile, to, theirs, (*node.waived, *waived))
+        why, theirs = node.obstacle_to(to), node.profile_of(to)
+        if theirs is None:
+            return destination, why
+        if waived := crossing_waiver(node.profile, theirs) if is_portable else ():
+            why = obstacle(node.number, node.profile, to, theirs, (*node.waived, *waived))
         return msgspec.structs.replace(destination, processor=theirs.processor, waived=waived), why
 
     def _shim_obstacle(self, pid: int) -> str:

@@ -157,7 +157,7 @@ def test_a_program_that_detects_the_processor_starts_at_home(home: Node) -> None
     with job(home) as process:
         move(home, process, 2)
         assert ask(process, "/bin/echo -march=native") == "-march=native"
-        assert "-march=native, and the processors differ" in home.log()
+        home.wait_for(lambda: "-march=native, and the processors differ" in home.log(), "the end of the recall")
 
 
 def test_only_a_portable_job_moves_to_a_node_with_avx512(home: Node) -> None:

@@ -51,6 +51,7 @@ async def daemon(run_dir: Path, veto: Callable[[Any], str | None] = lambda _: No
         identity=Identity.create(bytes(32), 1),
         listen_address="127.0.0.1",
         id_of=lambda _: "",
+        profile_of=lambda _: None,
         number_now=lambda number: number,
         address_of=lambda _: "127.0.0.1",
         obstacle_to=lambda to: "it differs" if to == 3 else "",
