@@ -7,12 +7,13 @@ import errno
 import socket
 import struct
 from collections.abc import Collection, Iterator
+from pathlib import Path
 
 from migrated.core.ip_packets import TCP, Address, finish_checksum, parse
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.socket_options import Option
 from migrated.resources.inet.namespaces import source_towards
-from migrated.resources.inet.proxy_namespace import family_of, normalize_address
+from migrated.resources.inet.proxy_namespace import TCP_REPAIR, family_of, normalize_address
 
 _PACKET_INFO: dict[int, tuple[int, int]] = {
     socket.AF_INET: (socket.SOL_IP, 8),
@@ -37,25 +38,46 @@ _ANCILLARY_BYTES = 256
 
 
 def start_connect(user: Credentials, source: Address, target: Address) -> socket.socket:
-    """Start a non-blocking connect to `target`, from `source` or, if that is taken, another port.  Raises OSError."""
+    """Start a non-blocking connect to `target`.  Raises OSError.
+
+    The host has chosen the port of `source`, and the body knows it.  So it is used even if another socket at home has
+    it, unless it is no ephemeral port here or the whole connection exists already; then the kernel picks another.
+    """
+    if family_of(target) == socket.AF_INET6 and source[0] == source_towards(socket.AF_INET6, target[0]):
+        source = "::", source[1]  # binding to a single address would set IPV6_V6ONLY
+    # From the target's own port, the socket could connect to itself.
+    may_share = source[1] != target[1] and source[1] in _ephemeral_ports()
+    try:
+        return _connect_from(user, source, target, shares_port=may_share)
+    except OSError as error:
+        if error.errno not in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES):
+            raise
+    return _connect_from(user, (source[0], 0), target, shares_port=False)
+
+
+def _connect_from(user: Credentials, source: Address, target: Address, *, shares_port: bool) -> socket.socket:
     with acting_as(user):
         sock = _socket(family_of(target), socket.SOCK_STREAM)
-        try:
-            if sock.family == socket.AF_INET6 and source[0] == source_towards(socket.AF_INET6, target[0]):
-                source = "::", source[1]  # binding to a single address would set IPV6_V6ONLY
-            try:
-                sock.bind(source)
-            except OSError:
-                # bind(2) would pick from the ports that servers get.  If it picked the target's, just released, the
-                # socket would connect to itself.
-                sock.setsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT, 1)
-                sock.bind((source[0], 0))
-            with contextlib.suppress(BlockingIOError):
-                sock.connect(target)
-        except OSError:
-            sock.close()
-            raise
-        return sock
+    try:
+        # Without this, bind(2) would pick a port 0 from those that servers get, which may be the target's.
+        sock.setsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT, int(source[1] == 0))
+        if shares_port:  # in repair mode bind(2) ignores other sockets; connect(2) still refuses a duplicate
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+        with acting_as(user):
+            sock.bind(source)
+        if shares_port:
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
+        with acting_as(user), contextlib.suppress(BlockingIOError):
+            sock.connect(target)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def _ephemeral_ports() -> range:
+    first, last = Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()
+    return range(int(first), int(last) + 1)
 
 
 def open_listener(user: Credentials, address: Address, backlog: int, *, is_6_only: bool = False) -> socket.socket:

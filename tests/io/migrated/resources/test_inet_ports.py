@@ -56,3 +56,34 @@ def test_a_client_whose_port_is_taken_does_not_connect_to_itself() -> None:
                 assert call.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
 
     with_two_ports(check)
+
+
+@pytest.mark.parametrize("holder", ["connection", "listener"])
+def test_the_peer_sees_the_port_of_the_host_although_another_socket_has_it(holder: str) -> None:
+    def check() -> None:
+        with (
+            socket.create_server(("127.0.0.1", 30000)) as peer,
+            socket.create_server(("127.0.0.1", 30001)) as third,
+            socket.create_server(("127.0.0.1", ODD))
+            if holder == "listener"
+            else socket.create_connection(third.getsockname()) as other,
+            start_connect(Credentials(1000, 1000), other.getsockname(), peer.getsockname()),
+        ):
+            peer.settimeout(20)
+            accepted, seen = peer.accept()
+            accepted.close()
+            assert seen == other.getsockname()
+
+    with_two_ports(check)
+
+
+def test_a_second_connection_between_the_same_ports_gets_another_port() -> None:
+    def check() -> None:
+        with (
+            socket.create_server(("127.0.0.1", 30000)) as peer,
+            socket.create_connection(peer.getsockname()) as first,
+            start_connect(ROOT, first.getsockname(), peer.getsockname()) as second,
+        ):
+            assert {first.getsockname()[1], second.getsockname()[1]} == {EVEN, ODD}
+
+    with_two_ports(check)
