@@ -44,8 +44,11 @@ _BELOW_STACK: Final = 128 + 64  # the red zone, and room for a timespec
 _CODE_BYTES: Final = 48
 _SECOND: Final = 10**9
 _TRIES: Final = 10
+_CLOCK_READINGS: Final = 2
 _UNREADABLE: Final = (OSError, ValueError, IndexError, struct.error, ProcessVanished)
 _PROCESSOR: Final = 36  # field 39 of proc_pid_stat(5), counted from the state
+_Clocks = dict[int, int | None]
+"""By processor, how far the monotonic clock is ahead of its scheduler clock; None if that cannot be read."""
 
 
 class Wait(NamedTuple):
@@ -85,9 +88,13 @@ class Wait(NamedTuple):
 
     def from_now(self) -> Wait:
         """A copy with the remaining time brought up to date."""
+        return self.as_of(time.monotonic_ns())
+
+    def as_of(self, now_ns: int) -> Wait:
+        """A copy with the time that remained when the monotonic clock showed `now_ns`."""
         if self.over_ns is None:
             return self
-        left_ns = max(0, self.over_ns - time.monotonic_ns())
+        left_ns = max(0, self.over_ns - now_ns)
         return self._replace(value=-(-left_ns // 10**6)) if self.left_ns is None else self._replace(left_ns=left_ns)
 
     def write_time(self) -> None:
@@ -103,7 +110,7 @@ def read_waits(pids: Iterable[int]) -> list[Wait]:
 
     Threads whose state cannot be read are skipped.
     """
-    clocks: dict[int, int | None] = {}
+    clocks: _Clocks = {}
     found = []
     threads = []
     for pid in pids:
@@ -112,7 +119,10 @@ def read_waits(pids: Iterable[int]) -> list[Wait]:
                 threads.append((pid, int(name)))
                 with contextlib.suppress(*_UNREADABLE):
                     found += _read_undisturbed(pid, int(name), clocks)
-    return _with_later_deadlines(found, threads) if len(threads) > 1 else found
+    if len(threads) > 1:
+        found = _with_later_deadlines(found, threads)
+    now_ns = time.monotonic_ns()  # one moment for all, or a delay between two readings could reorder them
+    return [wait.as_of(now_ns) for wait in found]
 
 
 def write_time_left(waits: Iterable[Wait]) -> list[Wait]:
@@ -172,7 +182,7 @@ def _clock_offset_ns(pid: int) -> int:
     return int(seconds) * _SECOND + int(rest)
 
 
-def _read_undisturbed(pid: int, tid: int, clocks: dict[int, int | None]) -> list[Wait]:
+def _read_undisturbed(pid: int, tid: int, clocks: _Clocks) -> list[Wait]:
     """Read a thread's wait, and retry if the thread ran meanwhile: it may have overwritten its timeout."""
     path = f"/proc/{pid}/task/{tid}/sched"
     for _ in range(_TRIES):
@@ -183,7 +193,7 @@ def _read_undisturbed(pid: int, tid: int, clocks: dict[int, int | None]) -> list
     return []
 
 
-def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None]) -> list[Wait]:
+def _read_wait(pid: int, tid: int, slept_at: int, clocks: _Clocks) -> list[Wait]:
     task = f"{pid}/task/{tid}"
     state = read_syscall(task)
     if not state.is_in_call:
@@ -211,10 +221,10 @@ def _read_wait(pid: int, tid: int, slept_at: int, clocks: dict[int, int | None])
             return [Wait(pid, innermost_id(task), call, "rdi", values["rdi"], None, tid, place, 0, None)]
         else:
             return []
-    waited_ns = _waited_ns(task, slept_at, clocks)
+    over_ns = _began_ns(task, slept_at, clocks) + time_ns
     own_tid = innermost_id(task)
-    left_ns = min(max(0, time_ns - waited_ns), time_ns)
-    here = tid, place, time_ns, time.monotonic_ns() + left_ns
+    left_ns = max(0, over_ns - time.monotonic_ns())
+    here = tid, place, time_ns, over_ns
     if call in _MILLISECONDS:
         return [Wait(pid, own_tid, call, register, -(-left_ns // 10**6), None, *here)]
     return [Wait(pid, own_tid, call, register, (stack - _BELOW_STACK) & ~15, left_ns, *here)]
@@ -254,24 +264,28 @@ def _original_call(code: bytes) -> int:
     return found[last] if last >= 0 and code.endswith(b"\x0f\x05") else RESTARTED
 
 
-def _waited_ns(task: str, slept_at: int, clocks: dict[int, int | None]) -> int:
-    """The time since the thread last ran; 0 if its processor's clock cannot be read."""
+def _began_ns(task: str, slept_at: int, clocks: _Clocks) -> int:
+    """When the thread last ran, on the monotonic clock; now if its processor's clock cannot be read."""
     processor = int(read_stat_line(task)[1][_PROCESSOR])
     if processor not in clocks:
-        clocks[processor] = _clock_ns(processor)
-    now = clocks[processor]
-    return max(0, now - slept_at) if now is not None else 0
+        clocks[processor] = _clock_lag_ns(processor)
+    lag_ns, now_ns = clocks[processor], time.monotonic_ns()
+    return now_ns if lag_ns is None else min(now_ns, slept_at + lag_ns)
 
 
-def _clock_ns(processor: int) -> int | None:
-    """Read a processor's scheduler clock.  Only a thread that runs on that processor can do so."""
+def _clock_lag_ns(processor: int) -> int | None:
+    """Compare a processor's scheduler clock with the monotonic one.  Only a thread that runs there can read it.
+
+    Any delay between the two readings adds to the difference, so the least of a few is taken.
+    """
     allowed = os.sched_getaffinity(0)
     try:
         os.sched_setaffinity(0, {processor})
     except OSError:
         return None
     try:
-        return _ran_at_ns(_read("/proc/thread-self/sched"))
+        readings = (_ran_at_ns(_read("/proc/thread-self/sched")) for _ in range(_CLOCK_READINGS))
+        return min(time.monotonic_ns() - reading for reading in readings)
     finally:
         os.sched_setaffinity(0, allowed)
 
