@@ -342,10 +342,13 @@ def test_descriptors_at_home_follow_what_the_guest_uses(tmp_path: Path) -> None:
         with mounted() as lab:
             os.stat(AWAY)
             before = lab.server_fds()
+            in_use = []  # the kernel may forget an unused directory at any time
             for number in range(300):
                 (AWAY / f"directory-{number}").mkdir()
+                in_use.append(os.open(AWAY / f"directory-{number}", os.O_PATH))
             assert lab.server_fds() >= before + 300
-            for number in range(300):
+            for number, fd in enumerate(in_use):
+                os.close(fd)
                 (AWAY / f"directory-{number}").rmdir()
             eventually(lambda: lab.server_fds() <= before, "descriptors were not given back")
 
