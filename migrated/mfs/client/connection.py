@@ -23,11 +23,11 @@ from migrated.linux.resumable_stream import Stream as Stream
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.content_digests import CONTENT
-from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, DIR_LEASE, DirLeaseCache
+from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, KNOWS_STANDING, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply
+from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply, store_pages
 from migrated.mfs.protocol.invalidation_order import ECHO
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
 from migrated.mfs.protocol.new_files import NewFiles
@@ -316,6 +316,8 @@ class ProxyConnection:
         if opcode == Opcode.FLUSH:
             return reply(unique) if self._local_close.answers(request) else b""
         if opcode == Opcode.OPEN and (answer := self._open_leases.answer(unique, node_id, request)):
+            if contents := self._open_leases.take_contents(node_id):
+                self._store(store_pages(node_id, contents))
             return answer
         if opcode == Opcode.RELEASE and self._open_leases.released(request):
             return b"" if self._local_close.is_noticed(request) else reply(unique)
@@ -355,8 +357,7 @@ class ProxyConnection:
         elif code == NO_XATTRS:
             self._xattrs.record(message, time.monotonic())
         elif code == Notify.STORE:
-            with contextlib.suppress(OSError):  # the kernel has forgotten the inode
-                os.write(self._fuse_fd, message)
+            self._store(message)
         elif code == DONE and self._write_behind:
             self._write_behind.done(message)
         elif code == CREDIT and self._write_behind:
@@ -369,6 +370,8 @@ class ProxyConnection:
             self._dir_leases.record(message, time.monotonic())
         elif code in (AMENDMENT, ABSENCE):
             self._dir_leases.amended(message, is_absent=code == ABSENCE)
+        elif code == CACHE_MISSING:
+            self._dir_leases.allow_caching(message)
         elif code == OPEN_LEASE:
             self._open_leases.record(message)
         elif code == CONTENT and self._copies is not None:
@@ -378,6 +381,10 @@ class ProxyConnection:
             self._write_behind.credit_lifetime_s = LATE_S  # or a slow writer would wait for home at each write
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
             self._invalidate(message)
+
+    def _store(self, message: bytes | memoryview) -> None:
+        with contextlib.suppress(OSError):  # the kernel has forgotten the inode
+            os.write(self._fuse_fd, message)
 
     def _invalidate(self, message: memoryview) -> None:
         node_id, offset, _ = _INVAL_INODE.unpack(message)

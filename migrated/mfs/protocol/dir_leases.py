@@ -26,6 +26,7 @@ from migrated.mfs.protocol.fuse_wire import (
     REPLY_HEADER_BYTES,
     error_reply,
     notification,
+    pack_entry,
     reply,
     request,
 )
@@ -36,6 +37,8 @@ AMENDMENT: Final = NO_XATTRS << 6
 """Code of the message that takes one name out of a lease, so that its lookups go to home."""
 ABSENCE: Final = NO_XATTRS << 11
 """Code of the message that a name which the lease lists is missing, until the next amendment for it."""
+CACHE_MISSING: Final = NO_XATTRS << 12
+"""Code of the message that the kernel may cache the names that a lease does not list, until that lease ends."""
 _HEAD: Final = struct.Struct("=QIIdII")
 _NODE_ID: Final = struct.Struct("=Q")
 _USER: Final = struct.Struct("=24xII")
@@ -77,6 +80,11 @@ def absence(directory: int, name: bytes) -> bytes:
     return notification(ABSENCE, _NODE_ID.pack(directory) + name)
 
 
+def caching_allowed(directory: int) -> bytes:
+    """Build the CACHE_MISSING message for the lease that was sent last."""
+    return notification(CACHE_MISSING, _NODE_ID.pack(directory))
+
+
 class _Lease(NamedTuple):
     """One directory lease in the proxy's cache.
 
@@ -89,6 +97,13 @@ class _Lease(NamedTuple):
     names: set[bytes] | None
     nodes: dict[bytes, int]
     absent: set[bytes]
+    may_cache: bool = False
+
+    def missing(self, unique: int, name: bytes, now: float) -> bytes:
+        """The reply to the lookup of a name that this lease lacks."""
+        if self.may_cache and name not in self.absent:
+            return reply(unique, pack_entry(0, 0, int(self.until_s - now), *(0,) * 19))
+        return error_reply(unique, errno.ENOENT)
 
     def lacks(self, name: bytes) -> bool:
         if self.names is None or (name.lower() in self.names and name not in self.absent):
@@ -128,6 +143,13 @@ class DirLeaseCache:
         names = set(map(bytes.lower, listed[count:])) or None
         self._leases[directory] = _Lease((uid, gid), now + held_s, names, nodes, set())
 
+    def allow_caching(self, message: memoryview) -> None:
+        """Apply a CACHE_MISSING message."""
+        if len(message) == REPLY_HEADER_BYTES + _NODE_ID.size:
+            (directory,) = _NODE_ID.unpack_from(message, REPLY_HEADER_BYTES)
+            if (known := self._leases.get(directory)) is not None:
+                self._leases[directory] = known._replace(may_cache=True)
+
     def amended(self, message: memoryview, *, is_absent: bool = False) -> None:
         """Apply an AMENDMENT message, or with `is_absent` an ABSENCE message."""
         end = REPLY_HEADER_BYTES + _NODE_ID.size
@@ -148,7 +170,7 @@ class DirLeaseCache:
             if entry := self._entries.pop(known.nodes.pop(name, 0), None):
                 return reply(unique, entry)
             if known.lacks(name):
-                return error_reply(unique, errno.ENOENT)
+                return known.missing(unique, name, now)
         elif opcode == Opcode.LOOKUP:  # home's fresh reply must not be followed by this older one
             self.forget(known.nodes.pop(bytes(asked[HEADER_BYTES:]).partition(b"\0")[0], 0))
         elif opcode == Opcode.READDIRPLUS:

@@ -105,6 +105,11 @@ def invalidate_name(directory: int, name: bytes, *, expire_only: bool = True) ->
     return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), flags) + name + b"\0")
 
 
+def store_pages(node_id: int, contents: bytes) -> bytes:
+    """Build the notification that puts the whole contents of a file into the kernel's page cache."""
+    return notification(Notify.STORE, struct.pack("=QQI4x", node_id, 0, len(contents)) + contents)
+
+
 def invalidate_pages(node_id: int) -> bytes:
     """Build the notification that drops a file's cached pages and attributes. The next reply waits for it."""
     return notification(Notify.INVAL_INODE, _INODE.pack(node_id, 0, 0))

@@ -3,6 +3,9 @@
 Each such open gets a *derived handle*: home's handle with a serial number in the upper bits. Home serves it from the
 leased file, and gives it a file of its own when it takes a lock. A lease ends with the next invalidation of the file's
 attributes. The proxy releases home's handle after the last derived one.
+
+A lease can also come with a lookup, before any open. It then carries the file's contents, which the proxy stores in the
+page cache at the first open.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ _FIRST_SERIAL, _SERIAL_MAX = 1, (1 << 64 - _SERIAL_SHIFT) - 1
 _LEASE: Final = struct.Struct("=QQI")
 _NEEDS_HOME: Final = os.O_ACCMODE | os.O_TRUNC | os.O_DIRECT | os.O_NOATIME
 _RELEASE_BATCH: Final = 512
+MAX_UNOPENED_BYTES: Final = 4 << 20
+"""Contents beyond this are dropped, and the kernel reads them from home."""
 
 
 def is_leasable(flags: int) -> bool:
@@ -40,8 +45,13 @@ def leased_handle(handle: int) -> int:
     return handle & (1 << _SERIAL_SHIFT) - 1
 
 
+def grant_ahead(node_id: int, handle: int, how: int, contents: bytes) -> bytes:
+    """The lease message for a file that the kernel is looking up for the first time. `contents` is not empty."""
+    return notification(OPEN_LEASE, _LEASE.pack(node_id, handle, how) + contents)
+
+
 class _Lease:
-    __slots__ = ("handle", "how", "node_id", "opens", "serial")
+    __slots__ = ("contents", "handle", "how", "node_id", "opens", "serial")
 
     def __init__(self, node_id: int, handle: int, how: int) -> None:
         self.node_id = node_id
@@ -49,6 +59,7 @@ class _Lease:
         self.how = how
         self.serial = _FIRST_SERIAL
         self.opens = 1
+        self.contents = b""
 
 
 class OpenLeaseCache:
@@ -58,6 +69,7 @@ class OpenLeaseCache:
         self._current: dict[int, _Lease] = {}  # by node
         self._held: dict[int, _Lease] = {}  # by handle; these include ended leases whose files are still open
         self._unused: list[_Lease] = []
+        self._unopened_bytes = 0
 
     def has_unused(self) -> bool:
         """Whether `give_back` has handles to release."""
@@ -65,10 +77,24 @@ class OpenLeaseCache:
 
     def record(self, message: memoryview) -> None:
         """Store the lease in an OPEN_LEASE message."""
-        if len(message) == REPLY_HEADER_BYTES + _LEASE.size:
-            lease = _Lease(*_LEASE.unpack_from(message, REPLY_HEADER_BYTES))
-            self.end(lease.node_id)
-            self._current[lease.node_id] = self._held[lease.handle] = lease
+        if len(message) < REPLY_HEADER_BYTES + _LEASE.size:
+            return
+        lease = _Lease(*_LEASE.unpack_from(message, REPLY_HEADER_BYTES))
+        self.end(lease.node_id)
+        self._current[lease.node_id] = self._held[lease.handle] = lease
+        if contents := message[REPLY_HEADER_BYTES + _LEASE.size :]:
+            lease.opens = 0
+            if self._unopened_bytes + len(contents) <= MAX_UNOPENED_BYTES:
+                lease.contents = bytes(contents)
+                self._unopened_bytes += len(contents)
+
+    def take_contents(self, node_id: int) -> bytes:
+        """The contents that came with the file's lease, only once. Usually empty."""
+        if (lease := self._current.get(node_id)) is None:
+            return b""
+        contents, lease.contents = lease.contents, b""
+        self._unopened_bytes -= len(contents)
+        return contents
 
     def answer(self, unique: int, node_id: int, asked: memoryview) -> bytes:
         """The reply to an OPEN, or empty if it must go to home. The file's lease ends then."""
@@ -90,6 +116,7 @@ class OpenLeaseCache:
 
     def end(self, node_id: int) -> None:
         """End the lease of this file, if it has one."""
+        self.take_contents(node_id)
         if (lease := self._current.pop(node_id, None)) is not None:
             self._retire_if_unused(lease)
 

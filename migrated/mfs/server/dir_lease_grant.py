@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
-from migrated.mfs.protocol.dir_leases import ANY_USER, User, lease_message
+from migrated.mfs.protocol.dir_leases import ANY_USER, User, caching_allowed, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
@@ -34,7 +34,7 @@ from migrated.mfs.server.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.invalidation import Invalidator
 from migrated.mfs.server.socket_files import DIRECTORY as SOCKET_FILES
-from migrated.mfs.server.standing.leases import Leases
+from migrated.mfs.server.standing.leases import Leases, StandingLeases
 
 _MISSES_MIN, _FILES_MIN = 4, 2
 _BYTES_PER_TRIP, _FILES_PER_TRIP = 4096, 8
@@ -137,6 +137,14 @@ class DirLeaseGranter:
         elif self._session.options.standing and name not in _UNLISTED:
             self.table.is_missing(directory, name)
 
+    def cached_as_missing(self, directory: Inode, name: bytes, now: float) -> None:
+        """Count a failed lookup that the kernel will cache. A standing connection has the proxy answer further ones."""
+        if not self._session.options.standing or (tally := self._tally(directory, ANY_USER, now)).has_names:
+            return
+        tally.missing.add(name)
+        if _is_worthwhile(tally, directory, len(tally.missing), 1):
+            self._grant(directory, ANY_USER, tally, now, may_have_files=False)
+
     def found(self, directory: Inode, user: User, now: float) -> None:
         """Count the lookup of a file that is new to the kernel, and grant a lease if that is worthwhile."""
         if self._session.options.standing:
@@ -190,6 +198,7 @@ class DirLeaseGranter:
             given = keeper.begin(directory, now, with_files=may_have_files)
             names = _names_in(directory)
             is_remembered = session.remembers_missing(directory)  # the kernel's own cache is better still
+            is_cached = is_remembered and self._record_listing(directory, names, now)
             files_at = len(names) / _FILES_PER_TRIP if len(names) <= FILES_MAX else math.inf
             if may_have_files and tally.found >= files_at:
                 entries = self._entries(directory, names)
@@ -198,9 +207,14 @@ class DirLeaseGranter:
         except OSError:  # lookups keep going to home, as for any unreadable directory
             return
         given.asked_for.update(itertools.filterfalse(entries.__contains__, names))
-        keeper.tell(
-            lease_message(directory.id, user, keeper.held_s, () if is_remembered else [*names, *_UNLISTED], entries)
-        )
+        listed = [*names, *_UNLISTED] if is_cached or not is_remembered else []
+        keeper.tell(lease_message(directory.id, user, keeper.held_s, listed, entries))
+        if is_cached:
+            keeper.tell(caching_allowed(directory.id))
+
+    def _record_listing(self, directory: Inode, names: list[bytes], now: float) -> bool:
+        leases = self._session.attr_leases
+        return isinstance(leases, StandingLeases) and leases.record_listing(directory, names, now)
 
     def _entries(self, directory: Inode, names: list[bytes]) -> dict[bytes, bytes]:
         """LOOKUP replies for the files that are not changing, and whose changes the directory's watch will report."""

@@ -6,9 +6,9 @@ was opened for appending, and that page must land where it belongs.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
-import struct
 import time
 from typing import Final
 
@@ -20,7 +20,6 @@ from migrated.mfs.protocol.fuse_constants import (
     OPEN_KILL_SUIDGID,
     WRITE_CACHE,
     WRITE_KILL_SUIDGID,
-    Notify,
     Opcode,
     OpenReply,
 )
@@ -44,7 +43,7 @@ from migrated.mfs.protocol.fuse_structs import (
     WireError,
     WriteIn,
 )
-from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, notification, pack_entry
+from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, pack_entry, store_pages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.open_file import ServedFile
@@ -66,7 +65,6 @@ _DROPPED: Final = (
 )
 """Open flags that the host's kernel handles itself, or that come again with every write."""
 PUSH_MAX_BYTES: Final = 64 << 10
-_STORED: Final = struct.Struct("=QQI4x")
 COPY_MAX_BYTES: Final = 64 << 20
 """One COPY_FILE_RANGE request copies at most this much, so that it ends in a reasonable time."""
 
@@ -78,7 +76,8 @@ def _home_flags(session: ServerSession, flags: int) -> int:
     return flags
 
 
-def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
+def _add_file(session: ServerSession, fd: int, node: Inode) -> tuple[int, ServedFile]:
+    """Give an open file its handle. Takes ownership of `fd`."""
     try:
         handle = session.new_handle()
     except OSError:
@@ -87,6 +86,33 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     session.files[handle] = file = ServedFile(fd, node)
     if session.locks is not None:
         session.locks.opened(file)
+    return handle, file
+
+
+def open_ahead(session: ServerSession, directory: Inode, node: Inode, status: os.stat_result) -> None:
+    """Send an open lease and the contents with the first lookup of a small file that will probably be read."""
+    standing = session.standing_opens
+    if standing is None or node.handles or not 0 < status.st_size <= min(PUSH_MAX_BYTES, session.options.max_write):
+        return
+    if not standing.expects_read(directory, status) or (fd := session.nodes.open_file(node.id, os.O_RDONLY)) is None:
+        return
+    contents = b""
+    with contextlib.suppress(OSError):  # the guest's own open or read will get the error
+        status = os.fstat(fd)
+        keeps_pages = session.options.keep_cache and standing.keeps_pages(node, status, time.monotonic())
+        if keeps_pages and standing.grants_lease(fd, node, status, os.O_RDONLY, len(session.files)):
+            contents = os.pread(fd, status.st_size, 0)
+    if not contents or len(contents) != status.st_size:
+        os.close(fd)
+        return
+    handle, _ = _add_file(session, fd, node)
+    node.handles, node.used_fd, node.sent = 1, fd, (status.st_mtime_ns, status.st_size)
+    node.is_uncached, node.is_read_cached = False, True
+    session.ahead += open_leases.grant_ahead(node.id, handle, OpenReply.KEEP_CACHE | OpenReply.NOFLUSH, contents)
+
+
+def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
+    handle, file = _add_file(session, fd, node)
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
         file.log = common
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
@@ -111,6 +137,7 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
         how |= OpenReply.NOFLUSH  # a placed job is recalled before it takes a record lock
         lease, handle = open_leases.grant(node.id, handle, how)
         session.ahead += lease
+        standing.expect_more_reads()
     return OPEN_OUT.pack(handle, how, 0)
 
 
@@ -144,7 +171,7 @@ def _push_contents(session: ServerSession, fd: int, node: Inode, status: os.stat
         return  # the kernel may still have another size cached
     data = os.pread(fd, status.st_size, 0)
     if len(data) == status.st_size:
-        session.ahead += notification(Notify.STORE, _STORED.pack(node.id, 0, len(data)) + data)
+        session.ahead += store_pages(node.id, data)
         node.sent = version
 
 

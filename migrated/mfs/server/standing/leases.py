@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
@@ -44,14 +44,21 @@ class _Name:
 
 
 class _Missing:
-    """The names that are cached as missing in one directory, which had `ctime_ns` then."""
+    """The names that are cached as missing in one directory, which had `ctime_ns` then.
 
-    __slots__ = ("ctime_ns", "names", "until_s")
+    If the proxy has had a listing, any name outside `listed` may be cached too.
+    """
+
+    __slots__ = ("ctime_ns", "listed", "names", "until_s")
 
     def __init__(self, ctime_ns: int) -> None:
         self.ctime_ns = ctime_ns
         self.names: set[bytes] = set()
+        self.listed: set[bytes] | None = None
         self.until_s = 0.0
+
+    def has(self, name: bytes) -> bool:
+        return name in self.names or (self.listed is not None and name not in self.listed)
 
 
 class StandingLeases:
@@ -121,6 +128,15 @@ class StandingLeases:
         missing.until_s = now + self.held_s
         return True
 
+    def record_listing(self, directory: Inode, names: Iterable[bytes], now: float) -> bool:
+        """Record a directory lease, after `record_missing`. Returns whether the kernel may cache all other names."""
+        missing = self._missing.get(directory.id)
+        if missing is None or missing.ctime_ns != os.stat(directory.fd).st_ctime_ns:
+            return False
+        missing.listed = set(names) if missing.listed is None else missing.listed.intersection(names)
+        missing.until_s = now + self.held_s
+        return True
+
     def record_open(self, node: Inode, status: os.stat_result) -> bool:
         """Returns whether the file may get an open lease. If so, an invalidation will end that lease in time."""
         may = self._leased_name(node) is not None and node.told == facts_of(status) and self.shows_changes(status)
@@ -150,7 +166,7 @@ class StandingLeases:
         if (name := self._names.get(slot)) is not None:
             return name.node.id
         missing = self._missing.get(slot[0])
-        return MISSING if missing is not None and slot[1] in missing.names else None
+        return MISSING if missing is not None and missing.has(slot[1]) else None
 
     def left_s(self, node: Inode, now: float) -> float:
         """Seconds left on the lease for the attributes of `node`; 0 if there is none."""
@@ -228,14 +244,21 @@ class StandingLeases:
         return False
 
     def _are_missing(self, directory: int, missing: _Missing) -> bool:
+        """Queue the invalidations for one directory. Returns whether the kernel may still cache names as missing."""
         try:
-            if os.stat(self._nodes.get(directory).fd).st_ctime_ns == missing.ctime_ns:
-                return True
+            status = os.stat(fd := self._nodes.get(directory).fd)
         except OSError:
             return False  # the directory is gone, and its own name expires
-        for name in missing.names:
+        if status.st_ctime_ns == missing.ctime_ns:
+            return True
+        names, missing.names = missing.names, set()
+        if missing.listed is not None:
+            with contextlib.suppress(OSError):  # the user may no longer read it; the next check tries again
+                names |= set(os.listdir(b"%d" % fd)) - missing.listed
+                missing.ctime_ns = status.st_ctime_ns if is_settled(status) else UNKNOWN_CTIME
+        for name in names:
             self._invalidations += self.expiry.message(directory, name, self.node_at((directory, name)) or MISSING)
-        return False
+        return missing.listed is not None
 
     def _leased_name(self, node: Inode) -> _Name | None:
         name = self._names.get(slot_of(node))

@@ -25,6 +25,7 @@ from tests.support.mfs_script import Script, picture
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 STANDING = ServerOptions(watch=True, ahead=True, standing=True)
 SETTLED_S = 1.1
+IN_Q_OVERFLOW = 0x4000
 
 
 def standing(**more: object) -> contextlib.AbstractContextManager[Lab]:
@@ -223,6 +224,75 @@ def test_a_warm_job_needs_no_answer_from_home(tmp_path: Path) -> None:
             with without_home(lab):
                 job()
             os.chdir("/")
+
+    in_lab(tmp_path, work)
+
+
+def headers(*names: str) -> None:
+    """Unchanging files that have been read before, as the headers of a system have."""
+    for name in ("first", *names):
+        (HOME / name).parent.mkdir(exist_ok=True)
+        (HOME / name).write_bytes(b"old")
+    time.sleep(SETTLED_S)
+    for name in names:
+        (HOME / name).read_bytes()
+
+
+def test_a_file_comes_with_its_lookup_unless_that_would_change_its_access_time(tmp_path: Path) -> None:
+    def work() -> None:
+        (HOME / "unread").write_bytes(b"old")
+        headers("second")
+        atime_ns = (HOME / "unread").stat().st_atime_ns
+        with standing() as lab:
+            (AWAY / "first").read_bytes()
+            assert [(AWAY / name).stat().st_size for name in ("second", "unread")] == [3, 3]
+            with without_home(lab):
+                fd = os.open(AWAY / "second", os.O_RDONLY)
+                assert os.read(fd, 3) == b"old"
+                os.close(fd)
+        assert (HOME / "unread").stat().st_atime_ns == atime_ns
+
+    in_lab(tmp_path, work)
+
+
+def test_a_file_that_came_with_its_lookup_is_read_as_it_is_now(tmp_path: Path) -> None:
+    def work() -> None:
+        fs_syscalls.mount("none", str(HOME), None, MS_SHARED)
+        (HOME / "links").mkdir()
+        headers(*(f"{name}/file" for name in CHANGES))
+        with standing() as lab:
+            (AWAY / "first").read_bytes()
+            for name, change in CHANGES.items():
+                assert (AWAY / name / "file").stat().st_size == 3
+                change(HOME / name / "file")
+                lab.before_job()
+                assert view(AWAY / name) == view(HOME / name), name
+
+    in_lab(tmp_path, work)
+
+
+@pytest.mark.parametrize("is_reported", [True, False], ids=["by inotify", "after lost events"])
+def test_a_system_directory_answers_for_missing_names_until_they_appear(tmp_path: Path, is_reported: bool) -> None:
+    names = [f"missing-{number}" for number in range(4)]
+
+    def work() -> None:
+        if not is_reported:
+            events = fs_syscalls.inotify_events
+            fs_syscalls.inotify_events = lambda fd: [(-1, IN_Q_OVERFLOW, b"")] if list(events(fd)) else []
+        (HOME / "include").mkdir()
+        os.utime(HOME / "include", (0, 0))
+        time.sleep(SETTLED_S)
+        with standing(user=USER) as lab:
+            assert not any((AWAY / f"include/other-{number}").exists() for number in range(4))
+            with without_home(lab):
+                assert not any((AWAY / "include" / name).exists() for name in names)
+            os.kill(lab.pump_pid, signal.SIGSTOP)
+            assert not (AWAY / "include" / names[0]).exists()  # the kernel has cached it
+            os.kill(lab.pump_pid, signal.SIGCONT)
+            for count, name in enumerate(names, 1):
+                (HOME / "include" / name).touch()
+                lab.before_job()
+                assert [one for one in names if (AWAY / "include" / one).exists()] == names[:count]
 
     in_lab(tmp_path, work)
 
