@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 
+import psutil
 import pytest
 
 from migrated.probe.status import state_of
@@ -42,6 +43,12 @@ def only_wait(pid: int) -> Wait:
     return found[0]
 
 
+def stolen_since_s(earlier, pid: int) -> float:
+    """The time that a hypervisor has taken from the process's processor.  The scheduler's clock leaves it out."""
+    processor = psutil.Process(pid).cpu_num()
+    return psutil.cpu_times(percpu=True)[processor].steal - earlier[processor].steal
+
+
 def stop(pid: int) -> None:
     os.kill(pid, signal.SIGSTOP)
     while state_of(pid) != "T":
@@ -53,16 +60,18 @@ def test_time_already_waited_is_subtracted(call: str) -> None:
     code = f"import ctypes\nlibc = ctypes.CDLL(None)\n{CALLS[call]}\n"
     with subprocess.Popen([sys.executable, "-c", code]) as process:
         try:
+            steal_before = psutil.cpu_times(percpu=True)
             first, began = only_wait(process.pid), time.monotonic()
             time.sleep(WAITED_S)
             second, waited_s = read_waits([process.pid])[0], time.monotonic() - began
+            stolen_s = stolen_since_s(steal_before, process.pid)
             stop(process.pid)
             assert write_time_left([first]) == [first]
             before_s = left_s(process.pid, first)
             write_time_left([second])
             after_s = left_s(process.pid, second)
             assert 0 < before_s <= 100
-            assert WAITED_S - SLACK_S <= before_s - after_s <= waited_s + SLACK_S
+            assert WAITED_S - stolen_s - SLACK_S <= before_s - after_s <= waited_s + SLACK_S
             os.kill(process.pid, signal.SIGCONT)
             if call != "epoll":  # a stop ends it
                 assert only_wait(process.pid).call == first.call  # although the kernel now shows restart_syscall
