@@ -4,7 +4,7 @@ The kernel does not expose the deadline of such a call, so the next kernel would
 time waited so far is the difference between two readings of the clock of the thread's processor: when the thread last
 ran, and now.  Stopping a thread makes it run, so `read_waits` must be called before the stop.  After the stop,
 `write_time_left` stores the remaining time in unused stack memory, where the restored copy will find it. The thread
-itself is not changed.  That clock leaves out a virtual machine's steal time, so the call can end that much later.
+itself is not changed.  The processor's clock leaves out steal time, so the call can end that much later.
 
 Such a timeout therefore pauses during a move, while the clock goes on.  A wait until an absolute time could then end
 before another thread's earlier timeout, so it is made relative too.
