@@ -17,8 +17,8 @@ _JUMP_S = 1000.0
 class StartCost(msgspec.Struct, frozen=True):
     """The CPU time that a program placed at exec costs each node, its files included.  The defaults are gcc's."""
 
-    home_s: float = 0.031
-    host_s: float = 0.055
+    home_s: float = 0.041
+    host_s: float = 0.062
 
 
 class World(msgspec.Struct, frozen=True):
