@@ -84,6 +84,7 @@ class PlacementService:
         self._allows_all = form.place_at_exec == "all"
         known = load_programs(node.paths.state_dir, allows_all=self._allows_all)
         self._lifetimes = Lifetimes(known, allows_all=self._allows_all)
+        self._stored = set(self._lifetimes.programs)
         self._history = StartHistory(self._lifetimes)
         self._catcher = CatcherProcess(node.paths.run_dir, self._tell_all, self._heard)
         self._orders = OrderedStarts(migration, self._open_link, self._catcher.send)
@@ -124,14 +125,13 @@ class PlacementService:
 
     async def _keep_files(self) -> None:
         """Find the files of the programs, and store the programs, outside the event loop."""
-        stored = set(self._lifetimes.programs)
         while True:
             self._files_due.clear()
             programs, self._files_at = self._lifetimes.programs, time.monotonic()
             self._files = await asyncio.to_thread(_files_of, {program.path for program in programs})
             self._tell()
-            if set(programs) != stored:
-                stored = set(programs)
+            if set(programs) != self._stored:
+                self._stored = set(programs)
                 await asyncio.to_thread(
                     save_programs, self._node.paths.state_dir, programs, allows_all=self._allows_all
                 )

@@ -6,10 +6,12 @@ import json
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
+from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
 from omprotocol.control import request
@@ -24,7 +26,7 @@ OUTPUT = "".join(f"{number + 1}\n" for number in range(JOBS))
 
 
 @pytest.fixture(scope="module")
-def home(run_label: str) -> Iterator[Node]:
+def pair(run_label: str) -> Iterator[Cluster]:
     cores = [str(min(os.sched_getaffinity(0))), str(max(os.sched_getaffinity(0)))]
     with own_cluster(2, f"{run_label}-policy", start_daemon=False, cores=cores) as cluster:
         node = cluster.nodes[1]
@@ -33,7 +35,16 @@ def home(run_label: str) -> Iterator[Node]:
         node.run(["cp", "/usr/bin/awk", "/tmp/awk"])
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
-        yield node
+        yield cluster
+
+
+@pytest.fixture
+def home(pair: Cluster) -> Node:
+    return pair.nodes[1]
+
+
+def stored_programs(home: Node) -> list[str]:
+    return [path for path, _ in json.loads(home.path_of(PROGRAMS).read_text())["programs"]]
 
 
 def ask(node: Node, verb: str, **args: int) -> dict[str, Any]:
@@ -51,7 +62,7 @@ def placed_by(home: Node, *wrapper: str) -> int:
 def test_a_program_is_learned_placed_by_the_rules_and_remembered(home: Node) -> None:
     home.wait_for(lambda: placed_by(home), "a placed program", timeout_s=120)
     assert "(/tmp/awk) started on 2: home had no free processor" in home.run(["mosctl", "decisions"]).stdout
-    assert [path for path, _ in json.loads(home.path_of(PROGRAMS).read_text())["programs"]] == ["/tmp/awk"]
+    assert home.wait_for(lambda: stored_programs(home), "the stored programs") == ["/tmp/awk"]
     assert placed_by(home, "nomig") == 0
     home.run(["mosctl", "lstay"])
     assert placed_by(home) == 0
@@ -85,3 +96,18 @@ def test_mosrun_places_an_unknown_program_and_moves_it_when_it_forks(home: Node)
             assert f"process.recalled pid={job.pid} " in home.log()
         finally:
             job.kill()
+
+
+def test_a_program_that_is_learned_when_the_first_host_appears_is_stored(pair: Cluster) -> None:
+    home, host = pair.nodes.values()
+    host.run(["mosctl", "block"])
+    home.kill_daemon()
+    home.start_daemon()
+    home.run(["cp", "/usr/bin/awk", "/tmp/early"])
+    with ExitStack() as stack:
+        for _ in range(3):
+            job = stack.enter_context(home.popen(["/tmp/early", "BEGIN { for (;;); }"], user="om"))
+            stack.callback(job.kill)
+        home.wait_for(lambda: int(home.path_of("/run/openmosix/hpc/nodes/1/load").read_text()) > 0, "a load")
+        host.run(["mosctl", "noblock"])
+        home.wait_for(lambda: "/tmp/early" in stored_programs(home), "the stored program")
