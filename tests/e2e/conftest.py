@@ -18,7 +18,7 @@ from tests.support.shell_screen import Screen
 PROGRAMS = Path(__file__).parent / "programs"
 PYTHON = "/usr/bin/python3"
 _ENDING_S = 3.0
-_FIRST_POINTS_ONLY = "[migration]\npoint_share = 0.001\nhold_output_s = 0.05\n"
+FIRST_POINTS_ONLY = "[migration]\npoint_share = 0.001\nhold_output_s = 0.05\n"
 """So that a test neither waits for held output, nor holds a recovery point at the fault point of a move."""
 
 
@@ -27,7 +27,7 @@ def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
     with Cluster(3, name=f"{run_label}-e2e", start_daemon=False) as made:
         for node in made.nodes.values():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as config:
-                config.write(_FIRST_POINTS_ONLY)
+                config.write(FIRST_POINTS_ONLY)
         start_daemons(*made.nodes.values())
         for node in made.nodes.values():
             node.run(["mosctl", "stay"])  # only the tests move processes

@@ -12,9 +12,10 @@ import pytest
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, ask, migrate, start
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+CONFIG = "/etc/openmosix/openmosix.toml"
 NAMES = ["here", "home", "lastexec", "magic", "selected"]
 
 
@@ -156,18 +157,19 @@ def test_the_daemons_restart_leaves_no_dead_mount(everywhere: Cluster, number: i
 @pytest.fixture
 def alike(everywhere: Cluster) -> Iterator[Cluster]:
     """/srv/same is identical on nodes 1 and 2, and different on node 3."""
+    usual = everywhere.nodes[1].path_of(CONFIG).read_text()
     for node in everywhere.nodes.values():
         said = "another" if node.number == 3 else "alike"
         says(node, f"mkdir -p /srv/same; cd /srv; seq {node.number} | xargs touch")  # each gets other inode numbers
         says(node, f"printf {said} > /srv/same/text; touch -d @1000000000 /srv/same/text")
-        configure(node, '[mfs]\nidentical = ["/srv/same"]\n')
+        configure(node, f'{FIRST_POINTS_ONLY}[mfs]\nidentical = ["/srv/same"]\n')
     yield everywhere
     for node in everywhere.nodes.values():
-        configure(node, "")
+        configure(node, usual)
 
 
 def configure(node: Node, text: str) -> None:
-    node.path_of("/etc/openmosix/openmosix.toml").write_text(text)
+    node.path_of(CONFIG).write_text(text)
     assert node.daemon is not None
     node.daemon.send_signal(signal.SIGHUP)
 
