@@ -18,7 +18,15 @@ from tests.support.clusters import configure, start_daemons, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
-COUNTER = "import sys\nprint('ready', flush=True)\nfor count, _ in enumerate(sys.stdin, 1): print(count, flush=True)"
+WORK_S = 0.1
+"""The report counts whole clock ticks, and Python alone can start in less than one."""
+COUNTER = f"""
+import sys, time
+until = time.process_time() + {WORK_S}
+while time.process_time() < until: pass
+print('ready', flush=True)
+for count, _ in enumerate(sys.stdin, 1): print(count, flush=True)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -89,7 +97,7 @@ def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, 
         pair[node].run(command)
         assert [(where(home, job)[0], ask(job, "")) for job in (first, second)] == [(0, "1"), (0, "1")]
     home.wait_for(lambda: total()["placed"] >= before["placed"] + 2, "both in the report")
-    home.wait_for(lambda: total()["cpu_s"] > before["cpu_s"], "their CPU time in the report")
+    home.wait_for(lambda: total()["cpu_s"] > before["cpu_s"] + WORK_S, "their CPU time in the report")
     for one in pair:
         one.run(["mosctl", "noblock"])
         one.run(["mosctl", "nolstay"])
