@@ -100,7 +100,7 @@ def make_wait(traced: Traced, deadline_ns: int) -> bool:
     first = traced.registers()
     if first.cs != _USER_CS:
         return False
-    auxiliary = dict(struct.iter_unpack("=QQ", read_auxv(traced.pid)))
+    auxiliary = _auxiliary_of(traced.pid)
     with _memory_of(traced.pid) as memory:
         if _AT_VDSO not in auxiliary or not _is_untouched(first, auxiliary, memory):
             return False
@@ -174,12 +174,14 @@ def wait_state(pid: int) -> WaitState | None:
 
 
 def is_before_start(pid: int) -> bool:
-    """Whether a process that is not running waits, or is a placer's deputy.  A copy of it would pause for ever."""
-    with contextlib.suppress(OSError, OverflowError):  # it has ended, or its code is not mapped
-        call = read_syscall(pid)
-        if not call.is_running and call.number in (-1, *_CALLS):
-            with _memory_of(pid) as memory:
-                return os.pread(memory, len(_CODE), call.instruction_pointer & -PAGE_BYTES) == _CODE
+    """Whether a process waits, or is a placer's deputy.  A copy of it would pause for ever.
+
+    Its memory is asked first, because /proc shows no registers while it is on a processor, even if it counts as frozen.
+    """
+    # It has ended, is a 32-bit program, or has unmapped its entry point.
+    with contextlib.suppress(OSError, OverflowError, KeyError, struct.error), _memory_of(pid) as memory:
+        entry = _entry_point(_auxiliary_of(pid), memory)
+        return os.pread(memory, len(_CODE), entry & -PAGE_BYTES) == _CODE or wait_state(pid) is not None
     return False
 
 
@@ -219,10 +221,19 @@ def _is_untouched(registers: Registers, auxiliary: dict[int, int], memory: int) 
     """Whether the process is leaving execve(2), or is in the page fault of its first instruction."""
     if registers.orig_rax in (_EXECVE, _EXECVEAT):
         return registers.rax == 0
-    base, entry = auxiliary[_AT_BASE], auxiliary[_AT_ENTRY]
-    if base:
-        entry = base + int.from_bytes(os.pread(memory, 8, base + _ELF_ENTRY_OFFSET), "little")
-    return registers.rip == entry and not any((registers.rax, registers.rbx, registers.rbp, registers.rdi))
+    is_at_entry = registers.rip == _entry_point(auxiliary, memory)
+    return is_at_entry and not any((registers.rax, registers.rbx, registers.rbp, registers.rdi))
+
+
+def _auxiliary_of(pid: int) -> dict[int, int]:
+    return dict(struct.iter_unpack("=QQ", read_auxv(pid)))
+
+
+def _entry_point(auxiliary: dict[int, int], memory: int) -> int:
+    """The first instruction after execve(2): that of the program's loader, if it has one."""
+    if base := auxiliary[_AT_BASE]:
+        return base + int.from_bytes(os.pread(memory, 8, base + _ELF_ENTRY_OFFSET), "little")
+    return auxiliary[_AT_ENTRY]
 
 
 def _paused(registers: Registers, vdso: int, entry: int, deadline_ns: int) -> Registers:

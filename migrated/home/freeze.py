@@ -7,23 +7,25 @@ import contextlib
 import time
 from collections.abc import AsyncIterator
 
+from migrated.catch.waiting import is_before_start
 from migrated.core.commit_states import State
 from migrated.core.reasons.staying import Why
 from migrated.home.state import HomeState
 from migrated.home.tree_locks import TreeLocks
 from migrated.probe.relatives import is_exiting
 from migrated.probe.status import descendants
+from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.survey.retry import SETTLING_S, until_settled
 from migrated.survey.transient_states import COMPARING_TRIES, is_unsettled, may_compare_files, transient_reason
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 FREEZE_TIMEOUT_S = scaled(5.0)
 _FREEZE_TRIES = 100
-_ENDING = Why.ENDING()
 
 
 @contextlib.asynccontextmanager
@@ -56,14 +58,21 @@ async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[W
     for attempt in range(_FREEZE_TRIES):
         waits = read_waits([pid, *descendants(pid)])
         freezer.freeze_tree(locked_descendants, FREEZE_TIMEOUT_S)
-        waits = write_time_left(waits)
         tree_pids = [pid, *descendants(pid)]
+        until_asleep(tree_pids)
+        waits = write_time_left(waits)
         if finish_transfers(tree_pids, freezer):
             freezer.freeze(FREEZE_TIMEOUT_S)
-        transient = _ENDING if any(map(is_exiting, tree_pids)) else transient_reason(tree_pids)
+        transient = _transient_reason(tree_pids)
         compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
         if not (transient or compares) and (time.monotonic() > soon_s or not is_unsettled(tree_pids)):
             return waits
         thaw_and_resume(tree_pids, freezer, waits)
         await until_settled(is_unsettled, tree_pids)
     raise CannotMove(pid, [transient])
+
+
+def _transient_reason(tree_pids: list[int]) -> Reason:
+    if any(map(is_exiting, tree_pids)):
+        return Why.ENDING()
+    return Why.BEING_PLACED() if any(map(is_before_start, tree_pids)) else transient_reason(tree_pids)

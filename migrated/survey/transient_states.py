@@ -7,7 +7,6 @@ import os
 import signal
 from collections.abc import Collection, Iterable
 
-from migrated.catch.waiting import is_before_start
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.criu.syscall_overrides import restricted_ids
@@ -50,8 +49,6 @@ def transient_reason(pids: Iterable[int]) -> Reason:
             fields = stat_fields(pid)
             if fields[0] == "Z":
                 continue
-            if is_before_start(pid):
-                return Why.BEING_PLACED()
             if reason := _fault_under_way(pid):
                 return reason
             if is_refused(pid):

@@ -200,6 +200,20 @@ def test_native_code_is_compiled_at_home(shell: Path) -> None:
     asyncio.run(check())
 
 
+def test_a_waiting_process_is_recognised_while_it_is_on_a_processor(shell: Path) -> None:
+    async def check() -> None:
+        async with caught(shell) as catch:
+            for signo in [signal.SIGSTOP, signal.SIGCONT] * 200:  # each wakes it for a moment
+                os.kill(catch.held.pid, signo)
+                assert is_before_start(catch.held.pid)
+            await catch.held.release(NO_REASON)
+            while (line := await catch.line()).startswith("stopped"):
+                pass
+            assert line == "ran"
+
+    asyncio.run(check())
+
+
 def test_a_process_that_another_has_released_cannot_be_committed(shell: Path) -> None:
     async def check() -> None:
         async with caught(shell, wait_s=0) as catch:
