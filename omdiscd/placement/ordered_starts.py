@@ -11,6 +11,7 @@ from typing import Final
 from migrated.catch.describe import owner_of
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import markable
+from migrated.catch.waiting import wait_state
 from migrated.linux.procfs import status_fields
 from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.migration.service import Migration
@@ -23,6 +24,7 @@ log = logging.getLogger(__name__)
 
 PREPARE_S: Final = scaled(5.0)
 ORDERS_MAX: Final = 256
+_LOOK_S: Final = 1.0
 _RETURN_S, _RETURN_POLL_S = scaled(30.0), 0.02
 
 
@@ -61,9 +63,18 @@ class OrderedStarts:
         self._settle(pid, False)
         loop = asyncio.get_running_loop()
         outcome = self._outcomes[pid] = loop.create_future()
-        timer = loop.call_later(ORDER_S + 1, self._settle, pid, False)
-        outcome.add_done_callback(lambda _outcome: timer.cancel())
+        loop.call_later(ORDER_S + _LOOK_S, self._expire, pid, outcome)
         return outcome
+
+    def _expire(self, pid: int, outcome: asyncio.Future[bool]) -> None:
+        """Give up on an order that the catcher has not reported on, unless its process still waits for a slow host."""
+        if self._outcomes.get(pid) is not outcome:
+            return
+        with contextlib.suppress(OSError):  # it has ended
+            if wait_state(pid) is not None:
+                asyncio.get_running_loop().call_later(_LOOK_S, self._expire, pid, outcome)
+                return
+        self._settle(pid, False)
 
     def was_taken(self, pid: int) -> None:
         """The catcher is ready for the exec."""
