@@ -75,6 +75,7 @@ class Intake:
         try:
             held = HeldProcess(caught, self._report)
         except OSError:  # if it still lives, the catcher releases it
+            self._report(StillStarting())  # the catcher sends nothing more to a placer that it has found silent
             return
         self._held[caught.pid] = caught.node
         if not self._is_beating:

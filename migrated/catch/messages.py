@@ -60,7 +60,10 @@ class WasPlaced(msgspec.Struct, tag="WasPlaced"):
 
 
 class StillStarting(msgspec.Struct, tag="StillStarting"):
-    """From the placer, every BEAT_S while it has a process that it has neither committed nor released."""
+    """From the placer, every BEAT_S while it has a process that it has neither committed nor released.
+
+    It is also the answer for a process that has ended meanwhile.
+    """
 
 
 class RunsAtHome(msgspec.Struct, tag="RunsAtHome"):

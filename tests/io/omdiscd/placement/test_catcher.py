@@ -31,6 +31,7 @@ from omdiscd.placement.messages import (
     LinkWanted,
     OrderTaken,
 )
+from omlab.node import wait_for
 
 pytestmark = pytest.mark.root
 OWNER = JobOwner(1000, 1000)
@@ -182,6 +183,16 @@ def test_a_placer_that_is_slow_but_not_silent_keeps_its_process(rig: Rig) -> Non
     del rig.hosts[1:]  # with two, the choice depends on when the end of an earlier job is reported
     rig.link("slow")
     assert rig.placed() == PLACED
+
+
+def test_a_placer_gets_processes_again_after_it_was_stopped(rig: Rig) -> None:
+    del rig.hosts[1:]
+    rig.link()
+    assert rig.placed() == PLACED
+    rig.placer.send_signal(signal.SIGSTOP)
+    assert [rig.run(), rig.run()] == [AT_HOME, AT_HOME]
+    rig.placer.send_signal(signal.SIGCONT)
+    wait_for(lambda: rig.placed() == PLACED, "a placed program", 20)
 
 
 def test_without_its_daemon_the_catcher_ends(rig: Rig) -> None:
