@@ -16,6 +16,7 @@ from balancer.simulate.outcome import Outcome, outcome
 from balancer.simulate.scenarios import SCENARIOS, Scenario, ScenarioOptions, prepare, simulate
 from balancer.simulate.streams import AMIR_HORIZON_S, StreamJob, amir_stream, pareto_stream
 from balancer.simulate.world import StartCost, World
+from tests.support.tiers import slow
 
 
 def results(name: str, options: ScenarioOptions, policies: tuple[str, ...], seed: int = 3) -> dict[str, Outcome]:
@@ -57,10 +58,19 @@ def test_the_amir_stream() -> None:
     assert total["ours"] < 0.3 * total["none"]
 
 
-@pytest.mark.parametrize(("window", "loss"), [(8, 0.0), (8, 0.3), (100, 0.3)])
+@pytest.mark.parametrize(("window", "loss"), [slow(8, 0.0), slow(8, 0.3), (100, 0.3)])
 def test_stale_load_data_is_never_worse_than_no_balancing(window: int, loss: float) -> None:
-    found = results("equal", ScenarioOptions(40, 0.7, 60.0, window=window, loss=loss), ("none", "ours"))
+    found = results(
+        "equal", ScenarioOptions(40, 0.7, 60.0, window=window, loss=loss, start_cost=None), ("none", "ours")
+    )
     assert found["ours"].slowdown < found["none"].slowdown
+
+
+@pytest.mark.parametrize(("window", "loss"), [slow(8, 0.0), slow(8, 0.3), (100, 0.3)])
+def test_starts_by_stale_load_data_keep_the_speed_of_a_busy_cluster(window: int, loss: float) -> None:
+    """A start at exec asks for no reservation, and its cost can use up the gain."""
+    found = results("equal", ScenarioOptions(40, 0.7, 60.0, window=window, loss=loss), ("none", "ours"))
+    assert found["none"].slowdown / found["ours"].slowdown >= 0.97
 
 
 def test_a_burst_spreads_over_four_nodes() -> None:

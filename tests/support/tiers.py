@@ -1,0 +1,8 @@
+"""Moves a variant of a test from `make test` to `make test-slow`."""
+
+import pytest
+
+
+def slow(*values: object, name: str | None = None):
+    """The parameters of a variant that repeats what another variant, or a slower tier, shows."""
+    return pytest.param(*values, marks=pytest.mark.slow, id=name)
