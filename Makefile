@@ -1,13 +1,14 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup lint check test browser demo conformance real faults soak fuzz vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup lint check test test-slow browser demo conformance real faults soak fuzz vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
 DESTDIR ?=
 PYTEST_ARGS ?=
-WORKERS ?= 3
+WORKERS ?= 4
+MARKED ?= not slow
 # A worker takes whole files, in the order of their names: the long tests of e2e/ start first.
 SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
 PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup
@@ -30,11 +31,14 @@ lint: setup ## format, lint, types, import rules
 check: lint ## lint, and the fast tests
 	$(BIN)/pytest $(FAST_TESTS) $(PYTEST_ARGS)
 
-test: setup ## every test, WORKERS files at a time; as root none may be missing (set OPENMOSIX_CI=1 to insist)
+test: setup ## the test suite, WORKERS files at a time; as root none may be missing (set OPENMOSIX_CI=1 to insist)
 	@sh setup/browser.sh
 	@sh setup/conformance.sh
 	@$(BIN)/python -m compileall -q $(PACKAGES)  # the ordinary user of a virtual node cannot store bytecode
-	$(BIN)/pytest $(SIDE_BY_SIDE) $(PYTEST_ARGS)
+	$(BIN)/pytest $(SIDE_BY_SIDE) -m "$(MARKED)" $(PYTEST_ARGS)
+
+test-slow: ## the variants of its tests that the suite leaves out (root)
+	@$(MAKE) --no-print-directory test MARKED=slow
 
 browser: setup ## every page in a real Chromium, photographed into docs/screenshots (root)
 	@sh setup/browser.sh

@@ -12,6 +12,7 @@ from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.clusters import own_cluster
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 FIRST, SECOND = (sorted(os.sched_getaffinity(0)) * 2)[:2]
@@ -46,7 +47,7 @@ def job(home: Node) -> Iterator[NodeProcess]:
         yield process
 
 
-@pytest.mark.parametrize("pinned", [BOTH, [SECOND]], ids=["never set", "set"])
+@pytest.mark.parametrize("pinned", [slow(BOTH), [SECOND]], ids=["never set", "set"])
 def test_threads_and_children_made_away_inherit_the_affinity_of_home(
     home: Node, job: NodeProcess, pinned: list[int]
 ) -> None:

@@ -12,6 +12,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start, status_field
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -68,7 +69,7 @@ def test_killing_the_original_ends_the_body(home: Node, cluster: Cluster) -> Non
         host.wait_for(lambda: not list(host.path_of("/run/openmosix/guests").glob("*/guest.json")), "the guest's end")
 
 
-@pytest.mark.parametrize(("user", "threads"), [(None, 0), ("om", 0), ("om", 3)])
+@pytest.mark.parametrize(("user", "threads"), [(None, 0), slow("om", 0), ("om", 3)])
 def test_nothing_is_left_after_migrating_back(home: Node, cluster: Cluster, user: str | None, threads: int) -> None:
     with start(home, PYTHON, "/tmp/answers.py", f"/tmp/log-home-{user}", str(threads), user=user) as process:
         identity = ask(process, "identity")

@@ -9,6 +9,7 @@ from omlab.process import PIPE
 from tests.support.clusters import configure, map_states, own_cluster, start_daemons, wait_for_map
 from tests.support.placed_lab import wait_until_placing
 from tests.support.recovery_lab import CHAIN, Chain, ask
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 STATE = "/var/lib/openmosix"
@@ -53,7 +54,7 @@ def readdress(node: Node, last_byte: int) -> None:
     node.run(["sh", "-ec", script])
 
 
-@pytest.mark.parametrize("who", ["host", "home"])
+@pytest.mark.parametrize("who", [slow("host"), "home"])
 def test_jobs_go_on_when_a_node_gets_another_address_and_a_third_takes_its_old_one(run_label: str, who: str) -> None:
     with own_cluster(3, f"{run_label}-address", start_daemon=False, real_time=True) as cluster:
         home, host, third = cluster.nodes.values()

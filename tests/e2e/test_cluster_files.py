@@ -13,6 +13,7 @@ from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, ask, migrate, start
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 CONFIG = "/etc/openmosix/openmosix.toml"
@@ -140,7 +141,7 @@ def test_no_access_hangs_on_a_node_that_is_gone(everywhere: Cluster) -> None:
     home.wait_for(lambda: says(home, "cat /mfs/2/tmp/which") == "node 2", "the files of node 2")
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.parametrize("number", [signal.SIGKILL, slow(signal.SIGTERM)])
 def test_the_daemons_restart_leaves_no_dead_mount(everywhere: Cluster, number: int) -> None:
     home, host = everywhere.nodes[1], everywhere.nodes[2]
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
@@ -202,7 +203,7 @@ def test_only_what_is_identical_comes_from_the_host(alike: Cluster) -> None:
         assert ask(process, "read /srv/same/text") == "alike"
 
 
-@pytest.mark.parametrize("is_opened_away", [False, True])
+@pytest.mark.parametrize("is_opened_away", [slow(False), True])
 def test_a_process_keeps_a_file_that_an_upgrade_replaces(alike, is_opened_away):
     home, host = alike.nodes[1], alike.nodes[2]
     opening = "(file := open('/srv/same/text')), (memory := mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))"

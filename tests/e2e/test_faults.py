@@ -18,6 +18,7 @@ from migrated.guest.main import CONNECT_TIMEOUT_S, NEVER_RAN
 from omlab.process import PIPE
 from tests.support.clusters import own_cluster, start_daemons
 from tests.support.fault_lab import GRACE_S, LEASE_S, PYTHON, FaultLab, Mover, Program, held
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -34,7 +35,7 @@ def lab(cluster_of_faults: FaultLab) -> Iterator[FaultLab]:
     cluster_of_faults.wait_clean()
 
 
-@pytest.mark.parametrize("step", ["home-accepted", "home-frozen", "home-ready", "home-committed"])
+@pytest.mark.parametrize("step", [slow("home-accepted"), "home-frozen", slow("home-ready"), "home-committed"])
 def test_a_home_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         with held(lab.home, step) as reached:
@@ -140,7 +141,7 @@ def test_criu_killed_leaves_it_at_home(lab: FaultLab, node: str, step: str) -> N
         program.ends()
 
 
-@pytest.mark.parametrize("step", ["home-frozen", "home-committed"])
+@pytest.mark.parametrize("step", [slow("home-frozen"), "home-committed"])
 def test_a_daemon_killed_in_the_middle_of_a_move_is_not_needed_for_it(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         with held(lab.home, step) as reached:

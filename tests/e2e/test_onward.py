@@ -9,6 +9,7 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -116,7 +117,7 @@ def test_an_end_away_with_unread_output_is_reported_by_migrate(home: Node, clust
         assert process.wait() == 7
 
 
-@pytest.mark.parametrize("starts_away", [False, True])
+@pytest.mark.parametrize("starts_away", [slow(False), True])
 def test_xz_removes_its_input_although_it_has_moved(home: Node, starts_away: bool) -> None:
     name = f"/tmp/xz-{starts_away}"
     script = f"head -c 6M /dev/urandom >{name}; echo ready; read go; exec xz -T1 {name}"
