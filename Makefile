@@ -7,7 +7,7 @@ BIN := .venv/bin
 PREFIX ?= /usr/local
 DESTDIR ?=
 PYTEST_ARGS ?=
-WORKERS ?= 4
+WORKERS ?= 3
 MARKED ?= not slow
 # A worker takes whole files, in the order of their names: the long tests of e2e/ start first.
 SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
@@ -37,7 +37,7 @@ test: setup ## the test suite, WORKERS files at a time; as root none may be miss
 	@$(BIN)/python -m compileall -q $(PACKAGES)  # the ordinary user of a virtual node cannot store bytecode
 	$(BIN)/pytest $(SIDE_BY_SIDE) -m "$(MARKED)" $(PYTEST_ARGS)
 
-test-slow: ## the variants of its tests that the suite leaves out (root)
+test-slow: ## the tests that repeat others, which the suite leaves out (root)
 	@$(MAKE) --no-print-directory test MARKED=slow
 
 browser: setup ## every page in a real Chromium, photographed into docs/screenshots (root)

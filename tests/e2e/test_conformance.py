@@ -1,4 +1,4 @@
-"""One or two rows of most groups of the conformance suite; `make conformance` runs them all."""
+"""Some rows of the conformance suite; `make conformance` runs them all."""
 
 from __future__ import annotations
 
@@ -11,54 +11,57 @@ from omlab.cluster import Cluster
 from tests.conformance.conversation import Run, Verdict, install
 from tests.conformance.old_kernel import oldest_kernel
 from tests.conformance.rows import Row, all_rows, build, chosen
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 ROWS = [
     ("registers/avx", "away, home"),
     ("signals/realtime", "away, home"),
-    ("senders/group_born_away", "away, on, home"),
     ("clocks/posix_timer", "away, home"),
-    ("clocks/poll_timeout", "after failed moves"),
-    ("stopped/unasked", "away, on, home"),
     ("usage/timed", "away"),
-    ("usage/parent", "away, home"),
-    ("screens/vi", "away, home"),
-    ("devices/proc_parent", "away, on, home"),
-    ("threads/own_state", "away, home"),
     ("memory/mapped", "away, home"),
     ("files/shared_offset", "away, home"),
-    ("order/told_of_names", "away"),
     ("pipes/last_data", "away, home"),
-    ("lying/several_unread", "away, home"),
     ("sockets/unix_stream", "away, home"),
-    ("terminals/leaders_children", "away, on, home"),
     ("unix/closed_at_home", "away, home"),
-    ("unix/logs_everywhere", "away, home"),
     ("internet/loopback_6", "away, home"),
-    ("datagrams/refused", "away, home"),
-    ("streams/half_closed", "after failed moves"),
-    ("internet/with_itself", "away, on, home"),
-    ("inherited/servers_unused", "away, home"),
     ("plumbing/whole_writes", "away"),
-    ("plumbing/jobserver", "away"),
     ("rivals/appended", "away"),
-    ("rivals/lock_closed", "away"),
-    ("watches/inotify_begun_away", "away"),
     ("trees/renumbered", "away, home"),
     ("rejoined/from_behind", "away, home"),
     ("behind/terminal", "away, home"),
     ("identity/ids", "away, home"),
-    ("exits/unasked_everywhere", "away, on, home"),
     ("ipc/undone", "away, home"),
-    ("semaphores/counts", "away, home"),
     ("rights/gives_up_root", "away, home"),
     ("servers/port_taken", "away"),
     ("paths/long_paths", "away, home"),
-    ("queues/fifo_end", "away"),
-    ("paths/linked_namesakes", "away"),
     ("namesakes/replaced_meanwhile", "away"),
     ("limits/no_writable_code", "away"),
+]
+SLOW_ROWS = [
+    ("clocks/poll_timeout", "after failed moves"),
+    ("datagrams/refused", "away, home"),
+    ("devices/proc_parent", "away, on, home"),
+    ("exits/unasked_everywhere", "away, on, home"),
+    ("inherited/servers_unused", "away, home"),
+    ("internet/with_itself", "away, on, home"),
+    ("lying/several_unread", "away, home"),
+    ("order/told_of_names", "away"),
+    ("paths/linked_namesakes", "away"),
+    ("plumbing/jobserver", "away"),
+    ("queues/fifo_end", "away"),
+    ("rivals/lock_closed", "away"),
+    ("screens/vi", "away, home"),
+    ("semaphores/counts", "away, home"),
+    ("senders/group_born_away", "away, on, home"),
+    ("stopped/unasked", "away, on, home"),
+    ("streams/half_closed", "after failed moves"),
+    ("terminals/leaders_children", "away, on, home"),
+    ("threads/own_state", "away, home"),
+    ("unix/logs_everywhere", "away, home"),
+    ("usage/parent", "away, home"),
+    ("watches/inotify_begun_away", "away"),
 ]
 IN_PLACE = [
     ("trees/executed_state", "away, home"),
@@ -92,11 +95,13 @@ def rows(whole_run_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -
     install(whole_run_cluster.nodes[1], built)
     return {
         row.title: row
-        for row in chosen(all_rows(built), [title for title, _ in ROWS + IN_PLACE + ON_THE_OLDEST_KERNEL])
+        for row in chosen(all_rows(built), [title for title, _ in ROWS + SLOW_ROWS + IN_PLACE + ON_THE_OLDEST_KERNEL])
     }
 
 
-@pytest.mark.parametrize(("title", "way"), ROWS, ids=[title for title, _ in ROWS])
+@pytest.mark.parametrize(
+    ("title", "way"), [*ROWS, *(slow(*row) for row in SLOW_ROWS)], ids=[title for title, _ in ROWS + SLOW_ROWS]
+)
 def test_the_row_passes(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
     verdict = Run(cluster, rows[title], way).verdict()
     assert (verdict.result, verdict.text) == ("pass", "")

@@ -249,6 +249,7 @@ def test_a_node_may_refuse_processes_of_root(lab: FaultLab) -> None:
         program.ends()
 
 
+@pytest.mark.slow  # as in the soak test
 def test_many_move_at_once(lab: FaultLab) -> None:
     with ExitStack() as stack:
         programs = [stack.enter_context(Program(lab, f"many{number}")) for number in range(6)]

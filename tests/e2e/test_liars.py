@@ -54,6 +54,7 @@ def home(run_label: str) -> Iterator[Node]:
             yield made.nodes[1]
 
 
+@pytest.mark.slow  # the simulator has such nodes too
 def test_nodes_with_false_loads_are_distrusted(home: Node) -> None:
     paths = Paths(run_dir=home.path_of("/run/openmosix"))
 

@@ -13,6 +13,7 @@ from tests.conformance.rows import Row, all_rows, build
 from tests.e2e import placed_faults
 from tests.e2e.placed_faults import HOME, KILLED, PlacedCase
 from tests.support.placed_lab import PlacedLab, placed_lab
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -28,12 +29,12 @@ ROWS = {
 }
 CASES = [
     ("before-exec", "stop placer", HOME),
-    ("before-exec", "kill file server", HOME),
+    slow("before-exec", "kill file server", HOME),
     ("placer-ready", "kill placer", HOME),
     ("placed-go", "kill standing shim", HOME),
     ("placer-undone", "kill placer", KILLED),
-    ("guest-captured", "kill host daemon", HOME),
-    ("before-exec", "stop catcher", HOME),
+    slow("guest-captured", "kill host daemon", HOME),
+    slow("before-exec", "stop catcher", HOME),
 ]
 
 

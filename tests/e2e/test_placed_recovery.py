@@ -15,6 +15,7 @@ from omlab.process import PIPE, NodeProcess
 from tests.support.clusters import wait_for_map
 from tests.support.fault_lab import LEASE_S
 from tests.support.placed_lab import SHELL, PlacedLab, placed_lab, processes_named, send_signal
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SLEEP = ": > waits; until test -e go; do sleep 0.05; done"
@@ -178,7 +179,7 @@ def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab
             assert job.files() == {"log": "1\n"}
 
 
-@pytest.mark.parametrize("action", [":", "echo >> /mfs/home/tmp/elsewhere"], ids=["old", "void"])
+@pytest.mark.parametrize("action", [slow(":"), "echo >> /mfs/home/tmp/elsewhere"], ids=["old", "void"])
 def test_a_long_job_is_recalled_for_a_new_point(run_label: str, action: str) -> None:
     with (
         placed_lab(f"{run_label}-placed-long", "point_interval_s = 5\n") as lab,

@@ -8,6 +8,7 @@ import pytest
 
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, start
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -21,8 +22,8 @@ def where(home: Node, pid: int | str) -> int:
     [
         ("fork", [(0, 2), (1, 3), (0, 3), (1, 0), (1, 2)]),
         ("spawn", [(0, 2), (0, 0)]),
-        ("forkserver", [(0, 2)]),
-        ("futures", [(0, 2)]),
+        slow("forkserver", [(0, 2)]),
+        slow("futures", [(0, 2)]),
         ("queues", [(0, 2), (1, 2), (0, 3), (1, 0)]),
     ],
 )

@@ -16,6 +16,7 @@ import pytest
 from omlab.process import PIPE, TERMINAL
 from tests.support.fault_lab import PYTHON, FaultLab, held
 from tests.support.recovery_lab import FREQUENT, Chain, ask, crash_guests, losses, outlook, recovery_lab
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 RARE = "point_share = 0.001\nhold_output_s = 600\nrecover_after_s = 600\n"
@@ -72,7 +73,7 @@ def test_a_tree_is_recovered_from_its_first_point_with_its_scheduling_policy(rar
         chain.ends()
 
 
-@pytest.mark.parametrize("kind", ["tree", "large"])
+@pytest.mark.parametrize("kind", ["tree", slow("large")])
 def test_a_job_is_recovered_from_a_later_point(lab: FaultLab, kind: str) -> None:
     with Chain(lab.home, kind, kind, "silent") as chain:
         chain.move()

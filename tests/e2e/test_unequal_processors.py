@@ -21,6 +21,7 @@ from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start,
 from tests.support.clusters import own_cluster, wait_for_map
 from tests.support.fault_lab import held
 from tests.support.recovery_lab import ask as request
+from tests.support.tiers import slow
 from tests.support.unequal_processors import start_daemon_that_has
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -86,7 +87,7 @@ def answer_after_move(home: Node, process: NodeProcess, word: str, step: str) ->
     return read_line(process)
 
 
-@pytest.mark.parametrize("word", ["run", "thread", "child"])
+@pytest.mark.parametrize("word", ["run", slow("thread"), "child"])
 def test_an_instruction_that_the_host_lacks_runs_at_home(home: Node, word: str) -> None:
     set_code(home, MISSING)
     with job(home) as process:

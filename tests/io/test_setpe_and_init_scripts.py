@@ -119,6 +119,7 @@ say setpe -off
 @pytest.mark.lab
 @pytest.mark.fuse
 @pytest.mark.timeout(WAIT_S + 20)  # a dozen starts of the daemon, one after the other
+@pytest.mark.slow  # the transcripts of the how-to run these scripts too
 def test_init_scripts(tmp_path: Path) -> None:
     lines = run_in_namespaces(
         tmp_path,

@@ -48,6 +48,7 @@ def test_a_start_at_exec_costs_cpu_time_on_both_nodes() -> None:
     assert costly.slowdown == pytest.approx((1.1 + 1.3) / 2)
 
 
+@pytest.mark.slow  # as in `omsim target amir`
 def test_the_amir_stream() -> None:
     total = dict.fromkeys(("none", "mosix", "opportunity", "ours"), 0.0)
     for seed in (1, 2, 5, 6):

@@ -11,9 +11,10 @@ from balancer.simulate.figures import mean
 from balancer.simulate.outcome import outcome
 from balancer.simulate.streams import StreamJob, exponential, pareto_stream
 from balancer.simulate.world import World
+from tests.support.tiers import slow
 
 
-@pytest.mark.parametrize("rho", [0.5, 0.8])
+@pytest.mark.parametrize("rho", [0.5, slow(0.8)])
 def test_without_balancing_a_node_is_a_queue_with_processor_sharing(rho: float) -> None:
     """M/G/1-PS: the mean slowdown is 1 / (1 - rho), whatever the sizes are."""
     nodes, horizon_s = 60, 500.0

@@ -3,6 +3,6 @@
 import pytest
 
 
-def slow(*values: object, name: str | None = None):
+def slow(*values: object):
     """The parameters of a variant that repeats what another variant, or a slower tier, shows."""
-    return pytest.param(*values, marks=pytest.mark.slow, id=name)
+    return pytest.param(*values, marks=pytest.mark.slow)
