@@ -157,7 +157,7 @@ def test_a_reader_sees_the_end_when_the_body_closes_its_output(home: Node) -> No
 
 def test_signals_pass_in_both_directions(home: Node) -> None:
     with placed_shell(home) as process, home.popen(["sleep", "60"], user=USER) as other:
-        assert ask(process, "trap 'echo got' USR1; echo set; sleep 60 & wait; kill $!") == "set"
+        assert ask(process, "sleep 60 & trap 'echo got; kill $!' USR1; echo set; wait") == "set"
         process.send_signal(signal.SIGUSR1)
         assert read_line(process) == "got"
         assert ask(process, f"kill {other.pid}; {WHERE}") == "away"
