@@ -62,7 +62,7 @@ fuzz: setup ## atheris on the parsers, five minutes of CPU time each; ARGS="--se
 	@$(BIN)/pip install --quiet --disable-pip-version-check --only-binary :all: atheris==3.0.0
 	$(BIN)/python -m tests.fuzz $(ARGS)
 
-demo: setup ## a build and six jobs on three virtual nodes; about two minutes (root)
+demo: setup ## a build and six jobs on three virtual nodes; about three minutes (root)
 	$(BIN)/python -m omlab.demo
 
 conformance: setup ## what holds when a process moves; ARGS=--write renews docs/conformance.md (root, minutes)
