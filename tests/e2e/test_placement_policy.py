@@ -16,7 +16,8 @@ from omlab.node import Node
 from omlab.process import PIPE
 from omprotocol.control import request
 from omprotocol.paths import Paths
-from tests.support.clusters import own_cluster, start_daemons, wait_for_map
+from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.placed_lab import PATIENT, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 PROGRAMS = "/var/lib/openmosix/programs.json"
@@ -28,8 +29,9 @@ OUTPUT = "".join(f"{number + 1}\n" for number in range(JOBS))
 @pytest.fixture(scope="module")
 def pair(run_label: str) -> Iterator[Cluster]:
     cores = [str(min(os.sched_getaffinity(0))), str(max(os.sched_getaffinity(0)))]
-    with own_cluster(2, f"{run_label}-policy", start_daemon=False, cores=cores) as cluster:
+    with own_cluster(2, f"{run_label}-policy", start_daemon=False, cores=cores, real_time=True) as cluster:
         node = cluster.nodes[1]
+        configure(node, PATIENT)
         node.path_of(PROGRAMS).parent.mkdir(parents=True, exist_ok=True)
         node.path_of(PROGRAMS).write_text('{"version": 1, "programs": []}')
         node.run(["cp", "/usr/bin/awk", "/tmp/awk"])
@@ -83,6 +85,7 @@ def test_a_program_is_learned_placed_by_the_rules_and_remembered(home: Node) -> 
 
 def test_mosrun_places_an_unknown_program_and_moves_it_when_it_forks(home: Node) -> None:
     script = "read line; sleep 0; echo forked; read line"
+    wait_until_placing(home)
     with home.popen(["mosrun", "-2", "sh", "-c", script], user="om", stdin=PIPE, stdout=PIPE) as job:
 
         def explained() -> str:

@@ -18,8 +18,9 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start, status_field
-from tests.support.clusters import own_cluster, wait_for_map
+from tests.support.clusters import configure, own_cluster, wait_for_map
 from tests.support.fault_lab import held
+from tests.support.placed_lab import PATIENT, is_placed, wait_until_placing
 from tests.support.recovery_lab import ask as request
 from tests.support.tiers import slow
 from tests.support.unequal_processors import start_daemon_that_has
@@ -32,7 +33,11 @@ CODE = "/tmp/code"
 
 @pytest.fixture(scope="module")
 def nodes(run_label: str) -> Iterator[Cluster]:
-    with own_cluster(3, f"{run_label}-processors", start_daemon=False) as made, contextlib.ExitStack() as daemons:
+    with (
+        own_cluster(3, f"{run_label}-processors", start_daemon=False, real_time=True) as made,
+        contextlib.ExitStack() as daemons,
+    ):
+        configure(made.nodes[1], PATIENT)
         for node, features in zip(made.nodes.values(), (["sm3"], ["sm4"], ["sm3", "avx512f"]), strict=True):
             daemons.enter_context(start_daemon_that_has(node, *features))
         for node in made.nodes.values():
@@ -180,8 +185,9 @@ def is_processor(finding: dict[str, str]) -> bool:
 
 def test_a_placed_program_is_recalled_for_its_instruction(home: Node) -> None:
     set_code(home, MISSING)
+    wait_until_placing(home)
     with job(home, "mosrun", "-2") as process:
-        assert list(home.path_of("/run/openmosix/placers").rglob(f"{process.pid}*"))
+        assert is_placed(home, process.pid), home.run(["mosctl", "decisions"]).stdout
         assert answer_after_move(home, process, "run", "home-captured") == "42"
         assert ask(process, "ping") == "pong"
 

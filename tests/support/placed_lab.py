@@ -18,9 +18,11 @@ from omprotocol.paths import Paths
 from tests.support.clusters import configure, own_cluster, wait_for_map
 
 SHELL = os.path.realpath("/bin/sh")
-_PATIENT, _ALL = "[timeouts]\nscale = 4\n", '[balancing]\nplace_at_exec = "all"\n'
-PLACING = _PATIENT + _ALL
-"""Settings for a home that places every program, and waits for its host although other tests take the processors."""
+PATIENT = "[timeouts]\nscale = 4\n"
+"""Settings for a home that waits for its host although other tests take the processors."""
+_ALL = '[balancing]\nplace_at_exec = "all"\n'
+PLACING = PATIENT + _ALL
+"""The same, for a home that places every program."""
 _DAEMON = Path(__file__).with_name("placing_daemon.py")
 
 
