@@ -12,7 +12,8 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
-from tests.support.clusters import start_daemons, wait_for_map
+from tests.support.clusters import ask as request
+from tests.support.clusters import start_daemons, stay, wait_for_map
 from tests.support.shell_screen import Screen
 
 PROGRAMS = Path(__file__).parent / "programs"
@@ -29,8 +30,7 @@ def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as config:
                 config.write(FIRST_POINTS_ONLY)
         start_daemons(*made.nodes.values())
-        for node in made.nodes.values():
-            node.run(["mosctl", "stay"])  # only the tests move processes
+        stay(*made.nodes.values())
         for source in filter(Path.is_file, PROGRAMS.iterdir()):
             for node in made.nodes.values():
                 node.path_of(f"/tmp/{source.name}").write_bytes(source.read_bytes())
@@ -108,8 +108,11 @@ def ask(process: NodeProcess, word: str) -> str:
 
 
 def migrate(node: Node, process: NodeProcess, to: int | str, user: str | None = None) -> None:
-    """Move the process with the `migrate` command."""
-    node.run(["migrate", str(process.pid), str(to)], user=user)
+    """Move the process: with the `migrate` command of `user`, or else by root's request to the daemon."""
+    if user is None:
+        request(node, "migrate", pid=process.pid, to=to)
+    else:
+        node.run(["migrate", str(process.pid), str(to)], user=user)
 
 
 def status_field(node: Node, process: NodeProcess, name: str) -> str:

@@ -11,7 +11,7 @@ import pytest
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.clusters import own_cluster
+from tests.support.clusters import own_cluster, stay
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -36,8 +36,7 @@ for line in iter(sys.stdin.readline, ""):
 def home(run_label: str) -> Iterator[Node]:
     """Node 1 has two processors, node 2 the first of them, node 3 the second."""
     with own_cluster(3, f"{run_label}-affinity", cores=[f"{FIRST},{SECOND}", str(FIRST), str(SECOND)]) as made:
-        for node in made.nodes.values():
-            node.run(["mosctl", "stay"])
+        stay(*made.nodes.values())
         yield made.nodes[1]
 
 

@@ -17,7 +17,7 @@ from tests.support.tiers import slow
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
-@pytest.mark.parametrize(("user", "threads"), [(None, 0), ("om", 0), ("om", 4)])
+@pytest.mark.parametrize(("user", "threads"), [(None, 0), slow("om", 0), ("om", 4)])
 def test_it_is_the_same_process_away(home: Node, user: str | None, threads: int) -> None:
     with start(home, PYTHON, "/tmp/answers.py", f"/tmp/log-{user}-{threads}", str(threads), user=user) as process:
         identity = ask(process, "identity")

@@ -6,9 +6,9 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import PIPE
-from tests.support.clusters import configure, map_states, own_cluster, start_daemons, wait_for_map
+from tests.support.clusters import ask, configure, map_states, own_cluster, start_daemons, wait_for_map
 from tests.support.placed_lab import wait_until_placing
-from tests.support.recovery_lab import CHAIN, Chain, ask
+from tests.support.recovery_lab import CHAIN, Chain
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]

@@ -7,11 +7,11 @@ from typing import Annotated, Any, get_args, get_origin
 import msgspec
 import pytest
 
-from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
 from omprotocol.control import request
 from omprotocol.paths import Paths
+from tests.support.clusters import own_cluster
 from tests.support.paths import CHECKOUT
 
 sys.path.insert(0, str(CHECKOUT / "packaging"))
@@ -54,7 +54,7 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
         called.add(verb)
         return result
 
-    with Cluster(2, name=f"{run_label}-verbs") as cluster:
+    with own_cluster(2, f"{run_label}-verbs") as cluster:
         home, host = cluster.nodes.values()
         for node in home, host:
             node.wait_for(lambda node=node: len(call(node, "showmap")["entries"]) == 2, "two nodes in the map")

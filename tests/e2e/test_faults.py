@@ -84,7 +84,9 @@ def test_the_reservation_for_an_unmovable_process_is_released(lab: FaultLab) -> 
         assert fate.read_text() == NEVER_RAN
 
 
-@pytest.mark.parametrize(("node", "step"), [("home", "home-frozen"), ("home", "home-committed"), ("host", "guest-go")])
+@pytest.mark.parametrize(
+    ("node", "step"), [slow("home", "home-frozen"), ("home", "home-committed"), slow("host", "guest-go")]
+)
 def test_a_process_tree_stays_intact_at_home(lab: FaultLab, node: str, step: str) -> None:
     there = lab.home if node == "home" else lab.host
     with Program(lab, step, tree=True) as program:
@@ -106,7 +108,7 @@ def test_a_home_shim_killed_afterwards_is_a_death_that_is_reported(lab: FaultLab
         assert mover.result().returncode == 255
 
 
-@pytest.mark.parametrize("step", ["guest-prepare", "guest-gate", "guest-go"])
+@pytest.mark.parametrize("step", [slow("guest-prepare"), "guest-gate", "guest-go"])
 def test_a_guest_shim_killed_before_the_copy_runs_leaves_it_at_home(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         with held(lab.host, step) as reached:
@@ -159,7 +161,8 @@ def test_a_daemon_killed_in_the_middle_of_a_move_is_not_needed_for_it(lab: Fault
 
 
 @pytest.mark.parametrize(
-    ("node", "step"), [("home", "home-frozen"), ("home", "home-ready"), ("host", "guest-ran"), ("home", "home-running")]
+    ("node", "step"),
+    [("home", "home-frozen"), slow("home", "home-ready"), ("host", "guest-ran"), slow("home", "home-running")],
 )
 def test_a_process_killed_during_its_move_is_dead_once(lab: FaultLab, node: str, step: str) -> None:
     with Program(lab, step) as program:
@@ -182,7 +185,7 @@ def test_a_shim_killed_on_the_way_home_is_a_death_that_is_reported(lab: FaultLab
         mover.join()
 
 
-@pytest.mark.parametrize("step", ["home-captured", "home-refilled"])
+@pytest.mark.parametrize("step", [slow("home-captured"), "home-refilled"])
 def test_a_process_killed_on_its_way_home_is_dead_once(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         assert program.move().result().returncode == 0

@@ -11,10 +11,8 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import NodeProcess
-from omprotocol.control import request
-from omprotocol.paths import Paths
 from tests.e2e.conftest import migrate, start
-from tests.support.clusters import configure, own_cluster
+from tests.support.clusters import ask, configure, own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 SPIN = ("sh", "-c", "echo ready; while :; do :; done")
@@ -32,10 +30,6 @@ def pair(run_label: str) -> Iterator[tuple[Node, Node]]:
         lent.wait_for(lambda: ask(lent, "balancing.lending")["lent"], "the new setting")
         home.wait_for(lambda: home.run(["mosctl", "isup", "2"], check=False).stdout == "yes\n", "node 2")
         yield home, lent
-
-
-def ask(node: Node, verb: str, **args: int) -> dict[str, Any]:
-    return request(verb, args, timeout_s=30, paths=Paths(run_dir=node.path_of("/run/openmosix")))
 
 
 def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> None:

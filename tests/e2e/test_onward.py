@@ -22,7 +22,7 @@ def guests(node: Node) -> int:
     return len(list(node.path_of("/run/openmosix/guests").glob("*/guest.json")))
 
 
-@pytest.mark.parametrize(("user", "threads"), [(None, 0), ("om", 3)])
+@pytest.mark.parametrize(("user", "threads"), [slow(None, 0), ("om", 3)])
 def test_a_process_migrates_on_from_host_to_host(home: Node, cluster: Cluster, user: str | None, threads: int) -> None:
     with start(home, PYTHON, "/tmp/answers.py", f"/tmp/log-on-{user}", str(threads), user=user) as process:
         identity = ask(process, "identity")

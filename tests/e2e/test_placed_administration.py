@@ -11,10 +11,9 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
-from omprotocol.control import request
-from omprotocol.paths import Paths
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.clusters import configure, start_daemons, wait_for_map
+from tests.support.clusters import ask as verb
+from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
@@ -31,19 +30,14 @@ for count, _ in enumerate(sys.stdin, 1): print(count, flush=True)
 
 @pytest.fixture(scope="module")
 def two_nodes(run_label: str) -> Iterator[Cluster]:
-    with Cluster(2, name=f"{run_label}-placed-admin", start_daemon=False, real_time=True) as made:
+    with own_cluster(2, f"{run_label}-placed-admin", start_daemon=False, real_time=True) as made:
         for node in made.nodes.values():
             configure(node, PLACING)
         start_daemons(*made.nodes.values())
         wait_for_map(made)
-        for node in made.nodes.values():
-            node.run(["mosctl", "stay"])
+        stay(*made.nodes.values())
         yield made
         print(made.logs())
-
-
-def verb(node: Node, name: str, **args: Any) -> dict[str, Any]:
-    return request(name, args, timeout_s=30, paths=Paths(run_dir=node.path_of("/run/openmosix")))
 
 
 def placed(home: Node) -> NodeProcess:

@@ -7,16 +7,13 @@ import os
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
-from typing import Any
 
 import pytest
 
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
-from omprotocol.control import request
-from omprotocol.paths import Paths
-from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.clusters import ask, configure, own_cluster, start_daemons, wait_for_map
 from tests.support.placed_lab import PATIENT, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
@@ -47,10 +44,6 @@ def home(pair: Cluster) -> Node:
 
 def stored_programs(home: Node) -> list[str]:
     return [path for path, _ in json.loads(home.path_of(PROGRAMS).read_text())["programs"]]
-
-
-def ask(node: Node, verb: str, **args: int) -> dict[str, Any]:
-    return request(verb, args, timeout_s=30, paths=Paths(run_dir=node.path_of("/run/openmosix")))
 
 
 def placed_by(home: Node, *wrapper: str) -> int:

@@ -14,8 +14,9 @@ from collections.abc import Iterator
 import pytest
 
 from omlab.process import PIPE, TERMINAL
+from tests.support.clusters import ask
 from tests.support.fault_lab import PYTHON, FaultLab, held
-from tests.support.recovery_lab import FREQUENT, Chain, ask, crash_guests, losses, outlook, recovery_lab
+from tests.support.recovery_lab import FREQUENT, Chain, crash_guests, losses, outlook, recovery_lab
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]

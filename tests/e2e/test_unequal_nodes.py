@@ -10,12 +10,11 @@ from pathlib import Path
 import pytest
 
 from omdiscd import __version__
-from omlab.cluster import Cluster
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
-from omprotocol import control
-from omprotocol.paths import Paths
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, start
+from tests.support.clusters import ask as request
+from tests.support.clusters import configure, own_cluster
 from tests.support.first_release import SECOND_RELEASE, start_first_release, start_release
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -33,20 +32,11 @@ sys.exit(omdiscd.main.main())
 
 @pytest.fixture
 def nodes(run_label: str) -> Iterator[list[Node]]:
-    with Cluster(2, name=f"{run_label}-unequal", start_daemon=False) as made:
+    with own_cluster(2, f"{run_label}-unequal", start_daemon=False) as made:
         for node in made.nodes.values():
-            configure(node)
             node.path_of("/tmp/answers.py").write_bytes((PROGRAMS / "answers.py").read_bytes())
         yield list(made.nodes.values())
         print(made.logs())
-
-
-def configure(node: Node, more: str = "") -> None:
-    node.path_of("/etc/openmosix/openmosix.toml").write_text(f"[mfs]\nidentical = []\n{more}")
-
-
-def request(node: Node, verb: str) -> dict:
-    return control.request(verb, {}, paths=Paths(run_dir=node.path_of("/run/openmosix")))
 
 
 def meet(*both: Node) -> None:

@@ -18,10 +18,10 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start, status_field
-from tests.support.clusters import configure, own_cluster, wait_for_map
+from tests.support.clusters import ask as request
+from tests.support.clusters import configure, own_cluster, stay, wait_for_map
 from tests.support.fault_lab import held
 from tests.support.placed_lab import PATIENT, is_placed, wait_until_placing
-from tests.support.recovery_lab import ask as request
 from tests.support.tiers import slow
 from tests.support.unequal_processors import start_daemon_that_has
 
@@ -42,7 +42,7 @@ def nodes(run_label: str) -> Iterator[Cluster]:
             daemons.enter_context(start_daemon_that_has(node, *features))
         for node in made.nodes.values():
             node.wait_for_daemon()
-            node.run(["mosctl", "stay"])
+            stay(node)
         wait_for_map(made)
         made.nodes[1].path_of("/tmp/instructions.py").write_bytes((PROGRAMS / "instructions.py").read_bytes())
         yield made

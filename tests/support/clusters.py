@@ -10,6 +10,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omprotocol import control
 from omprotocol.paths import Paths
+from tests.support.speed import store_speed
 
 _CONFIG = "/etc/openmosix/openmosix.toml"
 
@@ -23,6 +24,7 @@ def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: 
     with Cluster(count, name=name, start_daemon=False, **options) as cluster:
         for node in cluster.nodes.values():
             configure(node)
+            store_speed(node.path_of(str(Paths.state_dir)))
         if start_daemon:
             start_daemons(*cluster.nodes.values())
             wait_for_map(cluster)
@@ -42,10 +44,20 @@ def start_daemons(*nodes: Node) -> None:
         node.wait_for_daemon()
 
 
+def ask(node: Node, verb: str, /, **args: object) -> dict[str, Any]:
+    """Call a control verb as root, without the cost of a command.  Raises MosixError."""
+    return control.request(verb, args, timeout_s=100.0, paths=Paths(run_dir=node.path_of("/run/openmosix")))
+
+
+def stay(*nodes: Node) -> None:
+    """Like `mosctl stay` on each node: only the test moves processes."""
+    for node in nodes:
+        ask(node, "admin.set", name="stay", value=True)
+
+
 def map_states(node: Node) -> dict[int, str]:
     """The state of each node in the map, as `showmap` has it.  Raises MosixError if the daemon does not answer."""
-    table = control.request("showmap", paths=Paths(run_dir=node.path_of("/run/openmosix")))
-    return {entry["node"]: entry["state"] for entry in table["entries"]}
+    return {entry["node"]: entry["state"] for entry in ask(node, "showmap")["entries"]}
 
 
 def wait_for_map(cluster: Cluster) -> None:

@@ -22,6 +22,7 @@ from typing import Any
 from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
+from tests.support.speed import store_speed
 
 DEADLINE_S = 60.0
 KEY = hashlib.sha256(b"test run %d" % os.getpid()).digest()
@@ -51,6 +52,7 @@ class OneDaemon:
         self.paths.etc_dir.mkdir()
         self.paths.etc_dir.chmod(0o755)
         self.write_key(KEY)
+        store_speed(self.paths.state_dir)
         self.paths.config_file.write_text(
             "[network]\n"
             'interfaces = ["lo"]\n'

@@ -19,7 +19,7 @@ from subprocess import CompletedProcess
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
-from tests.support.clusters import start_daemons, wait_for_map
+from tests.support.clusters import start_daemons, stay, wait_for_map
 
 PYTHON = "/usr/bin/python3"
 PROGRAM = Path(__file__).parents[1] / "e2e" / "programs" / "sequence.py"
@@ -84,8 +84,7 @@ class FaultLab:
         for node in cluster.nodes.values():
             self._prepare(node)
         start_daemons(*cluster.nodes.values())
-        for node in cluster.nodes.values():
-            node.run(["mosctl", "stay"])  # no automatic balancing: only the tests move processes
+        stay(*cluster.nodes.values())
         self.wait_for_map()
 
     def at_home_on(self, number: int) -> "FaultLab":

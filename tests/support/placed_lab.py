@@ -13,9 +13,7 @@ from typing import Any
 from omlab.cluster import Cluster
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import PIPE, NodeProcess
-from omprotocol.control import request
-from omprotocol.paths import Paths
-from tests.support.clusters import configure, own_cluster, wait_for_map
+from tests.support.clusters import ask, configure, own_cluster, wait_for_map
 
 SHELL = os.path.realpath("/bin/sh")
 PATIENT = "[timeouts]\nscale = 4\n"
@@ -73,7 +71,7 @@ class PlacedLab:
 
     def ask(self, verb: str, **args: Any) -> dict[str, Any]:
         """A control request to home's daemon."""
-        return request(verb, args, timeout_s=60, paths=Paths(run_dir=self.home.path_of("/run/openmosix")))
+        return ask(self.home, verb, **args)
 
     def is_placed(self, pid: int) -> bool:
         """Whether a placer lists the process."""

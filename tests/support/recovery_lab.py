@@ -13,9 +13,7 @@ from typing import Any
 
 from omlab.node import Node
 from omlab.process import PIPE
-from omprotocol import control
-from omprotocol.paths import Paths
-from tests.support.clusters import configure, own_cluster
+from tests.support.clusters import ask, configure, own_cluster
 from tests.support.fault_lab import LEASE_S, PYTHON, FaultLab
 
 CHAIN = Path(__file__).parents[1] / "e2e" / "programs" / "chain.py"
@@ -32,11 +30,6 @@ def recovery_lab(name: str, *settings: str) -> Iterator[FaultLab]:
             configure(node, f"[migration]\nlease_s = {LEASE_S}\n{patience}{own}")
             node.path_of("/tmp/chain.py").write_bytes(CHAIN.read_bytes())
         yield FaultLab(cluster)
-
-
-def ask(node: Node, verb: str, /, **args: object) -> dict[str, Any]:
-    """Call a control verb without the cost of a command."""
-    return control.request(verb, args, timeout_s=100.0, paths=Paths(run_dir=node.path_of("/run/openmosix")))
 
 
 def outlook(home: Node, pid: int) -> dict[str, Any]:
