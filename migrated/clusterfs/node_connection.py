@@ -81,10 +81,15 @@ class Branch:
             if isinstance(failure, ConnectionRefusedError):
                 error = errno.EACCES
         finally:
-            for header in map(HEADER.unpack, self._waiting):
-                if header.opcode not in UNANSWERED:
-                    self._device.send(error_reply(header.unique, error))
+            self.fail_waiting(error)
         log.info("mfs.node_lost", extra={"node": self.node, "why": why})
+
+    def fail_waiting(self, error: int = errno.EHOSTDOWN) -> None:
+        """Answer the requests that have not been sent with `error`."""
+        while self._waiting:
+            header = HEADER.unpack(self._waiting.popleft())
+            if header.opcode not in UNANSWERED:
+                self._device.send(error_reply(header.unique, error))
 
     async def _connect(
         self, sockets: contextlib.ExitStack, address: str, port: int, context: ssl.SSLContext

@@ -142,14 +142,17 @@ class Router:
             branch = Branch(next(self._serial), node, self._device, self._notifications.tell)
             branch.forward(self._init)  # tell the server this kernel's capabilities; no process waits for the reply
             self._branches[branch.number] = self._of_node[node] = branch
-            self._connections[branch.number] = self._tasks.create_task(self._connect(branch), name=f"node {node}")
+            task = self._tasks.create_task(
+                branch.run(self._addresses[node], self._port, self.context), name=f"node {node}"
+            )
+            # Not a `finally` in the task: one that is cancelled before its first step runs none of its code.
+            task.add_done_callback(lambda _: self._drop(branch))
+            self._connections[branch.number] = task
         return branch
 
-    async def _connect(self, branch: Branch) -> None:
-        try:
-            await branch.run(self._addresses[branch.node], self._port, self.context)
-        finally:
-            del self._branches[branch.number], self._of_node[branch.node], self._connections[branch.number]
+    def _drop(self, branch: Branch) -> None:
+        del self._branches[branch.number], self._of_node[branch.node], self._connections[branch.number]
+        branch.fail_waiting()
 
     def _forget(self, node_id: int, count: int) -> None:
         branch = self._branches.get(branch_of(node_id))
