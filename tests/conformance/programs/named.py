@@ -17,7 +17,7 @@ OTHER = {name: other for names in (PATHS, ABSTRACT) for name, other in (names, n
 def bound(name: str | bytes) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     sock.bind(name)
-    sock.settimeout(30)
+    sock.settimeout(300)  # a peer waits through whole moves, which take minutes on an emulated machine
     return sock
 
 
