@@ -12,7 +12,7 @@ import pytest
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import migrate, start
-from tests.support.clusters import ask, configure, own_cluster
+from tests.support.clusters import ask, configure, own_cluster, stay
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 SPIN = ("sh", "-c", "echo ready; while :; do :; done")
@@ -23,8 +23,7 @@ IDLE = "find /sys/fs/cgroup -path '*/openmosix-*/cpu.idle' -exec cat {} +"
 def pair(run_label: str) -> Iterator[tuple[Node, Node]]:
     with own_cluster(2, f"{run_label}-lend") as made:
         home, lent = made.nodes[1], made.nodes[2]
-        home.run(["mosctl", "stay"])
-        lent.run(["mosctl", "stay"])
+        stay(home, lent)
         configure(lent, "[balancing]\nlend = true\nowner_quiet_s = 2\n")
         ask(lent, "reload")
         lent.wait_for(lambda: ask(lent, "balancing.lending")["lent"], "the new setting")

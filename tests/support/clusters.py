@@ -20,6 +20,7 @@ def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: 
     """Like `Cluster`, but without DFSA.  With `start_daemon`, it waits until all nodes see each other.
 
     The fingerprint of /usr costs each node seconds of CPU time, and would be ready only when the tests are over.
+    Each node has a stored speed, so its daemon does not measure at its start.
     """
     with Cluster(count, name=name, start_daemon=False, **options) as cluster:
         for node in cluster.nodes.values():
