@@ -56,6 +56,8 @@ def large() -> Iterator[None]:
     """Enough memory for pre-copy, of which it keeps rewriting and discarding pages."""
     pages, chance = 10_000, random.Random(1)
     area = mmap.mmap(-1, pages * mmap.PAGESIZE, mmap.MAP_PRIVATE)
+    # One write makes a whole huge page soft-dirty.  Allow only a few, so that the amount sent again has a bound.
+    area.madvise(mmap.MADV_NOHUGEPAGE, 8 << 20)
     values = bytearray(b"\1" * pages)
     area[:: mmap.PAGESIZE] = values
     for _ in idle():
