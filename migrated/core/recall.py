@@ -21,6 +21,7 @@ class Cause(enum.StrEnum):
     PROGRAM_32_BIT = "32-bit"
     COMMAND = "command"
     HPC_TREE = "hpc"
+    CLUSTER_FILES = "mfs"
     SYSTEM_CALL = "system-call"
     NAMESPACE = "namespace"
     SECCOMP = "seccomp"
@@ -71,6 +72,7 @@ RULES: Final = {
     Cause.PROGRAM_32_BIT: RecallRule("it was about to start the 32-bit program {name}", 0, False),
     Cause.COMMAND: RecallRule("it started the openMosix command {name}", errno.EREMOTE, False, needs_place=True),
     Cause.HPC_TREE: RecallRule("it was about to use the hpc tree", errno.EREMOTE, False),
+    Cause.CLUSTER_FILES: RecallRule("it was about to use /mfs, which its host cannot provide", errno.EREMOTE, True),
     Cause.SYSTEM_CALL: RecallRule("it was about to {name}", errno.ENOSYS, True),
     Cause.NAMESPACE: RecallRule("it was about to {name}", errno.EPERM, True, is_optional=True, needs_place=True),
     Cause.SECCOMP: RecallRule("it was about to use a seccomp filter", 0, True, is_optional=True),

@@ -107,7 +107,7 @@ async def _complete(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arri
 async def _make(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:
     await maker.wait_for_input()
     await arrival.tasks[0]
-    await calls.cover_hpc()
+    await calls.cover_home_mounts()
     for kind in guest.kinds:
         await kind.before_body(arrival)
     await maker.make(arrival)

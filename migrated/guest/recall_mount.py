@@ -47,7 +47,7 @@ class RecallMount:
         try:
             await self._mount(init_pid, path)
         except OSError as error:
-            _log.info("guest.hpc_not_covered", extra={"why": str(error)})
+            _log.info("guest.hpc_not_covered", extra={"path": str(path), "why": str(error)})
 
     async def _mount(self, init_pid: int, path: Path) -> None:
         self._device = device = FuseDevice(open_device(), _REQUEST_BYTES, self._take)

@@ -2,8 +2,8 @@
 
 Home either declines or moves the process.  A thread in a held call cannot be frozen, so once the freezer has signalled
 it, `restart` ends the call with ERESTARTNOINTR.  The thread freezes before its next instruction and repeats the call
-wherever it resumes; no signal handler can turn that into EINTR.  FUSE cannot return this errno, so a call into the hpc
-tree ends with EINTR, and is restarted like the other calls in INTERRUPTED_BY_STOPS.
+wherever it resumes; no signal handler can turn that into EINTR.  FUSE cannot return this errno, so a call into a
+RecallMount ends with EINTR, and is restarted like the other calls in INTERRUPTED_BY_STOPS.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class GuestRecalls:
         if for_a_move and self._home_revision:
             self._report_long_freeze()
         for wanted in list(self._held):
-            if wanted.cause not in (Cause.HPC_TREE, Cause.NEW_TERMINAL):
+            if wanted.cause not in (Cause.HPC_TREE, Cause.CLUSTER_FILES, Cause.NEW_TERMINAL):
                 self._held.pop(wanted)(ERESTARTNOINTR)
             elif for_a_move:
                 self._held.pop(wanted)(errno.EINTR)

@@ -30,7 +30,7 @@ def jail_spec(spec: GuestSpec, facts: JailFacts, needs: JailNeeds, work_dir: str
     }
     if spec.root == "mfs":
         run_dir, theirs = Path(spec.run_dir), facts.get("identical", {}) if needs.allows_dfsa else {}
-        own["mfs"] = None if spec.has_other_account else mounted_for(run_dir, facts.get("mfs_paths", ()))
+        own["mfs"] = None if spec.has_other_account else mounted_for(run_dir, facts.get("mfs_at_home"))
         own["dfsa"] = identical(theirs, fingerprints(run_dir))
     from_home = {name: value for name, value in facts.items() if name in JailFacts.__annotations__}
     built = msgspec.convert(from_home | own, JailSpec)

@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import os
 import select
+from functools import partial
 from pathlib import Path
 
 from migrated.core.errors import ProcessGone
+from migrated.core.recall import Cause
 from migrated.guest.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.interface import TreeJail
@@ -33,17 +35,20 @@ class GuestCalls:
         self._listener = -1
         self.recalls = guest.recalls
         self._hpc = RecallMount(self.recalls.enter_mount)
+        self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
 
     def listen(self, listener: int, _: TreeJail) -> None:
         """Take ownership of the seccomp listener, and start answering the intercepted calls."""
         self._listener = listener
         self.accept()
 
-    async def cover_hpc(self) -> None:
-        """Have the guest recalled when it enters the hpc tree, which home does not export."""
+    async def cover_home_mounts(self) -> None:
+        """Have the guest recalled when it enters the hpc tree, or an /mfs that the jail lacks."""
         jail, path = self._guest.jail, Paths(run_dir=Path(self._guest.spec.run_dir)).hpc_dir
         if jail.spec.root == "mfs":
             await self._hpc.cover(jail.init_pid, path)
+            if jail.spec.mfs is None and jail.spec.mfs_at_home:
+                await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
 
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs, if its home shim supports them."""
@@ -79,13 +84,14 @@ class GuestCalls:
         await self.settle()
 
     def close(self) -> None:
-        """Close the seccomp listener and the hpc mount.  Idempotent."""
+        """Close the seccomp listener and the recall mounts.  Idempotent."""
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
             os.close(self._listener)
             self._listener = -1
         self.recalls.end()
         self._hpc.close()
+        self._mfs.close()
 
     def _on_notification(self) -> None:
         call = next_call(self._listener)

@@ -9,8 +9,7 @@ from migrated.home.state import HomeState
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
 from migrated.mfs.dfsa.identical import fingerprints
-from migrated.mfs.dfsa.mount_point import mounted_here
-from migrated.mfs.protocol.cluster_paths import cluster_paths
+from migrated.mfs.dfsa.mount_point import recorded_mount_point
 from migrated.probe.job_limits import limits_of
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import personality_of
@@ -51,7 +50,7 @@ def _jail_facts(home: HomeState) -> JailFacts:
         "personality": personality_of(facts.pid),
         "foreground_pgid": facts.foreground_pgid if facts.foreground_pgid in groups else 0,
         "identical": fingerprints(home.run_dir),
-        "mfs_paths": cluster_paths(mounted_here(home.run_dir)) if home.points.terms.is_on else (),
+        "mfs_at_home": recorded_mount_point(home.run_dir),
         "clocks_ns": uptimes_ns(),
         "children_from": home.remote_pids.start,
         "children_until": home.remote_pids.stop,

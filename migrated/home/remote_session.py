@@ -20,7 +20,7 @@ from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
-from migrated.mfs.dfsa.mount_point import mounted_here
+from migrated.mfs.dfsa.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.export import Export
@@ -87,7 +87,7 @@ def _begin_undo_log(home: HomeState) -> UndoControl | None:
         home.points.switch_off()
     if not home.points.terms.is_on:
         return None
-    undo = UndoControl(Path(home.spec.state_dir), mounted_here(home.run_dir))
+    undo = UndoControl(Path(home.spec.state_dir), recorded_mount_point(home.run_dir))
     undo.begin()
     return undo
 

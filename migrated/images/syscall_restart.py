@@ -23,9 +23,15 @@ WITH_RESTART_BLOCK = frozenset({7, 35, 202, 230})
 """poll, nanosleep, futex, clock_nanosleep: the calls with a restart block."""
 _TIMED_ON_SOCKETS = frozenset({0, 1, 19, 20, 42, 43, 44, 45, 46, 47, 288, 299, 307})
 """read, write, readv, writev, connect, accept, sendto, recvfrom, sendmsg, recvmsg, accept4, recvmmsg, sendmmsg."""
-WITH_A_PATH = frozenset({2, 4, 6, 21, 76, 80, 89, 137, 191, 192, 257, 262, 267, 269, 332, 437, 439})
-"""open, stat, lstat, access, truncate, chdir, readlink, statfs, getxattr, lgetxattr, openat, newfstatat, readlinkat,
-faccessat, statx, openat2, faccessat2: in the hpc tree, freezing makes them fail with EINTR (guest/recalls.py)."""
+_READING_A_PATH = frozenset({2, 4, 6, 21, 80, 89, 137, 191, 192, 194, 195, 257, 262, 267, 269, 303, 332, 437, 439})
+"""open, stat, lstat, access, chdir, readlink, statfs, getxattr, listxattr, name_to_handle_at, and their variants."""
+_CHANGING_A_NAME = frozenset({49, 82, 83, 84, 85, 86, 87, 88, 133, 258, 259, 263, 264, 265, 266, 316})
+"""bind, rename, mkdir, rmdir, creat, link, unlink, symlink, mknod, and their variants."""
+_CHANGING_A_FILE = frozenset({76, 90, 92, 94, 132, 188, 189, 197, 198, 235, 260, 261, 268, 280, 452})
+"""truncate, chmod, chown, utime, setxattr, removexattr, and their variants."""
+WITH_A_PATH = _READING_A_PATH | _CHANGING_A_NAME | _CHANGING_A_FILE | {59, 254, 322}
+"""Also execve, inotify_add_watch and execveat.  In a RecallMount, freezing makes them fail with EINTR
+(guest/recalls.py)."""
 INTERRUPTED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIMED_ON_SOCKETS | WITH_A_PATH
 """semop, rt_sigtimedwait, io_getevents, semtimedop, epoll_wait, epoll_pwait, fallocate (on a tmpfs), io_pgetevents,
 epoll_pwait2: even stopping or freezing makes them fail with EINTR.  The same holds for calls on sockets with

@@ -25,7 +25,7 @@ from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
-from migrated.mfs.dfsa.mount_point import mounted_here
+from migrated.mfs.dfsa.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
@@ -67,7 +67,8 @@ class StandingHost:
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
-        self.undo = UndoControl(Path(spec.state_dir), mounted_here(Path(spec.run_dir)))
+        self._mfs = recorded_mount_point(Path(spec.run_dir))
+        self.undo = UndoControl(Path(spec.state_dir), self._mfs)
         self.recoveries: set[JobRecovery] = set()
         """Those of the jobs that are being served."""
         self.returning = asyncio.Lock()
@@ -117,8 +118,7 @@ class StandingHost:
         for side in PLACER_SIDES:
             side.describe_jail(shared, Path(spec.run_dir))
         names = os.uname().nodename, _DOMAIN_NAME.read_text().removesuffix("\n")
-        mfs_paths = self.undo.mount_points if spec.recovery.is_on else ()
-        order = BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared), mfs_paths)
+        order = BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared), self._mfs)
         try:
             async with asyncio.timeout(_BUILD_TIMEOUT_S):
                 await self._link.send(order)

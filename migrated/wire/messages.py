@@ -124,8 +124,7 @@ class JailFacts(TypedDict, total=False):
     """The fingerprints of home's DFSA directories, by path."""
     clocks_ns: tuple[int, int]
     """Home's CLOCK_MONOTONIC and CLOCK_BOOTTIME."""
-    mfs_paths: tuple[str, ...]
-    """If any: the only paths at which the jail may have /mfs."""
+    mfs_at_home: str
 
 
 class Prepare(Sectioned, tag="Prepare"):

@@ -21,7 +21,7 @@ from migrated.wire.messages import BadMessage, Message, Prepare
 
 
 class BuildJail(Message, tag="BuildJail"):
-    """From home, first of all.  `clocks_ns`, `mfs_paths`: see JailFacts; `lease_s`, `grace_s`: see Go.
+    """From home, first of all.  `clocks_ns`, `mfs_at_home`: see JailFacts; `lease_s`, `grace_s`: see Go.
 
     `prepare`: an enclosed Prepare with the sections that are the same for all jobs.
     """
@@ -32,7 +32,7 @@ class BuildJail(Message, tag="BuildJail"):
     lease_s: float
     grace_s: float
     prepare: bytes
-    mfs_paths: tuple[str, ...] = ()
+    mfs_at_home: str = ""
 
 
 class JailBuilt(Message, tag="JailBuilt"):

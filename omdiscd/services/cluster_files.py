@@ -21,6 +21,7 @@ from migrated.clusterfs.client_main import ClientSpec
 from migrated.clusterfs.server_main import ServerSpec
 from migrated.linux.spawn import RELOAD_SIGNAL, Shims
 from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
+from migrated.mfs.dfsa.mount_point import record_mount_point
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.service import AdminService
@@ -78,10 +79,13 @@ class ClusterFiles:
 
     async def run(self) -> None:
         """Keep both processes running, as the settings want it, until cancelled."""
+        self._directory.mkdir(mode=0o755, parents=True, exist_ok=True)
+        record_mount_point(self._node.paths.run_dir, self._form.mount_point if self._form.enabled else "")
         if not self._form.enabled:
             return
         self._admin.end_files_with(lambda: self._end(SERVER))
-        self._directory.mkdir(mode=0o755, parents=True, exist_ok=True)
+        with contextlib.suppress(OSError):  # it exists, or the client reports why it cannot
+            os.mkdir(self._form.mount_point, 0o755)  # jails of jobs that leave before the client runs need it
         try:
             while True:
                 self._publish_nodes()

@@ -176,7 +176,8 @@ def test_a_guest_with_the_uid_of_another_account_needs_a_setting_and_gets_none_o
         meet(home, host)
         migrate(home, shell, 2, "om")
         assert (ask(shell, "id -un"), away(home)) == ("om", {shell.pid: 2})
-        assert ask(shell, "cat /mfs/2/tmp/of-bob /mfs/here/tmp/of-bob /tmp/of-bob; echo nothing") == "nothing"
+        assert ask(shell, "cat /tmp/of-bob /mfs/2/tmp/of-bob /mfs/here/tmp/of-bob; echo nothing") == "nothing"
+        assert "it was about to use /mfs" in home.run(["mosctl", "explain", str(shell.pid)]).stdout
 
 
 def test_damaged_records_are_reported_and_the_job_lives(nodes: list[Node]) -> None:

@@ -33,7 +33,7 @@ def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: 
 
 
 def configure(node: Node, settings: str = "") -> None:
-    """Write the openmosix.toml of a node of `own_cluster`.  `settings` must not have the section `mfs`."""
+    """Write the openmosix.toml of a node of `own_cluster`.  `settings` begin in the section `mfs`."""
     node.path_of(_CONFIG).write_text(f"[mfs]\nidentical = []\n{settings}")
 
 

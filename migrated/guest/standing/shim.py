@@ -30,7 +30,7 @@ from migrated.jail.standing.packets import NEW_TERMINALS_DIR
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
-from migrated.mfs.dfsa.mount_point import mounted_for
+from migrated.mfs.dfsa.mount_point import device_at, mounted_for
 from migrated.probe.maps import read_status
 from migrated.registry.placed import PlacedKinds
 from migrated.wire.job_link import JobLinks
@@ -70,6 +70,8 @@ class StandingShim:
         self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
         self._hpc = RecallMount(partial(self._enter_mount, Cause.HPC_TREE))
         self._new_terminals = RecallMount(partial(self._enter_mount, Cause.NEW_TERMINAL))
+        self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
+        self._mfs_device: int | None = None
         self._kinds = PlacedKinds(owner.uid)
         self._jail: StandingJail | None = None
 
@@ -99,8 +101,9 @@ class StandingShim:
             hostname=order.hostname,
             domainname=order.domainname,
             clocks_ahead_ns=(order.clocks_ns[0] - here_ns[0], order.clocks_ns[1] - here_ns[1]),
-            mfs=None if self._spec.has_other_account else mounted_for(run_dir, order.mfs_paths),
+            mfs=None if self._spec.has_other_account else mounted_for(run_dir, order.mfs_at_home),
         )
+        self._mfs_device = device_at(spec.mfs) if spec.mfs else None
         try:
             self._jail = jail = StandingJail(spec)
 
@@ -112,6 +115,8 @@ class StandingShim:
             self._numbers.set_jail(jail.proc_fd)
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
             await self._new_terminals.cover(jail.init_pid, Path(NEW_TERMINALS_DIR))
+            if spec.mfs is None and order.mfs_at_home:
+                await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
             await self._kinds.set_up(jail, enclosed_prepare(order.prepare))
         except (MosixError, OSError, ValueError) as error:
             await self._link.send(Failed.by(error, f"Node {self._spec.node} could not build a standing jail: {error}"))
@@ -130,6 +135,8 @@ class StandingShim:
 
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):
+                if self._is_outdated(jail):
+                    raise LinkLost("its jail has an old /mfs")  # home keeps the job, and asks for a new jail
                 self._start(StandingJob(site, message, self._links.open(message.job)))
             elif isinstance(message, NewDirectoryName):
                 _look_up(b"/proc/%d/root%s" % (jail.init_pid, message.path))
@@ -155,6 +162,10 @@ class StandingShim:
             _log.error("standing.jail_lost", extra={"home": self._spec.home, "uid": self._owner.uid})
             return False
         return True
+
+    def _is_outdated(self, jail: StandingJail) -> bool:
+        """Whether the jail is idle and its /mfs is dead, as after a restart of the daemon."""
+        return not self._jobs and jail.spec.mfs is not None and device_at(jail.spec.mfs) != self._mfs_device
 
     def _for_each_job(self, act: Callable[[StandingJob], None]) -> None:
         """A job for which `act` fails is killed, since it might run without a lease.  The others are not affected."""
@@ -183,6 +194,7 @@ class StandingShim:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._hpc.close()
+        self._mfs.close()
         self._new_terminals.close()
         if self._jail is not None:
             self._jail.kill()

@@ -15,7 +15,6 @@ import pytest
 from migrated.mfs.dfsa import mount_point
 from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
 from migrated.mfs.dfsa.tree_changes import TreeChanges
-from migrated.mfs.protocol.cluster_paths import cluster_paths
 from tests.support.mfs_lab import eventually
 
 CODE = "from migrated.mfs.dfsa import identical; {}; identical.main()"
@@ -111,12 +110,12 @@ def test_fingerprints_are_ignored_after_the_helper_exits(
     [
         ("/mfs", "/mfs", True),
         ("/net", "/net", True),
-        ("/net", "/mfs", True),
+        ("/net", "/mfs", False),
+        ("", "/mfs", False),
         (None, "/mfs", True),
         ("/mfs", "/net", False),
     ],
 )
-def test_a_jail_has_cluster_files_only_where_home_notices_their_use(monkeypatch, tmp_path, at_home, on_host, is_bound):
+def test_a_jail_has_cluster_files_only_where_home_has_them(monkeypatch, tmp_path, at_home, on_host, is_bound):
     monkeypatch.setattr(mount_point, "mounted_here", lambda _run_dir: on_host)
-    assert mount_point.mounted_for(tmp_path, cluster_paths(at_home)) == (on_host if is_bound else None)
-    assert mount_point.mounted_for(tmp_path, ()) == on_host
+    assert mount_point.mounted_for(tmp_path, at_home) == (on_host if is_bound else None)
