@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import signal
 import sys
 from collections.abc import Iterator
@@ -12,10 +13,11 @@ import pytest
 from omdiscd import __version__
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, start
+from tests.e2e.conftest import FIRST_POINTS_ONLY, PROGRAMS, PYTHON, ask, migrate, start
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster
-from tests.support.first_release import SECOND_RELEASE, start_first_release, start_release
+from tests.support.first_release import SECOND_RELEASE, THIRD_RELEASE, start_first_release, start_release
+from tests.support.placed_lab import PATIENT, is_placed
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -155,6 +157,60 @@ def test_a_job_on_a_host_of_the_second_release_outlives_its_upgrade(nodes: list[
             for node, one in (home, process), (host, hosts_own):
                 migrate(node, one, "home", "om")
                 assert (ask(one, "check"), ask(one, "exit 5"), one.wait()) == ("ok", "", 5)
+
+
+def placed_job(home: Node, host: Node, user: str) -> NodeProcess:
+    """Start jobs until one is placed: the first ones may come before the catcher or the link is ready."""
+    for _ in range(20):
+        process = start(home, "mosrun", f"-{host.number}", PYTHON, "/tmp/answers.py", user=user)
+        if is_placed(home, process.pid):
+            return process
+        process.close()
+    pytest.fail(f"node {home.number} places nothing")
+
+
+@pytest.mark.history
+def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(run_label: str) -> None:
+    """Each node is home and host, so the shims of both releases meet in both roles."""
+    with (
+        own_cluster(2, f"{run_label}-third", start_daemon=False, real_time=True) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
+        stack.callback(lambda: print(cluster.logs()))
+        first, second = cluster.nodes.values()
+        routes = (first, second), (second, first)
+        jobs: list[tuple[Node, Node, NodeProcess]] = []
+
+        def start_jobs(user: str) -> None:
+            for home, host in routes:
+                placed = stack.enter_context(placed_job(home, host, user))
+                moved = stack.enter_context(job(home))
+                migrate(home, moved, host.number)
+                jobs.extend([(home, host, placed), (home, host, moved)])
+
+        def upgrade(node: Node) -> None:
+            stop(old_daemons[node])
+            node.start_daemon()
+            meet(first, second)
+            for home, host in routes:
+                wanted = {process.pid: host.number for node, _, process in jobs if node is home}
+                assert away(home) == wanted
+                assert {guest["pid"] for guest in request(host, "guests")["guests"]} == set(wanted)
+
+        for node in first, second:
+            configure(node, f'{PATIENT}[balancing]\npolicy = "none"\n{FIRST_POINTS_ONLY}')
+            node.path_of("/tmp/answers.py").write_bytes((PROGRAMS / "answers.py").read_bytes())
+        old_daemons = {node: stack.enter_context(start_release(node, THIRD_RELEASE)) for node in (first, second)}
+        meet(first, second)
+        start_jobs("om")
+        upgrade(first)
+        start_jobs("root")  # another user gets a new placer and a new standing jail
+        upgrade(second)
+        for home, _, process in jobs:
+            assert ask(process, f"write /tmp/of-{process.pid} upgraded") == "written"
+            migrate(home, process, "home")
+            assert (ask(process, "check"), ask(process, "exit 5"), process.wait()) == ("ok", "", 5)
+            assert home.path_of(f"/tmp/of-{process.pid}").read_text() == "upgraded"
 
 
 def test_a_guest_with_the_uid_of_another_account_needs_a_setting_and_gets_none_of_its_files(nodes: list[Node]) -> None:

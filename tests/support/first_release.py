@@ -11,6 +11,7 @@ from omlab.process import NodeProcess
 from tests.support.capabilities import CHECKOUT, FIRST_RELEASE
 
 SECOND_RELEASE = "3726d46"
+THIRD_RELEASE = "c3951ee9"
 _PLACE = "/var/tmp/earlier-release"
 _PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer")
 

@@ -15,12 +15,12 @@ pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 BY_KEYWORD_ONLY = {("0.1.0", "omdiscd.config Config")}
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
-def test_every_public_name_takes_the_arguments_of_the_release(release):
+@pytest.mark.parametrize(("release", "least"), [("0.1.0", 5000), ("0.2.0", 5000), ("c3951ee9", 50)])
+def test_every_public_name_takes_the_arguments_of_the_release(release, least):
     """If this fails, keep the old name and arguments: see "Released interfaces" in docs/dev/compatibility.md."""
     lines = (TESTS / "samples" / release / "signatures.txt").read_text().splitlines()
     lines = [line.replace("(", "(*,") if (release, line.split(" (")[0]) in BY_KEYWORD_ONLY else line for line in lines]
-    assert len(lines) > 5000
+    assert len(lines) > least
     assert not (breaches := list(filter(None, map(breach, lines)))), "\n".join(breaches)
 
 
@@ -77,12 +77,13 @@ def test_a_renamed_argument_keeps_its_old_keyword():
     assert not InotifyBacklog.take(family=[]).descriptors
 
 
-def test_every_shim_message_of_the_last_release_keeps_its_tag_and_fields():
+@pytest.mark.parametrize("release", ["0.2.0", "c3951ee9"])
+def test_every_shim_message_of_a_release_keeps_its_tag_and_fields(release):
     today = {
         kind.__struct_config__.tag: {
             name for part in (kind, *sections_of(kind)) for name in part.__struct_encode_fields__
         }
         for kind in message_types()
     }
-    for tag, *fields in map(str.split, (TESTS / "samples/0.2.0/shim-messages.txt").read_text().splitlines()):
+    for tag, *fields in map(str.split, (TESTS / "samples" / release / "shim-messages.txt").read_text().splitlines()):
         assert set(fields) <= today[tag], tag

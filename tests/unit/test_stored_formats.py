@@ -1,5 +1,6 @@
-"""What a released version has stored still opens.  Each file in tests/samples/VERSION was written by that version."""
+"""What a released version has stored still opens.  Each file in tests/samples/RELEASE was written by that release."""
 
+import base64
 import contextlib
 import json
 import os
@@ -12,21 +13,27 @@ import pytest
 from migrated.deputy.create import Deputy
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import read_guest
+from migrated.jail.placed_processes import placed_away, placed_guests
 from migrated.probe.status import read_facts
+from migrated.wire.placed_records import ShimRecord, read_shim, read_usage
 from omdiscd.accounting import store as accounting_store
 from omdiscd.admin import rules_file
 from omdiscd.admin.store import load_settings
 from omdiscd.balancing.speed import kept_speed
+from omdiscd.cluster.known_nodes_file import load_known_nodes
 from omdiscd.core.admin import to_plain
+from omdiscd.io.node_key import load_node_key
+from omdiscd.placement.programs_file import load_programs
 from omprotocol import cluster_key, static_map
 from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
 from tests.support.paths import TESTS
 
 SAMPLES = TESTS / "samples"
+THIRD = SAMPLES / "c3951ee9"
 
 
-@pytest.fixture(params=["0.1.0", "0.2.0"])
+@pytest.fixture(params=["0.1.0", "0.2.0", "c3951ee9"])
 def release(request):
     return SAMPLES / request.param
 
@@ -39,9 +46,10 @@ def holds_all_of(sample, value):
     return sample.items() <= json.loads(msgspec.json.encode(value)).items()
 
 
-def test_journal_record(release, tmp_path):
-    sample = stored(release / "journal.json")
-    shutil.copy(release / "journal.json", tmp_path / f"{sample['pid']}.json")
+@pytest.mark.parametrize("path", sorted(SAMPLES.glob("*/*journal.json")), ids=lambda path: "/".join(path.parts[-2:]))
+def test_journal_record(path, tmp_path):
+    sample = stored(path)
+    shutil.copy(path, tmp_path / f"{sample['pid']}.json")
     (record,) = Journal(tmp_path).records()
     assert holds_all_of(sample, record)
     assert holds_all_of(sample["hollow"], Deputy.from_json(record.deputy).to_json())
@@ -75,7 +83,7 @@ def test_process_rules(release, monkeypatch):
 def test_key(release, tmp_path):
     shutil.copy(release / "example.key", key := tmp_path / "cluster.key")
     key.chmod(0o400)
-    fingerprints = {"0.1.0": "32bedfa67be372be", "0.2.0": "588dc29f168c60d6"}
+    fingerprints = {"0.1.0": "32bedfa67be372be", "0.2.0": "588dc29f168c60d6", "c3951ee9": "eb95db65f6da45ad"}
     assert cluster_key.fingerprint(cluster_key.load(key)) == fingerprints[release.name]
 
 
@@ -104,11 +112,50 @@ def test_collector_database_with_every_table_filled(tmp_path):
     assert [sum(row["command"] == "om-zygote" for row in rows) for rows in processes] == [1, 1, 1]
 
 
-def test_accounting():
-    sample, loaded = stored(SAMPLES / "0.2.0/accounting.json"), accounting_store.load(SAMPLES / "0.2.0")
+def test_collector_database_with_a_recovery(tmp_path):
+    shutil.copy(THIRD / "history.db", tmp_path)
+    with contextlib.closing(open_history(tmp_path / "history.db")) as history:
+        whole = reading.as_json(history, 0, 2**40)
+    assert [(move["pid"], move["from"], move["to"]) for move in whole["moves"]] == [(35, 1, 3), (35, 3, 1), (87, 1, 2)]
+    assert [mark["text"] for mark in whole["marks"]] == ["sample"]
+
+
+@pytest.mark.parametrize("state_dir", ["0.2.0", "c3951ee9", "c3951ee9/host"])
+def test_accounting(state_dir):
+    sample, loaded = stored(SAMPLES / state_dir / "accounting.json"), accounting_store.load(SAMPLES / state_dir)
     assert all(holds_all_of(*pair) for pair in zip(sample.pop("rows"), loaded.rows, strict=True))
     assert holds_all_of(sample, loaded)
 
 
 def test_measured_speed():
-    assert kept_speed(SAMPLES / "0.2.0") == 12226
+    assert (kept_speed(SAMPLES / "0.2.0"), kept_speed(THIRD)) == (12226, 20628)
+
+
+def test_programs():
+    programs = [[one.path, one.script] for one in load_programs(THIRD, allows_all=False)]
+    assert programs == stored(THIRD / "programs.json")["programs"]
+
+
+def test_known_nodes():
+    sample = stored(THIRD / "known-nodes.json")["known"]
+    known = load_known_nodes(THIRD, base64.b64decode((THIRD / "example.key").read_text()))
+    for part in "nodes", "shut_out":
+        assert all(holds_all_of(*pair) for pair in zip(sample[part], getattr(known, part), strict=True))
+    assert known.retired_keys == [base64.b64decode(key) for key in sample["retired_keys"]]
+
+
+@pytest.mark.root
+def test_node_key(tmp_path):
+    shutil.copy(THIRD / "node.key", key := tmp_path / "node.key")
+    key.chmod(0o400)
+    assert load_node_key(tmp_path).node_id == stored(THIRD / "known-nodes.json")["known"]["nodes"][0]["node_id"]
+
+
+def test_records_of_a_placed_job(monkeypatch):
+    monkeypatch.setattr(ShimRecord, "is_alive", True)
+    (away,), (guest,) = placed_away(THIRD), placed_guests(THIRD / "host")
+    assert (away.pid, away.start_ticks, away.node, away.uid) == (75, 31391, 2, 1000)
+    assert (guest.pid, guest.home, guest.uid, guest.shim_pid, guest.host_pid) == (75, 1, 1000, 39, 48)
+    jail = THIRD / "host/standing" / guest.migration_id
+    assert holds_all_of(stored(jail / "shim.json"), read_shim(jail))
+    assert read_usage(jail) == (1, pytest.approx(0.039627, abs=1e-6))
