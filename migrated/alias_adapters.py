@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import os
@@ -13,6 +14,12 @@ from typing import Any
 import msgspec
 
 from migrated.jail.ancestors import AncestorChain
+from migrated.jail.events import JailEventQueue, failure_of
+from migrated.jail.interface import TreeJail
+from migrated.jail.messages import (
+    tag_of,
+    to_json,
+)
 from migrated.jail.spec import JailSpec
 from migrated.linux import cgroup_limits
 from migrated.linux.cgroups import write_file
@@ -29,6 +36,30 @@ class Chain(AncestorChain):
 
     def __init__(self, spec: JailSpec, sock: socket.socket, tty_fd: int | None) -> None:
         super().__init__(spec, sock, tty_fd, None)
+
+
+class JailEvents:
+    """A `JailEventQueue` that gives its events as JSON objects."""
+
+    def __init__(
+        self, jail: TreeJail, on_mounted: Callable[[TreeJail], None], on_listener: Callable[[int, TreeJail], None]
+    ) -> None:
+        self._queue = JailEventQueue(jail, on_mounted, on_listener)
+
+    async def next(self) -> dict[str, Any]:
+        """Return the next event that is not about a dump."""
+        return to_json(await self._queue.next())
+
+    async def expect(self, wanted: str, timeout_s: float) -> dict[str, Any]:
+        """Return the next event, which must have this tag.  Raises MosixError, TimeoutError."""
+        event = await asyncio.wait_for(self._queue.next(), timeout_s)
+        if tag_of(event) != wanted:
+            raise failure_of(event, "restore-failed")
+        return to_json(event)
+
+    def close(self) -> None:
+        """Stop reading."""
+        self._queue.close()
 
 
 class GuestLimits(cgroup_limits.GuestLimits):

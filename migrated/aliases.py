@@ -385,6 +385,7 @@ NAMES: dict[str, dict[str, str]] = {
     "holds": {"Holds": "Suspensions"},
     "jail.attributes": {"differ_from": "needs_other_personality", "follow_attributes": "sync_attributes"},
     "jail.chain": {"Chain": "alias_adapters.Chain", "hold_group": "fork_group_leader"},
+    "jail.events": {"JailEvents": "alias_adapters.JailEvents"},
     "jail.guest_limits": {"GuestLimits": "alias_adapters.GuestLimits"},
     "jail.guest_records": {"Guest": "GuestRecord"},
     "jail.heard_calls": {

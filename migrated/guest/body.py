@@ -14,8 +14,11 @@ from migrated.guest.spec import jail_spec
 from migrated.guest.stall import unless_stalled
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
-from migrated.jail.events import JailEvents
+from migrated.jail.events import JailEventQueue
 from migrated.jail.jail import Jail
+from migrated.jail.messages import (
+    JailReady,
+)
 from migrated.registry.table import RESOURCES
 from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.messages import Message, Prepare
@@ -63,7 +66,7 @@ async def make_body(
 
     Raises what the maker and the resource kinds raise, and LinkLost if home gives up.
     """
-    built = asyncio.create_task(guest.expect("ready"), name="jail built")
+    built = asyncio.create_task(guest.expect(JailReady), name="jail built")
     arrival = Arrival(prepare, [built])
     try:
         _start_jail(guest, calls, arrival)
@@ -87,7 +90,7 @@ def _start_jail(guest: GuestState, calls: GuestCalls, arrival: Arrival) -> None:
     spec = jail_spec(guest.spec, prepare.jail, needs, str(guest.directory / "jail"), str(guest.images))
     guest.started_jail = Jail.start(spec, root.device, needs.terminal_fd, init=root.init)
     root.close_device()
-    guest.started_events = JailEvents(guest.jail, lambda jail: root.mounted(jail.init_pid), calls.listen)
+    guest.started_events = JailEventQueue(guest.jail, lambda jail: root.mounted(jail.init_pid), calls.listen)
 
 
 async def _complete(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:

@@ -18,7 +18,9 @@ from migrated.guest.freeze import freeze_for_dump, freeze_jail
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.image import read_images
-from migrated.jail.events import failure_of
+from migrated.jail.messages import (
+    DumpBody,
+)
 from migrated.linux.procfs import file_position
 from migrated.memory.check import flag_reasons
 from migrated.probe.fds import external_name
@@ -123,15 +125,11 @@ class GuestDump:
         guest, name = self._guest, self._images.name
         with route.page_server as pages:
             external = [one for key in keys.values() if (one := external_name(key))]
-            options = {} if route.unscanned is None else {"unscanned": route.unscanned}
             self._calls.accept()  # CRIU maps its parasite with a system call that is intercepted
-            guest.jail.send("dump", [pages.fileno()], name=name, external=external, **options)
+            guest.jail.request(DumpBody(name, external, unscanned=route.unscanned), [pages.fileno()])
         await guest.at("guest-dumping")
         async with asyncio.timeout(DUMP_TIMEOUT_S):
-            while (event := await guest.events.dumps.get()).get("name", name) != name:
-                pass
-        if event["ev"] != "dumped":
-            raise failure_of(event, "dump-failed")
+            await guest.events.dumped(name)
 
 
 def offsets_of(pid: int) -> dict[str, int]:

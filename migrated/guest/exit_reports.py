@@ -4,48 +4,59 @@ from __future__ import annotations
 
 import logging
 import signal
-from typing import Any
 
 from migrated.deputy.core_dump import writes_core_to_cwd
 from migrated.guest.state import GuestState
+from migrated.jail.messages import (
+    JailEvent,
+    JailGone,
+    NeverRan,
+    RequestRefused,
+    RootContinued,
+    RootExited,
+    RootKilled,
+    RootStopped,
+)
 from migrated.wire.messages import BodyContinued, BodyEnded, BodyStopped, Failed
 
 _log = logging.getLogger(__name__)
 
 
-async def report(event: dict[str, Any], guest: GuestState) -> int | None:
+async def report(event: JailEvent, guest: GuestState) -> int | None:
     """Tell home of an event of the jail.  Returns how many descendants outlive the body; None while it lives.
 
     Raises LinkLost.
     """
     link = guest.link
-    match event["ev"]:
-        case "stopped":
+    match event:
+        case RootStopped():
             guest.relays.drain_all()
-            await link.send(BodyStopped(signo=event["signo"], turn=event["turn"]))
-        case "continued":
+            await link.send(BodyStopped(signo=event.signo, turn=event.turn))
+        case RootContinued():
             await link.send(BodyContinued())
-        case "exit" | "signaled" as how:
+        case RootExited() | RootKilled():
             guest.relays.drain_all()
-            guest.relays.return_shared_input(link.post, has_orphans=bool(event["others"]))
-            ended = BodyEnded(
-                how="exit" if how == "exit" else "core" if event["core"] and writes_core_to_cwd() else "signal",
-                status=event["status"] if how == "exit" else event["signo"],
-                offsets=event["offsets"],
-                orphans=len(event["others"]),
-            )
+            guest.relays.return_shared_input(link.post, has_orphans=bool(event.others))
+            ended = _ending(event)
             for kind in guest.kinds:
-                await kind.exited(ended, (event["user_s"], event["system_s"]))
+                await kind.exited(ended, (event.user_s, event.system_s))
             await guest.root.all_closed()
             await link.send(ended)
-            return len(event["others"])
-        case "gone":
+            return len(event.others)
+        case JailGone():
             guest.relays.drain_all()
             await link.send(BodyEnded(how="signal", status=signal.SIGKILL, offsets={}))
             return 0
-        case "never-ran":
-            await link.send(Failed(str(event["message"])))
+        case NeverRan():
+            await link.send(Failed(event.message))
             return 0
-        case "refused-op":
-            _log.warning("guest.refused", extra={"why": event["message"]})
+        case RequestRefused():
+            _log.warning("guest.refused", extra={"why": event.message})
     return None
+
+
+def _ending(event: RootExited | RootKilled) -> BodyEnded:
+    if isinstance(event, RootExited):
+        return BodyEnded(how="exit", status=event.status, offsets=event.offsets, orphans=len(event.others))
+    has_core = event.core and writes_core_to_cwd()
+    return BodyEnded("core" if has_core else "signal", event.signo, offsets=event.offsets, orphans=len(event.others))

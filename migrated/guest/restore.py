@@ -13,6 +13,12 @@ from migrated.images.pagemap import remove_pages
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
 from migrated.images.vector_registers import has_data_beyond
 from migrated.jail.jail import Jail
+from migrated.jail.messages import (
+    BarrierReached,
+    BodyRestored,
+    MemoryMapped,
+    ReleaseBody,
+)
 from migrated.linux.cpuid import this_processor
 from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
@@ -50,9 +56,9 @@ class CriuBodyMaker(BodyMaker):
         guest = self._guest
         assert isinstance(guest.jail, Jail)
         guest.jail.restore(guest.relays.inherited, arrival.prepare.attributes, arrival.needs)
-        await guest.expect("made")
+        await guest.expect(MemoryMapped)
         arrival.host_pids = guest.jail.host_pids_with_guest()
-        await asyncio.gather(guest.expect("gate"), self._memory.received(arrival.host_pids))
+        await asyncio.gather(guest.expect(BarrierReached), self._memory.received(arrival.host_pids))
         await self._memory.at_barrier(arrival.host_pids)
         arrival.streamed_bytes = self._memory.streamed_bytes
 
@@ -65,8 +71,8 @@ class CriuBodyMaker(BodyMaker):
                 raise Stays(Why.UNKNOWN_LOADER())
 
     async def start(self) -> None:
-        self._guest.jail.send("go")
-        await self._guest.expect("restored")
+        self._guest.jail.request(ReleaseBody())
+        await self._guest.expect(BodyRestored)
 
     async def free(self) -> None:
         self._memory.end()

@@ -12,9 +12,12 @@ from migrated.guest.descendants import GuestDescendants
 from migrated.guest.recall_causes import CallTable
 from migrated.guest.recalls import GuestRecalls
 from migrated.guest.root import GuestRoot
-from migrated.jail.events import JailEvents
+from migrated.jail.events import JailEventQueue
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.interface import TreeJail
+from migrated.jail.messages import (
+    JailEvent,
+)
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.status import state_of
@@ -46,7 +49,7 @@ class GuestState:
         self.root = root
         self.relays = GuestRelays()
         self.started_jail: TreeJail | None = None
-        self.started_events: JailEvents | None = None
+        self.started_events: JailEventQueue | None = None
         self.body = 0
         self.descendants = GuestDescendants()
         self.affinities: dict[int, list[int]] = {}
@@ -64,7 +67,7 @@ class GuestState:
         return self.started_jail
 
     @property
-    def events(self) -> JailEvents:
+    def events(self) -> JailEventQueue:
         """The events of the jail."""
         assert self.started_events is not None
         return self.started_events
@@ -74,7 +77,7 @@ class GuestState:
         """A process of the jail if its root is served by home; otherwise None."""
         return self.jail.init_pid if self.spec.root == "mfs" else None
 
-    async def expect(self, event: str) -> None:
+    async def expect(self, event: type[JailEvent]) -> None:
         """Wait for the jail's next event, which must be this one.  Raises MosixError, TimeoutError."""
         await self.events.expect(event, BARRIER_TIMEOUT_S * 2)
 

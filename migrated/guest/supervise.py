@@ -16,6 +16,15 @@ from migrated.guest.exit_reports import report
 from migrated.guest.standing.exec_report import report_running
 from migrated.guest.state import GuestState
 from migrated.guest.usage import usage_of
+from migrated.jail.messages import (
+    GroupSignaled,
+    JailEvent,
+    JailGone,
+    LeaveParent,
+    RequestRefused,
+    RootEnded,
+    RootKilled,
+)
 from migrated.jail.signal_delivery import pass_signal
 from migrated.probe.thread_activity import until_idle
 from migrated.resources.interface.guest_side import GuestSide
@@ -117,13 +126,14 @@ class GuestSupervisor:
         await self._link.delivered()
         self._link.close()
 
-    async def _jail_event(self, event: dict[str, Any]) -> bool:
+    async def _jail_event(self, event: JailEvent) -> bool:
         """Report an event of the body to home.  Returns True if the body has ended and left no descendants."""
-        if event["ev"] in ("told", "refused-op"):
+        if isinstance(event, GroupSignaled | RequestRefused):
             self._departures.thaw_if_leased()
-        self._was_killed |= event["ev"] == "gone" or (event["ev"] == "signaled" and event["signo"] == signal.SIGKILL)
-        if "user_s" in event:
-            self.cpu_s = event["user_s"] + event["system_s"]
+        if isinstance(event, JailGone) or (isinstance(event, RootKilled) and event.signo == signal.SIGKILL):
+            self._was_killed = True
+        if isinstance(event, RootEnded):
+            self.cpu_s = event.user_s + event.system_s
         left = await report(event, self._guest)
         if left is not None:
             self._orphaned = left > 0
@@ -143,7 +153,7 @@ class GuestSupervisor:
             case RecallDeclined():
                 self._guest.recalls.declined(message)
             case Orphaned():
-                self._guest.jail.send("leave")
+                self._guest.jail.request(LeaveParent())
             case WantRunning():
                 self._reporting = self._reporting or asyncio.create_task(report_running(self._guest), name="its exec")
             case InspectMemory():

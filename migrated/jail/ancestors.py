@@ -26,6 +26,11 @@ from typing import Any
 
 from migrated.jail import rootfs
 from migrated.jail.devpts import make_terminal
+from migrated.jail.messages import (
+    BuildFailed,
+    RootMounted,
+    send_event,
+)
 from migrated.jail.spec import JailSpec
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.fork_with_pid import fork_as
@@ -120,7 +125,7 @@ def _run_init(
         os.setsid()
     for signo in _IGNORED_SIGNALS:
         signal.signal(signo, signal.SIG_IGN)
-    rootfs.build(spec, fuse_fd, runtime_dir, lambda: seqpacket.send(chain.sock, {"ev": "mounted"}))
+    rootfs.build(spec, fuse_fd, runtime_dir, lambda: send_event(chain.sock, RootMounted()))
     if spec.tty_index is not None:
         chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
     if spec.root != "local":
@@ -264,6 +269,6 @@ def _report(sock: socket.socket, error: BaseException) -> None:
     if isinstance(error, SystemExit):
         return
     try:
-        seqpacket.send(sock, {"ev": "failed", "message": f"{type(error).__name__}: {error}"})
+        send_event(sock, BuildFailed(f"{type(error).__name__}: {error}"))
     except OSError:
         pass

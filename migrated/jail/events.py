@@ -6,25 +6,34 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
-from typing import Any
 
 from migrated.jail.interface import TreeJail
+from migrated.jail.messages import (
+    BodyDumped,
+    DumpFailed,
+    JailEvent,
+    JailFailure,
+    JailGone,
+    ListenerOpened,
+    RequestRefused,
+    tag_of,
+)
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 
 _log = logging.getLogger(__name__)
-_DUMP_EVENTS = ("dumped", "dump-failed")
 
 
-def failure_of(event: dict[str, Any], code: str) -> MosixError:
-    """The error `code` for an event that reports a failure, with its causes.  Logs what CRIU has logged."""
-    if lines := event.get("log"):
-        _log.warning("criu.failed", extra={"lines": " | ".join(lines)})
-    causes = map(Reason.from_wire, event.get("causes", ()))
-    return MosixError(code, str(event.get("message") or event["ev"])).because(*causes)
+def failure_of(event: JailEvent, code: str) -> MosixError:
+    """The error `code` for an event that came instead of the wanted one.  Logs what CRIU has logged."""
+    if not isinstance(event, JailFailure):
+        return MosixError(code, tag_of(event))
+    if event.log:
+        _log.warning("criu.failed", extra={"lines": " | ".join(event.log)})
+    return MosixError(code, event.message or tag_of(event)).because(*map(Reason.from_wire, event.causes))
 
 
-class JailEvents:
+class JailEventQueue:
     """Reads the events of `jail` until `close`.
 
     `on_mounted` is called once the FUSE root is mounted, possibly more than once.  `on_listener` receives the seccomp
@@ -37,22 +46,28 @@ class JailEvents:
         self._jail = jail
         self._on_mounted = on_mounted
         self._on_listener = on_listener
-        self._others: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-        self.dumps: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-        """Events about dumps, and the final "gone"."""
+        self._others: asyncio.Queue[JailEvent] = asyncio.Queue()
+        self._dumps: asyncio.Queue[JailEvent] = asyncio.Queue()
         asyncio.get_running_loop().add_reader(jail.fileno(), self._read)
 
-    async def next(self) -> dict[str, Any]:
-        """Return the next event that is not about a dump.  The last one is "gone"."""
+    async def next(self) -> JailEvent:
+        """Return the next event that is not about a dump.  The last one is `JailGone`."""
         return await self._others.get()
 
-    async def expect(self, wanted: str, timeout_s: float) -> dict[str, Any]:
-        """Return the next event, which must be of type `wanted`.  Raises MosixError, TimeoutError."""
+    async def expect(self, wanted: type[JailEvent], timeout_s: float) -> None:
+        """Take the next event, which must be of this type.  Raises MosixError, TimeoutError."""
         async with asyncio.timeout(timeout_s):
             event = await self.next()
-        if event["ev"] != wanted:
+        if not isinstance(event, wanted):
             raise failure_of(event, "restore-failed")
-        return event
+
+    async def dumped(self, name: str) -> None:
+        """Wait for the end of this dump, and skip the results of earlier ones.  Raises MosixError if it has failed."""
+        event = await self._dumps.get()
+        while isinstance(event, BodyDumped | DumpFailed) and event.name != name:
+            event = await self._dumps.get()
+        if not isinstance(event, BodyDumped):
+            raise failure_of(event, "dump-failed")
 
     def close(self) -> None:
         """Stop reading.  Idempotent."""
@@ -61,19 +76,21 @@ class JailEvents:
     def _read(self) -> None:
         while True:
             try:
-                event, fds = self._jail.receive(timeout_s=0.0)
+                event, fds = self._jail.next_event(timeout_s=0.0)
             except MosixError as error:
                 if error.code != "timeout":
                     self.close()
-                    self._others.put_nowait({"ev": "gone", "message": error.message})
-                    self.dumps.put_nowait({"ev": "gone", "message": error.message})
+                    self._others.put_nowait(JailGone(error.message))
+                    self._dumps.put_nowait(JailGone(error.message))
                 break
-            if event["ev"] == "listener":
-                self._on_listener(fds.pop(), self._jail)
-                continue
+            match event:
+                case ListenerOpened():
+                    self._on_listener(fds.pop(), self._jail)
+                case BodyDumped() | DumpFailed() | RequestRefused(op="dump"):
+                    self._dumps.put_nowait(event)
+                case _:
+                    self._others.put_nowait(event)
             for fd in fds:
                 os.close(fd)
-            is_dump = event["ev"] in _DUMP_EVENTS or event.get("op") == "dump"
-            (self.dumps if is_dump else self._others).put_nowait(event)
         if self._jail.mounted:
             self._on_mounted(self._jail)

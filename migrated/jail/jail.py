@@ -2,8 +2,8 @@
 
 `Jail.start` returns before the jail is built, because the jail's FUSE root works only after the caller has started
 the FUSE proxy.  Requests and events then travel as JSON, with descriptors attached, on the SEQPACKET socket
-`jail.sock`.  The interface is synchronous: a caller with an event loop watches `jail.sock` and calls `receive` when it
-is readable.  Killing the supervisor kills the jail.
+`jail.sock`.  The interface is synchronous: a caller with an event loop watches `jail.sock` and calls `next_event` when
+it is readable.  Killing the supervisor kills the jail.
 """
 
 from __future__ import annotations
@@ -25,6 +25,14 @@ from migrated.criu.kdat import ensure_kdat
 from migrated.criu.locate import CriuInstallation, find_criu
 from migrated.jail.criu_runtime import prepare_runtime
 from migrated.jail.init_process import BuildOrder, InitProcess
+from migrated.jail.messages import (
+    JailEvent,
+    JailRequest,
+    RestoreBody,
+    RestoreFailed,
+    event_from,
+    to_json,
+)
 from migrated.jail.needs import JailNeeds
 from migrated.jail.spec import JailSpec
 from migrated.linux import seqpacket
@@ -41,40 +49,7 @@ from omprotocol.timeouts import scaled
 class Jail:
     """A running jail.  Create it with `start`, and always `kill` it in the end.
 
-    Requests (`send`):
-      restore(keys, tty_keys, track, attributes, heard, stats, polls, ptrace, lazy_pages), with a descriptor per key
-          tty_keys: CRIU's keys that get the jail's terminal.  track: key -> descriptor number of the guest, or
-          [pid, number], whose file offset is to be reported.  heard: intercept system calls; the caller must serve
-          the listener.  stats, polls, ptrace: see `filter_program`.
-      go(), refuse()        at the post-restore barrier: let the guest run, or abort the restore
-      signal(signo, pid, group, turn), queue(siginfo, pid, turn)
-          Send a signal.  siginfo: 128 bytes in base64.  pid: the guest by default.  group: send it to the whole
-          process group and confirm with "told".  turn: the sequence number of a SIGCONT.
-      foreground(value)     make the guest's group the terminal's foreground group, or take that away
-      dump(name, external, leave_running, timeout_s, unscanned), optionally with a page server socket
-          Dump into work_dir/name.  Call `freeze` first.  With unscanned, the memory is left in the process (see
-          DumpRequest).
-      leave()               the parent at home has died: reparent the guest to PID 1
-      mark()                no-op; once the jail has read it, all earlier requests are done
-      offsets()             report the tracked file offsets
-      kill(), quit()        send SIGKILL to the guest; shut the jail down
-
-    Events (`receive`):
-      ready(pid, tty_key), failed(message)
-          The jail is built, or could not be.  tty_key: the terminal's external key for a dump.
-      listener()            carries the seccomp notification descriptor (see linux/seccomp_notify.py)
-      made()                the guest's memory may be written
-      gate(pid)             the post-restore barrier: the guest is complete but has not run an instruction
-      restored(pid), refused(), restore-failed(message, log)
-          The result of the restore; after "restored" the guest runs.
-      exit(status), signaled(signo, core), stopped(signo, turn), continued()
-          State changes of the root of the process tree.
-      dumped(name, duration_s), dump-failed(name, message, log), offsets(), told(), refused-op(op, message)
-          Replies to requests.
-
-    "exit" and "signaled" also carry user_s, system_s and others (the PIDs of living descendants).  These two,
-    "stopped", "continued", "dumped" and "offsets" carry offsets (key -> file offset).  After "refused",
-    "restore-failed" or "failed" the jail is unusable.
+    messages.py defines the requests and events.  `send`, `receive` and `wait_for` deal in their JSON objects.
     """
 
     def __init__(self, spec: JailSpec, sock: socket.socket, init_pid: int) -> None:
@@ -101,7 +76,7 @@ class Jail:
         *,
         init: InitProcess | None = None,
     ) -> Jail:
-        """Have the jail built, by `init` or by a new process.  Later failures arrive as the event "failed".
+        """Have the jail built, by `init` or by a new process.  Later failures arrive as `BuildFailed`.
 
         The caller keeps ownership of all descriptors; the jail closes its copy of `fuse_fd` after mounting.  Raises
         ValueError for a bad spec, and MosixError if CRIU is missing or the job's limits cannot be enforced here.
@@ -135,32 +110,40 @@ class Jail:
         return self.sock.fileno()
 
     def send(self, op: str, fds: Sequence[int] = (), **arguments: Any) -> None:
-        """Send one request.  Raises MosixError("guest-gone") if the jail has exited."""
+        """Like `request`, for the tag and the fields of one."""
         try:
             seqpacket.send(self.sock, {"op": op, **arguments}, list(fds))
         except OSError as error:
             raise MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.", EXIT_FAILED) from error
 
+    def request(self, request: JailRequest, fds: Sequence[int] = ()) -> None:
+        """Send one request.  Raises MosixError("guest-gone") if the jail has exited."""
+        self.send(fds=fds, **to_json(request))
+
     def restore(self, inherited: Mapping[str, int], attributes: Mapping[int, Attributes], needs: JailNeeds) -> None:
-        """Send the request "restore", with interception.  `inherited`: descriptors by CRIU's key.  Raises as `send`."""
-        self.send(
-            "restore",
-            [*inherited.values()],
+        """Request a restore with interception.  `inherited`: descriptors by CRIU's key.  Raises as `request`."""
+        request = RestoreBody(
             keys=[*inherited],
             tty_keys=needs.terminal_keys,
-            track=needs.tracked,
-            attributes=msgspec.to_builtins(attributes, str_keys=True),
+            track={**needs.tracked},
+            attributes={**attributes},
             heard=True,
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
             ptrace=needs.intercepts_ptrace,
         )
+        self.request(request, [*inherited.values()])
 
-    def receive(self, timeout_s: float | None = None) -> tuple[dict[str, Any], list[int]]:
+    def next_event(self, timeout_s: float | None = None) -> tuple[JailEvent, list[int]]:
         """Wait for the next event and return it with its descriptors.
 
         Raises MosixError: "guest-gone" if the jail has exited, "timeout" if no event came.
         """
+        fields, fds = self.receive(timeout_s)
+        return event_from(fields), fds
+
+    def receive(self, timeout_s: float | None = None) -> tuple[dict[str, Any], list[int]]:
+        """Like `next_event`, with the event as a JSON object."""
         if self._waiting:
             return self._waiting.popleft()
         return self._receive(timeout_s)
@@ -218,7 +201,7 @@ class Jail:
                 try:
                     self._limits.enforce(self.pids())
                 except (MosixError, OSError) as error:
-                    message = {"ev": "restore-failed", "message": str(error), "log": []}
+                    message = to_json(RestoreFailed(str(error)))
         return message, fds
 
     def _setup_error(self, message: dict[str, Any]) -> MosixError:

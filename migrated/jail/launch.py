@@ -24,7 +24,11 @@ from migrated.images.processes import tasks
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
 from migrated.images.zombie_status import mark_high_statuses
 from migrated.jail.ancestors import AncestorChain, fork_group_leader, start_session
-from migrated.linux import seqpacket, syscalls
+from migrated.jail.messages import (
+    ListenerOpened,
+    send_event,
+)
+from migrated.linux import syscalls
 from migrated.linux.fork_with_pid import fork_as, fork_clear_of, keep_clear_of
 from migrated.linux.ipv6 import WITHOUT_IPV6
 from migrated.linux.procfs import read_stat_line
@@ -204,7 +208,7 @@ def _start_intercepted(chain: AncestorChain, program: bytes, start: Callable[[],
     """Like `_start`, under a seccomp filter that passes system calls of CRIU's descendants to the supervisor."""
 
     def send_listener(listener: int) -> None:
-        seqpacket.send(chain.sock, {"ev": "listener"}, [listener])
+        send_event(chain.sock, ListenerOpened(), [listener])
 
     return start_intercepted(partial(_start, chain, start), program, send_listener)
 

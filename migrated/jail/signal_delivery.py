@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import fcntl
 import os
@@ -13,6 +12,11 @@ import termios
 
 from migrated.core.errors import ProcessGone
 from migrated.jail.interface import TreeJail
+from migrated.jail.messages import (
+    DeliverSignal,
+    MarkRequests,
+    QueueSignal,
+)
 from migrated.probe.maps import read_status
 from migrated.wire.messages import Signal
 
@@ -28,7 +32,7 @@ def pass_signal(jail: TreeJail, message: Signal, body: int) -> None:
     to home.  `body`: the root's PID on this machine.
     """
     if message.group and message.signo == signal.SIGCONT:
-        jail.send("signal", signo=message.signo, pid=message.pid or jail.spec.pid, group=True, turn=message.turn)
+        jail.request(DeliverSignal(message.signo, message.pid or jail.spec.pid, message.turn, group=True))
         return
     if message.group and jail.spec.pgid:
         with contextlib.suppress(OSError):  # it has ended, or its terminal is hung up
@@ -39,14 +43,14 @@ def pass_signal(jail: TreeJail, message: Signal, body: int) -> None:
     info, pid = message.info, message.pid or jail.spec.pid
     code = struct.unpack_from("i", info, 8)[0] if len(info) == _SIGINFO_BYTES else 0
     if code > 0 or code == _SI_TKILL or not info:
-        jail.send("signal", signo=message.signo, pid=pid, turn=message.turn)
+        jail.request(DeliverSignal(message.signo, pid, message.turn))
     else:
-        jail.send("queue", siginfo=base64.b64encode(info).decode(), pid=pid, turn=message.turn)
+        jail.request(QueueSignal(info, pid, message.turn))
 
 
 async def until_signals_delivered(jail: TreeJail) -> None:
     """Wait until the jail has delivered all queued signals.  Raises MosixError, TimeoutError."""
-    jail.send("mark")
+    jail.request(MarkRequests())
     async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
         while any(fcntl.ioctl(jail.fileno(), termios.TIOCOUTQ, bytes(4))):
             await asyncio.sleep(_POLL_S)

@@ -2,20 +2,20 @@
 
 One loop watches the socket to the supervisor (the guest shim), SIGCHLD and the CRIU helpers.  The guest's exit, stops
 and continuations are collected with waitid only after the restore has finished, so none is lost and none that CRIU
-causes is reported.  When the supervisor closes the socket, the subreaper exits, and the jail with it.  `Jail` in
-jail.py lists the messages.
+causes is reported.  When the supervisor closes the socket, the subreaper exits, and the jail with it.  messages.py
+defines the requests and events.
 """
 
 from __future__ import annotations
 
-import base64
 import encodings.ascii  # noqa: F401 - as resource
 import os
 import resource  # noqa: F401 - os.wait4 imports it, and in the jail nothing can be imported
 import signal
 import socket
 import traceback
-from typing import Any
+
+import msgspec
 
 from migrated.core.reasons.staying import Why
 from migrated.criu.dump import DumpRequest, RunningDump, start_dump
@@ -32,6 +32,39 @@ from migrated.jail import rootfs
 from migrated.jail.ancestors import AncestorChain
 from migrated.jail.devpts import external_key, open_masters
 from migrated.jail.launch import Launch, launch
+from migrated.jail.messages import (
+    AbortRestore,
+    BarrierReached,
+    BodyDumped,
+    BodyRestored,
+    DeliverSignal,
+    DumpBody,
+    DumpFailed,
+    GroupSignaled,
+    JailEvent,
+    JailReady,
+    JailRequest,
+    KillBody,
+    LeaveParent,
+    MarkRequests,
+    MemoryMapped,
+    QueueSignal,
+    QuitJail,
+    ReleaseBody,
+    ReportOffsets,
+    RequestRefused,
+    RestoreAborted,
+    RestoreBody,
+    RestoreFailed,
+    RootContinued,
+    RootStopped,
+    SetForeground,
+    TrackedOffsets,
+    request_from,
+    root_ended,
+    send_event,
+    tag_of,
+)
 from migrated.jail.parent_cmdline import show_names
 from migrated.jail.pipe_owners import chown_pipes
 from migrated.linux import seqpacket, syscalls
@@ -64,10 +97,10 @@ class Subreaper:
         self.state = _OUTSIDE
         self._launch: Launch | None = None
         self._dump: tuple[RunningDump, str] | None = None
-        self._track: dict[str, Any] = {}
+        self._track: dict[str, int | tuple[int, int]] = {}
         self._tracked: dict[str, int] = {}
         self._attributes: dict[int, Attributes] = {}
-        self._held_signals: list[dict[str, Any]] = []
+        self._held_signals: list[DeliverSignal | QueueSignal] = []
         self._taken: set[int] = set()
         self._helpers: set[int] = set()
         self._refused = False
@@ -83,7 +116,7 @@ class Subreaper:
             )
 
     def run(self) -> None:
-        """Serve requests until the supervisor sends "quit" or closes the socket."""
+        """Serve requests until the supervisor sends `QuitJail` or closes the socket."""
         reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         for signo in signal.valid_signals() - _FAULTS:
             # A guest that runs as root may send its parent any signal.  Use a handler, since CRIU would inherit
@@ -113,12 +146,12 @@ class Subreaper:
             self._reap()
             if sock.fileno() in ready:
                 message, fds = seqpacket.receive(sock)
-                if message is None or message.get("op") == "quit":
+                if message is None:
                     os._exit(0)
                 try:
-                    self._on_request(message, fds)
-                except (OSError, ValueError, KeyError, MosixError) as error:
-                    self._send_event("refused-op", op=str(message.get("op")), message=f"{error}")
+                    self._on_request(request_from(message), fds)
+                except (OSError, ValueError, KeyError, MosixError, msgspec.ValidationError) as error:
+                    self._send_event(RequestRefused(str(error), op=str(message.get("op"))))
                 finally:
                     for fd in fds:
                         os.close(fd)
@@ -128,47 +161,46 @@ class Subreaper:
         chain = self.chain
         key = external_key(chain.tty_fd) if chain.tty_fd is not None else None
         masters = [] if chain.tty_master is None else [chain.tty_master]
-        seqpacket.send(chain.sock, {"ev": "ready", "pid": os.getpid(), "tty_key": key}, masters)
+        send_event(chain.sock, JailReady(os.getpid(), key), masters)
         for fd in masters:
             os.close(fd)  # leave the supervisor the only copy, so that closing it hangs up the terminal
         chain.tty_master = None
 
-    def _on_request(self, message: dict[str, Any], fds: list[int]) -> None:
-        match message["op"]:
-            case "restore":
-                self._restore(message, fds)
-            case "go" if self._launch is not None and self.state == _BARRIER:
+    def _on_request(self, request: JailRequest, fds: list[int]) -> None:
+        match request:
+            case RestoreBody():
+                self._restore(request, fds)
+            case ReleaseBody() if self._launch is not None and self.state == _BARRIER:
                 self.state = _RELEASED
                 self._launch.control.send(GO)
-            case "refuse" if self._launch is not None:
+            case AbortRestore() if self._launch is not None:
                 self._refused = True
                 self._launch.control.send(REFUSE)
-            case "signal" | "queue":
-                if self.state == _RUNNING or (
-                    self.state == _DEAD and message.get("pid", self.spec.pid) != self.spec.pid
-                ):
-                    self._signal(message)
+            case DeliverSignal() | QueueSignal():
+                if self.state == _RUNNING or (self.state == _DEAD and request.pid not in (None, self.spec.pid)):
+                    self._signal(request)
                 elif self.state != _DEAD:
-                    self._held_signals.append(message)
-                if message.get("group"):
-                    self._send_event("told")
-            case "mark":
+                    self._held_signals.append(request)
+                if isinstance(request, DeliverSignal) and request.group:
+                    self._send_event(GroupSignaled())
+            case MarkRequests():
                 pass
-            case "dump":
-                self._start_dump(message, fds)
-            case "offsets":
-                self._send_event("offsets", offsets=self._offsets())
-            case "foreground" if self.spec.leads_terminal:
+            case DumpBody():
+                self._start_dump(request, fds)
+            case ReportOffsets():
+                self._send_event(TrackedOffsets(self._offsets()))
+            case SetForeground() if self.spec.leads_terminal:
                 pass  # a session leader manages the foreground group itself
-            case "foreground" if self.chain.tty_fd is not None:
-                group = self.spec.pgid if message["value"] else self.spec.sid
-                os.tcsetpgrp(self.chain.tty_fd, group)
-            case "leave" if self.chain.init_socket is not None and self.state == _RUNNING and self._dump is None:
+            case SetForeground() if self.chain.tty_fd is not None:
+                os.tcsetpgrp(self.chain.tty_fd, self.spec.pgid if request.value else self.spec.sid)
+            case LeaveParent() if self.chain.init_socket is not None and self.state == _RUNNING and self._dump is None:
                 self._hand_over_to_init(self.chain.init_socket)
-            case "kill":
+            case KillBody():
                 os.kill(self.spec.pid, signal.SIGKILL)
-            case other:
-                raise ValueError(f"{other} is not possible while the guest is {self.state}")
+            case QuitJail():
+                os._exit(0)
+            case _:
+                raise ValueError(f"{tag_of(request)} is not possible while the guest is {self.state}")
 
     def _hand_over_to_init(self, heir: socket.socket) -> None:
         """Hand this process's state to init and exit, because the guest's parent at home has died."""
@@ -184,23 +216,21 @@ class Subreaper:
         seqpacket.send(heir, handed_over, [self.chain.sock.fileno(), *terminal, *tracked.values()])
         os._exit(0)
 
-    def _restore(self, message: dict[str, Any], fds: list[int]) -> None:
+    def _restore(self, request: RestoreBody, fds: list[int]) -> None:
         if self.state != _OUTSIDE:
             raise ValueError(f"the guest is {self.state} already")
-        keys = [str(key) for key in message.get("keys", [])]
-        tty_keys = [str(key) for key in message.get("tty_keys", [])]
+        keys, tty_keys = [*request.keys], request.tty_keys
         if len(keys) != len(fds) or (tty_keys and self.chain.tty_fd is None):
             raise ValueError("a descriptor of the guest is missing")
         made = make_semaphores(self.images_dir) | make_masters(self.images_dir, open_masters)
         keys += made
         fds += made.values()  # `run` closes them with the others
         fds = fds + [self.chain.tty_fd or 0] * len(tty_keys)
-        self._track = dict(message.get("track", {}))
-        self._attributes = {int(tid): Attributes(**one) for tid, one in message.get("attributes", {}).items()}
+        self._track, self._attributes = request.track, request.attributes
         forget_terminal_session(self.images_dir)
         relocate_ghosts(self.images_dir, self.spec.uid)
         for pid, info in take_pending_sigcont(self.images_dir).items():
-            self._held_signals.append({"op": "queue", "pid": pid, "siginfo": base64.b64encode(info)})
+            self._held_signals.append(QueueSignal(info, pid))
         spec = self.spec
         self._taken = processes.taken_ids(self.images_dir) | {spec.pid, spec.ppid, spec.pgid, spec.sid}
         self._taken.add(os.getpid())
@@ -213,11 +243,11 @@ class Subreaper:
             fds,
             self._taken,
             self._freezer_dir(),
-            heard=bool(message.get("heard")),
-            stats=bool(message.get("stats")),
-            polls=bool(message.get("polls")),
-            ptrace=bool(message.get("ptrace")),
-            lazy_pages=bool(message.get("lazy_pages")),
+            heard=request.heard,
+            stats=request.stats,
+            polls=request.polls,
+            ptrace=request.ptrace,
+            lazy_pages=request.lazy_pages,
         )
 
     def _on_driver(self, running: Launch) -> None:
@@ -225,19 +255,19 @@ class Subreaper:
         if message.get("at") == "gate" and self.state == _RESTORING:
             self._helpers.update(message["helpers"])
             running.hand_over(self.spec.pid)
-            self._send_event("made")  # sent early: the next step takes the kernel about 10 ms
+            self._send_event(MemoryMapped())  # sent early: the next step takes the kernel about 10 ms
             self._move_into_freezer()
             chown_pipes([self.spec.pid, *self._descendants()], self.spec.uid, self.spec.gid)
             self._track_offsets()
             self.state = _BARRIER
-            self._send_event("gate", pid=self.spec.pid)
+            self._send_event(BarrierReached(self.spec.pid))
             return
         self._launch = None
         running.close()
         if message.get("at") == "done" and self.state == _RELEASED:
             self.state = _RUNNING
             write_attributes(self._attributes)
-            self._send_event("restored", pid=self.spec.pid)
+            self._send_event(BodyRestored(self.spec.pid))
             for held in self._held_signals:
                 self._signal(held)
             self._held_signals.clear()
@@ -245,11 +275,11 @@ class Subreaper:
         self.state = _DEAD
         running.wait_for_worker()
         if self._refused:
-            self._send_event("refused")
+            self._send_event(RestoreAborted())
         else:
             log = log_tail(os.path.join(self.images_dir, LOG_FILE))
             cause = plain_reason(log) or Why.CRIU_ERROR(line=str(message.get("function", "")))
-            self._send_event("restore-failed", log=log, message=cause.sentence, causes=[cause.to_wire()])
+            self._send_event(RestoreFailed(cause.sentence, log, [cause.to_wire()]))
 
     def _reap(self) -> None:
         while True:
@@ -261,19 +291,11 @@ class Subreaper:
                 break
             if ended.si_pid == self.spec.pid and self.state not in (_RUNNING, _DEAD):
                 return  # leave it to CRIU until the restore is over
-            _, _, usage = os.wait4(ended.si_pid, 0)
+            _, status, usage = os.wait4(ended.si_pid, 0)
             if ended.si_pid == self.spec.pid and self.state == _RUNNING:
                 self.state = _DEAD
-                facts: dict[str, Any] = {
-                    "offsets": self._offsets(),
-                    "user_s": usage.ru_utime,
-                    "system_s": usage.ru_stime,
-                    "others": self._descendants(),
-                }
-                if ended.si_code == os.CLD_EXITED:
-                    self._send_event("exit", status=ended.si_status, **facts)
-                else:
-                    self._send_event("signaled", signo=ended.si_status, core=ended.si_code == os.CLD_DUMPED, **facts)
+                offsets, others = self._offsets(), self._descendants()
+                self._send_event(root_ended(status, offsets, usage.ru_utime, usage.ru_stime, others))
         if self.state == _RUNNING:
             self._report_stops()
 
@@ -286,21 +308,21 @@ class Subreaper:
             if change is None:
                 return
             if change.si_code == os.CLD_CONTINUED:
-                self._send_event("continued", offsets=self._offsets())
+                self._send_event(RootContinued(self._offsets()))
             elif change.si_code == os.CLD_STOPPED:
-                self._send_event("stopped", signo=change.si_status, turn=self._turn, offsets=self._offsets())
+                self._send_event(RootStopped(change.si_status, self._turn, self._offsets()))
 
-    def _signal(self, message: dict[str, Any]) -> None:
-        pid = int(message.get("pid", self.spec.pid))
+    def _signal(self, request: DeliverSignal | QueueSignal) -> None:
+        pid = self.spec.pid if request.pid is None else request.pid
         if pid <= 1:
             raise ValueError(f"{pid} is no process of the guest")
-        self._turn = max(self._turn, int(message.get("turn", 0)))
+        self._turn = max(self._turn, request.turn)
         try:
-            if message["op"] == "signal":
-                group = os.getpgid(pid) if message.get("group") else 0
-                os.kill(-group if group > 1 else pid, int(message["signo"]))
+            if isinstance(request, DeliverSignal):
+                group = os.getpgid(pid) if request.group else 0
+                os.kill(-group if group > 1 else pid, request.signo)
                 return
-            siginfo = base64.b64decode(message["siginfo"])
+            siginfo = request.siginfo
             signo = processes.signal_number(siginfo)
             try:
                 syscalls.queue_signal(pid, signo, siginfo)
@@ -310,8 +332,8 @@ class Subreaper:
         except ProcessLookupError:
             pass  # its exit has been or will be reported
 
-    def _start_dump(self, message: dict[str, Any], fds: list[int]) -> None:
-        name = str(message["name"])
+    def _start_dump(self, order: DumpBody, fds: list[int]) -> None:
+        name = order.name
         if self.state != _RUNNING or self._dump is not None or "/" in name or name.startswith("."):
             raise ValueError(f"no dump is possible while the guest is {self.state}")
         target = os.path.join(self.work_dir, name)
@@ -320,14 +342,14 @@ class Subreaper:
             pid=self.spec.pid,
             images_dir=target,
             freeze_cgroup=self._freezer_dir(),
-            leave_running=bool(message.get("leave_running", True)),
-            external=[str(key) for key in message.get("external", [])],
+            leave_running=order.leave_running,
+            external=order.external,
             page_server_fd=fds[0] if fds else None,
-            leave_memory="unscanned" in message,
-            unscanned={int(pid): runs for pid, runs in message.get("unscanned", {}).items()},
+            leave_memory=order.unscanned is not None,
+            unscanned=order.unscanned or {},
             connections=True,
             system_v=self.spec.root != "local" and has_objects(),
-            timeout_s=int(message.get("timeout_s", 10)),
+            timeout_s=order.timeout_s,
         )
         taken = self._taken | set(_all_pids())
         self._dump = start_dump(request, self.place, fork_clear_of(taken, self.spec.children_from)), name
@@ -338,12 +360,12 @@ class Subreaper:
             outcome = running.collect()
         except CriuError as error:
             causes = [cause.to_wire() for cause in error.causes]
-            self._send_event("dump-failed", name=name, message=error.message, log=error.log_tail, causes=causes)
+            self._send_event(DumpFailed(error.message, error.log_tail, causes, name=name))
         except Exception as error:  # no error may end the subreaper, which would kill the guest
             traceback.print_exc()
-            self._send_event("dump-failed", name=name, message=f"{type(error).__name__}: {error}", log=[])
+            self._send_event(DumpFailed(f"{type(error).__name__}: {error}", name=name))
         else:
-            self._send_event("dumped", name=name, offsets=self._offsets(), duration_s=outcome.duration_s)
+            self._send_event(BodyDumped(name, outcome.duration_s, self._offsets()))
 
     def _freezer_dir(self) -> str | None:
         if self.spec.freezer_dir is None or self.spec.root == "local":
@@ -368,10 +390,10 @@ class Subreaper:
                 # The descriptor is now a pipe or socket, and a copy would hide its closing from the peer.
                 os.close(copy)
 
-    def _copy_of(self, where: Any) -> int:
-        """Duplicate a descriptor: `where` is its number in the guest, or [PID, number] for a descendant."""
-        pid, number = where if isinstance(where, list) else (self.spec.pid, where)
-        return syscalls.copy_descriptor(int(pid), int(number))
+    def _copy_of(self, where: int | tuple[int, int]) -> int:
+        """Duplicate a descriptor: `where` is its number in the guest, or a PID and a number for a descendant."""
+        pid, number = where if isinstance(where, tuple) else (self.spec.pid, where)
+        return syscalls.copy_descriptor(pid, number)
 
     def _offsets(self) -> dict[str, int]:
         return {key: os.lseek(fd, 0, os.SEEK_CUR) for key, fd in self._tracked.items()}
@@ -385,9 +407,9 @@ class Subreaper:
             ours.add(self.spec.pgid)
         return sorted(set(_all_pids()) - ours)
 
-    def _send_event(self, event: str, **facts: Any) -> None:
+    def _send_event(self, event: JailEvent) -> None:
         try:
-            seqpacket.send(self.chain.sock, {"ev": event, **facts})
+            send_event(self.chain.sock, event)
         except OSError:
             os._exit(0)
 

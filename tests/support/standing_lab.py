@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from migrated.catch.description import FileVersion, JobOwner, ProgramStart
+from migrated.jail.messages import JailEvent, JailReady, ListenerOpened, ReleaseBody
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.credentials import Credentials
@@ -121,18 +122,18 @@ class Job:
         self.calls: list[InterceptedCall] = []
         self.intercept: Callable[[int, InterceptedCall], object] = lambda listener, call: answer(listener, call, None)
 
-    def event(self) -> dict[str, Any]:
+    def event(self) -> JailEvent:
         self._serve_until(self.placed.fileno())
-        event, fds = self.placed.receive(LIMIT_S)
-        if event["ev"] == "listener":
+        event, fds = self.placed.next_event(LIMIT_S)
+        if isinstance(event, ListenerOpened):
             (self.listener,) = fds
-            event, _ = self.placed.receive(0)
+            event, _ = self.placed.next_event(0)
         return event
 
     def go(self) -> "Job":
         event = self.event()
-        assert event == {"ev": "ready", "pid": self.placed.spec.pid}, event
-        self.placed.send("go")
+        assert event == JailReady(self.placed.spec.pid), event
+        self.placed.request(ReleaseBody())
         return self
 
     def line(self) -> str:

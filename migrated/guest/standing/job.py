@@ -22,8 +22,12 @@ from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
 from migrated.guest.supervise import GuestSupervisor
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.guest.usage import usage_of
-from migrated.jail.events import JailEvents
+from migrated.jail.events import JailEventQueue
 from migrated.jail.guest_records import GuestSpec
+from migrated.jail.messages import (
+    JailReady,
+    ReleaseBody,
+)
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import entries_of
@@ -100,7 +104,7 @@ class StandingJob:
             while not self._site.is_leased():  # home may have sent its input, and then could not run it itself
                 await asyncio.sleep(BEAT_S)  # until the lease is renewed, or the link ends
             self._calls.begin_recalls()
-            guest.jail.send("go")
+            guest.jail.request(ReleaseBody())
         except LinkLost:
             raise
         except Exception as error:
@@ -122,8 +126,8 @@ class StandingJob:
         guest.home_revision = arrival.prepare.revision
         guest.kinds = site.kinds.for_job(guest, arrival)
         guest.started_jail = job = self._fork(arrival)
-        guest.started_events = JailEvents(job, lambda _: None, self._calls.listen)
-        await guest.expect("ready")
+        guest.started_events = JailEventQueue(job, lambda _: None, self._calls.listen)
+        await guest.expect(JailReady)
         guest.body, arrival.host_pids = job.body, {guest.spec.pid: job.body}
         guest.cleanup.callback(site.numbers.remove, self._order.job, site.numbers.add(self._order.job, job.body))
         if arrival.prepare.is_traced:

@@ -13,6 +13,12 @@ import msgspec
 
 from migrated.jail import rootfs
 from migrated.jail.ancestors import disable_imports, set_host_names
+from migrated.jail.messages import (
+    BuildFailed,
+    ProcOpened,
+    RootMounted,
+    send_event,
+)
 from migrated.jail.spec import JailSpec
 from migrated.jail.standing.packets import NEW_TERMINALS_DIR, SPAWNER_DIR
 from migrated.jail.standing.spawner_program import PROGRAM
@@ -36,7 +42,7 @@ def run_standing_init(spec: JailSpec, sock: socket.socket) -> NoReturn:
             _build(spec, fds[0] if fds else None, sock)
             _become_spawner(sock)
     except Exception as error:
-        seqpacket.send(sock, {"ev": "failed", "message": f"{type(error).__name__}: {error}"})
+        send_event(sock, BuildFailed(f"{type(error).__name__}: {error}"))
     finally:
         os._exit(1)
 
@@ -49,7 +55,7 @@ def _build(spec: JailSpec, fuse_fd: int | None, sock: socket.socket) -> None:
     syscalls.unshare(namespaces | _CLONE_NEWTIME)
     _advance_clocks(spec.clocks_ahead_ns)
     disable_imports()
-    rootfs.build(spec, fuse_fd, None, lambda: seqpacket.send(sock, {"ev": "mounted"}))
+    rootfs.build(spec, fuse_fd, None, lambda: send_event(sock, RootMounted()))
     set_host_names(spec)
     _divert_new_terminals()
     _reset_attributes()
@@ -86,7 +92,7 @@ def _become_spawner(sock: socket.socket) -> NoReturn:
     program.write_bytes(PROGRAM)
     program.chmod(0o500)
     os.dup2(sock.fileno(), 0)
-    seqpacket.send(sock, {"ev": "proc"}, [os.open("/proc", os.O_PATH)])
+    send_event(sock, ProcOpened(), [os.open("/proc", os.O_PATH)])
     syscalls.close_descriptors_except({0, sock.fileno()})
     syscalls.unmount("/proc", syscalls.MNT_DETACH)  # each job mounts its own
     os.execve(program, [_NAME], {})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import array
-import base64
 import contextlib
 import os
 import signal
@@ -11,11 +10,33 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from migrated.images.processes import sender_uid, signal_number
+from migrated.jail.messages import (
+    DeliverSignal,
+    GroupSignaled,
+    JailEvent,
+    JailReady,
+    JailRequest,
+    KillBody,
+    LeaveParent,
+    ListenerOpened,
+    MarkRequests,
+    NeverRan,
+    QueueSignal,
+    ReleaseBody,
+    ReportOffsets,
+    RequestRefused,
+    RootContinued,
+    RootStopped,
+    SetForeground,
+    TrackedOffsets,
+    root_ended,
+    tag_of,
+)
 from migrated.jail.spec import JailSpec
 from migrated.jail.standing.job_cgroups import JobCgroups
 from migrated.jail.standing.packets import (
@@ -43,18 +64,8 @@ _DEFAULTS: Final = Attributes()
 class PlacedJob:
     """A job and its placeholder ancestors.  Made by `StandingJail.start`.  Always `kill` it in the end.
 
-    It is used like a `Jail` that has restored its guest, with these differences:
-
-    Requests (`send`):
-      go()                  after "ready": execute the program
-      signal, queue, foreground, leave, mark, offsets, kill
-
-    Events (`receive`):
-      listener(), ready(pid)    the job waits before its execve(2); `init_pid`, `body` and `devices` are valid
-      never-ran(message)        the program has not run and never will.  This is the last event, and can follow "go".
-      exit, signaled, stopped, continued, told, offsets, refused-op
-
-    The offsets are those of the files that were opened in the jail, by descriptor number.
+    It is used like a `Jail` that has restored its guest, but cannot dump.  After `JailReady`, `init_pid`, `body` and
+    `devices` are valid, and `ReleaseBody` lets the job execute its program.
     """
 
     def __init__(self, spec: JailSpec, cgroups: JobCgroups, attributes: Attributes, tracked: Sequence[int]) -> None:
@@ -68,7 +79,7 @@ class PlacedJob:
         self._cgroups = cgroups
         self._attributes = attributes
         self._tracked = [str(fd) for fd in tracked]
-        self._waiting: deque[dict[str, Any]] = deque()
+        self._waiting: deque[JailEvent] = deque()
         self._go_fd = -1
         self._sent_turn = self._seen_turn = 0
         self._may_run = self._never_ran = self._is_killed = False
@@ -77,7 +88,7 @@ class PlacedJob:
 
     @contextlib.contextmanager
     def spawner_ends(self) -> Iterator[tuple[int, int]]:
-        """The spawner's ends of the control socket and of the pipe for "go".  They are closed afterwards."""
+        """The spawner's ends of the control socket and of the pipe for `ReleaseBody`.  They are closed afterwards."""
         with self._theirs:
             reader, self._go_fd = os.pipe()
             try:
@@ -86,47 +97,51 @@ class PlacedJob:
                 os.close(reader)
 
     def fileno(self) -> int:
-        """The descriptor that is readable when `receive` has an event."""
+        """The descriptor that is readable when `next_event` has an event."""
         return self.sock.fileno()
 
-    def send(self, op: str, fds: Sequence[int] = (), **arguments: Any) -> None:
+    def request(self, request: JailRequest, fds: Sequence[int] = ()) -> None:
         """Send one request; none takes `fds`.  Raises MosixError("guest-gone") if the job's init has exited."""
         try:
-            if op == "go":
+            if isinstance(request, ReleaseBody):
                 self._may_run = True
                 os.write(self._go_fd, b"g")
             else:
-                self.sock.send(self._command(op, arguments))
+                self.sock.send(self._command(request))
         except ValueError as error:
             # Keep the order of events, and make the socket readable for whoever waits for them.
-            self._waiting.append({"ev": "refused-op", "op": op, "message": str(error)})
-            self.send("offsets")
+            self._waiting.append(RequestRefused(str(error), op=tag_of(request)))
+            self.request(ReportOffsets())
         except OSError as error:
             raise self._gone() from error
 
-    def _command(self, op: str, arguments: dict[str, Any]) -> bytes:
-        turn = self._sent_turn = max(self._sent_turn, int(arguments.get("turn", 0)))
-        pid = int(arguments.get("pid", self.spec.pid))
+    def _command(self, request: JailRequest) -> bytes:
+        pid = self.spec.pid
+        if isinstance(request, DeliverSignal | QueueSignal):
+            self._sent_turn = max(self._sent_turn, request.turn)
+            pid = pid if request.pid is None else request.pid
         if pid <= 1 or (pid != self.spec.pid and pid in (self.spec.ppid, self.spec.sid)):
             raise ValueError(f"{pid} is no process of the job")
-        match op:
-            case "signal":
-                kind = SpawnerOp.SIGNAL_GROUP if arguments.get("group") else SpawnerOp.SIGNAL
-                return encode_command(kind, turn, pid, int(arguments["signo"]))
-            case "kill":
+        turn = self._sent_turn
+        match request:
+            case DeliverSignal(signo=signo, group=group):
+                return encode_command(SpawnerOp.SIGNAL_GROUP if group else SpawnerOp.SIGNAL, turn, pid, signo)
+            case KillBody():
                 return encode_command(SpawnerOp.SIGNAL, turn, pid, signal.SIGKILL)
-            case "queue" if len(info := base64.b64decode(arguments["siginfo"])) == SIGINFO_BYTES:
+            case QueueSignal(siginfo=info) if len(info) == SIGINFO_BYTES:
                 return encode_command(SpawnerOp.QUEUE, turn, pid, signal_number(info), sender_uid(info), info)
-            case "foreground" if not self.spec.leads_terminal:  # a session leader manages the foreground itself
-                group = self.spec.pgid if arguments["value"] else self.spec.sid
-                return encode_command(SpawnerOp.FOREGROUND, turn, value=group)
-            case "foreground" | "mark":
+            case SetForeground() if not self.spec.leads_terminal:  # a session leader manages the foreground itself
+                leader = self.spec.pgid if request.value else self.spec.sid
+                return encode_command(SpawnerOp.FOREGROUND, turn, value=leader)
+            case SetForeground() | MarkRequests():
                 return encode_command(SpawnerOp.MARK, turn)
-            case "leave" | "offsets":
-                return encode_command(SpawnerOp[op.upper()], turn)
-        raise ValueError(f"{op} is not possible for a placed job")
+            case LeaveParent():
+                return encode_command(SpawnerOp.LEAVE, turn)
+            case ReportOffsets():
+                return encode_command(SpawnerOp.OFFSETS, turn)
+        raise ValueError(f"{tag_of(request)} is not possible for a placed job")
 
-    def receive(self, timeout_s: float | None = None) -> tuple[dict[str, Any], list[int]]:
+    def next_event(self, timeout_s: float | None = None) -> tuple[JailEvent, list[int]]:
         """Wait for the next event and return it with its descriptors.
 
         Raises MosixError: "guest-gone" if the job's init has exited, "timeout" if no event came.
@@ -146,7 +161,7 @@ class PlacedJob:
                 if not fds:  # the kernel drops a descriptor for which the receiver has no room
                     return self._report_never_ran("too many open files"), []
                 self._on_ready(sender)
-                return {"ev": "listener"}, fds
+                return ListenerOpened(), fds
             elif not self._never_ran:
                 return self._translate(event), []
         return self._waiting.popleft(), []
@@ -167,40 +182,37 @@ class PlacedJob:
         self.body = body
         if self._attributes != _DEFAULTS:
             change_attributes(body, _DEFAULTS, msgspec.structs.replace(self._attributes, processors=[]))
-        self._waiting.append({"ev": "ready", "pid": self.spec.pid})
+        self._waiting.append(JailReady(self.spec.pid))
 
-    def _translate(self, event: SpawnerEvent) -> dict[str, Any]:
+    def _translate(self, event: SpawnerEvent) -> JailEvent:
         match event.kind:
             case SpawnerNews.NEVER_RAN:
                 return self._report_never_ran(f"{event.tail.decode(errors='replace')}: {os.strerror(event.value)}")
             case SpawnerNews.TOLD:
-                return {"ev": "told"}
+                return GroupSignaled()
             case SpawnerNews.REFUSED:
                 op = SpawnerOp(int.from_bytes(event.tail, "little")).name.lower()
-                return {"ev": "refused-op", "op": op, "message": os.strerror(event.value)}
+                return RequestRefused(os.strerror(event.value), op=op)
         offsets = dict(zip(self._tracked, array.array("q", event.tail), strict=True))
         if event.kind == SpawnerNews.OFFSETS:
-            return {"ev": "offsets", "offsets": offsets}
-        return {**self._change(event), "offsets": offsets}
+            return TrackedOffsets(offsets)
+        return self._change(event, offsets)
 
-    def _change(self, event: SpawnerEvent) -> dict[str, Any]:
+    def _change(self, event: SpawnerEvent, offsets: dict[str, int]) -> JailEvent:
         status = event.value
         if os.WIFCONTINUED(status):
-            return {"ev": "continued"}
+            return RootContinued(offsets)
         if os.WIFSTOPPED(status):
             self._seen_turn = max(self._seen_turn, event.turn)  # init begins at 0 when it takes over
-            return {"ev": "stopped", "signo": os.WSTOPSIG(status), "turn": self._seen_turn}
+            return RootStopped(os.WSTOPSIG(status), self._seen_turn, offsets)
         if not self._may_run:
             return self._report_never_ran("it was killed before its execve")
-        used = {"user_s": event.user_us / 1e6, "system_s": event.system_us / 1e6}
-        facts = {**used, "others": sorted(_by_inner_pid(self.pids()))}
-        if os.WIFEXITED(status):
-            return {"ev": "exit", "status": os.WEXITSTATUS(status), **facts}
-        return {"ev": "signaled", "signo": os.WTERMSIG(status), "core": os.WCOREDUMP(status), **facts}
+        others = sorted(_by_inner_pid(self.pids()))
+        return root_ended(status, offsets, event.user_us / 1e6, event.system_us / 1e6, others)
 
-    def _report_never_ran(self, why: str) -> dict[str, Any]:
+    def _report_never_ran(self, why: str) -> JailEvent:
         self._never_ran = True
-        return {"ev": "never-ran", "message": why}
+        return NeverRan(why)
 
     def _gone(self) -> MosixError:
         return MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.")

@@ -14,12 +14,20 @@ import shutil
 import signal
 import socket
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import msgspec
 
 from migrated.catch.description import JobOwner, ProgramStart
 from migrated.jail.ancestors import fork_init
+from migrated.jail.messages import (
+    BuildFailed,
+    JailEvent,
+    LeaveParent,
+    ProcOpened,
+    RootMounted,
+    event_from,
+)
 from migrated.jail.spec import MID_PATTERN, JailSpec
 from migrated.jail.standing.init import run_standing_init
 from migrated.jail.standing.job_cgroups import JobCgroups
@@ -87,16 +95,16 @@ class StandingJail:
             self._cgroups = JobCgroups(self.spec.mid)
             seqpacket.send(self._sock, {"cgroups": self._cgroups.limits.groups}, [] if fuse_fd is None else [fuse_fd])
             async with asyncio.timeout(BUILD_TIMEOUT_S):
-                while (event := await self._next_event())["ev"] in ("mounted", "proc"):
-                    if event["ev"] == "mounted":
+                while isinstance(event := await self._next_event(), RootMounted | ProcOpened):
+                    if isinstance(event, RootMounted):
                         on_mounted()
         except OSError as error:
-            event = {"ev": "failed", "message": str(error) or "it took too long"}
-        if event["ev"] != "ready":
-            text = f"No standing jail for user {self.spec.owner.uid}: {event['message']}.  Its programs run at home."
+            event = BuildFailed(str(error) or "it took too long")
+        if isinstance(event, BuildFailed):
+            text = f"No standing jail for user {self.spec.owner.uid}: {event.message}.  Its programs run at home."
             raise MosixError("no-jail", text)
 
-    async def _next_event(self) -> dict[str, Any]:
+    async def _next_event(self) -> JailEvent:
         loop, has_event = asyncio.get_running_loop(), asyncio.Event()
         loop.add_reader(self._sock, has_event.set)
         try:
@@ -106,7 +114,7 @@ class StandingJail:
         event, fds = seqpacket.receive(self._sock)
         if fds:
             (self.proc_fd,) = fds
-        return event or {"ev": "failed", "message": "its init has ended"}
+        return event_from(event) if event else BuildFailed("its init has ended")
 
     def fileno(self) -> int:
         """A descriptor that, after `build`, becomes readable when the spawner and all jobs have died."""
@@ -123,7 +131,7 @@ class StandingJail:
         stats: bool = True,
         may_fork: bool = True,
     ) -> PlacedJob:
-        """Have a job prepared, up to its event "ready".  Does not block.  Raises MosixError; the job then never runs.
+        """Have a job prepared, up to `JailReady`.  Does not block.  Raises MosixError; the job then never runs.
 
         `given`: by the job's descriptor number, the caller's descriptors that it gets.  They remain the caller's.  The
         job's other files, devices and terminals are opened in the jail.  `children`: PIDs that are free at home.
@@ -156,7 +164,7 @@ class StandingJail:
                 _prepare_given(start, given)
                 _send_request(job.sock, request, fds)
                 if needs_launcher(start):
-                    job.send("leave")
+                    job.request(LeaveParent())
                 socket.send_fds(self._sock, [bytes([start.pgid == 0])], [control])
         except (ValueError, OverflowError, OSError, MosixError) as error:
             job.kill()

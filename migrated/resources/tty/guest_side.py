@@ -9,6 +9,9 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 
+from migrated.jail.messages import (
+    SetForeground,
+)
 from migrated.probe.maps import own_id, read_status
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.guest_end import GuestRelay
@@ -87,7 +90,7 @@ class GuestTerminal(GuestSide):
                 if size is not None and master >= 0:
                     write_size(master, size)
                 if foreground is not None:
-                    self.guest.jail.send("foreground", value=foreground)
+                    self.guest.jail.request(SetForeground(foreground))
             case EndOfInput() | Broken() if terminal is not None and message.relay == terminal.sink.relay:
                 terminal.hang_up()
                 self._relays.master = self.guest.jail.terminal_fd = -1

@@ -1,6 +1,5 @@
 """Jobs in a standing jail, with real namespaces and a real MFS."""
 
-import base64
 import os
 import resource
 import secrets
@@ -12,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -20,6 +20,22 @@ from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, decide
 from migrated.deputy.core_dump import writes_core_to_cwd
 from migrated.jail.interface import TreeJail
+from migrated.jail.messages import (
+    DeliverSignal,
+    GroupSignaled,
+    JailReady,
+    KillBody,
+    LeaveParent,
+    NeverRan,
+    QueueSignal,
+    RequestRefused,
+    RootContinued,
+    RootExited,
+    RootKilled,
+    RootStopped,
+    SetForeground,
+    TrackedOffsets,
+)
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.jail.standing.syscalls import childless_entry_for, placed_entry_for
 from migrated.jail.standing.terminal import JobTerminal
@@ -84,7 +100,7 @@ def python(standing: Standing, source: str, **changes: Any) -> Job:
 def test_a_job_has_the_ids_of_home(standing: Standing, ids: tuple[int, ...]) -> None:
     job = standing.shell(f"{IDS}; exit 7", **dict(zip(("pid", "ppid", "pgid", "sid"), ids, strict=True)))
     assert tuple(map(int, job.output().split())) == ids
-    assert job.event().items() >= {"ev": "exit", "status": 7, "others": []}.items()
+    assert job.event() == RootExited(7, others=[], offsets=ANY, user_s=ANY, system_s=ANY)
 
 
 def test_jobs_whose_group_is_outside_share_none(standing: Standing) -> None:
@@ -160,7 +176,7 @@ def test_files_are_opened_with_their_flags_and_offsets(standing: Standing) -> No
     script = "printf a; printf b >&2; printf c >&9; grep -h flags /proc/$$/fdinfo/[39] >/dev/fd/3"
     job = standing.shell(script, descriptors=descriptors)
     assert job.output().split() == ["flags:", "04001", "flags:", "0102002"]
-    assert job.event()["offsets"] == {"1": 6, "9": 11}
+    assert job.event().offsets == {"1": 6, "9": 11}
     assert log.read_text() == "0123ab6789c"
 
 
@@ -178,18 +194,18 @@ def test_a_job_has_its_terminal_and_the_foreground(standing: Standing, ids: dict
         terminal.close()
         assert [job.line(), job.line()] == ["/dev/pts/3\n", f"{pgid}\n"]
         if not ids:
-            job.placed.send("foreground", value=False)
+            job.placed.request(SetForeground(False))
             until(lambda: os.tcgetpgrp(terminal.master) != os.getpgid(job.placed.body))
-            job.placed.send("foreground", value=True)
+            job.placed.request(SetForeground(True))
             until(lambda: os.tcgetpgrp(terminal.master) == os.getpgid(job.placed.body))
         until(lambda: status_fields(job.placed.body)["Name"] == "sleep")
         master.write(b"\x03")
-        assert job.event().items() >= {"ev": "signaled", "signo": signal.SIGINT, "core": False}.items()
+        assert job.event() == RootKilled(signal.SIGINT, False, others=ANY, offsets=ANY, user_s=ANY, system_s=ANY)
 
 
 def test_a_job_does_not_run_before_go(standing: Standing) -> None:
     job = standing.start(standing.describe("/bin/touch", "ran"))
-    assert job.event()["ev"] == "ready"
+    assert isinstance(job.event(), JailReady)
     with open(os.pidfd_open(job.placed.init_pid), "rb") as init:
         job.placed.kill()
         assert readable([init.fileno()], LIMIT_S)
@@ -209,15 +225,15 @@ def test_a_job_does_not_run_before_go(standing: Standing) -> None:
 )
 def test_a_job_that_would_differ_never_runs(standing: Standing, changes: dict[str, Any], why: str) -> None:
     event = standing.start(standing.describe("/bin/true", **changes)).event()
-    assert event["ev"] == "never-ran"
-    assert why in event["message"]
+    assert isinstance(event, NeverRan)
+    assert why in event.message
 
 
 def test_a_failed_execve_is_not_an_exit(standing: Standing) -> None:
     job = standing.start(standing.describe("/etc/passwd")).go()
-    assert job.event() == {"ev": "never-ran", "message": "execve: Permission denied"}
+    assert job.event() == NeverRan("execve: Permission denied")
     with pytest.raises(MosixError, match="in time"):
-        job.placed.receive(0.1)
+        job.placed.next_event(0.1)
 
 
 @pytest.mark.parametrize(
@@ -263,20 +279,20 @@ def test_signals_stops_and_cpu_time_are_reported(standing: Standing) -> None:
     placed: TreeJail = job.placed
     job.line()
     for code, seen in ((-1, "10 -1 0 42 7\n"), (0, "10 0 0 5002 7\n")):
-        placed.send("queue", siginfo=base64.b64encode(user_siginfo(10, code, 42, 7)).decode())
+        placed.request(QueueSignal(user_siginfo(10, code, 42, 7)))
         assert job.line() == seen
-    placed.send("signal", signo=signal.SIGSTOP, turn=3)
-    assert job.event() == {"ev": "stopped", "signo": signal.SIGSTOP, "turn": 3, "offsets": {}}
-    placed.send("signal", signo=signal.SIGCONT, group=True, turn=4)
-    assert {job.event()["ev"], job.event()["ev"]} == {"told", "continued"}
-    placed.send("signal", signo=99)
-    assert job.event() == {"ev": "refused-op", "op": "signal", "message": "Invalid argument"}
-    placed.send("signal", signo=signal.SIGKILL, pid=5002)
-    assert [job.event()["ev"], job.event()["ev"]] == ["refused-op", "offsets"]
-    placed.send("kill")
+    placed.request(DeliverSignal(signal.SIGSTOP, turn=3))
+    assert job.event() == RootStopped(signal.SIGSTOP, 3, {})
+    placed.request(DeliverSignal(signal.SIGCONT, group=True, turn=4))
+    assert {type(job.event()), type(job.event())} == {GroupSignaled, RootContinued}
+    placed.request(DeliverSignal(99))
+    assert job.event() == RequestRefused("Invalid argument", op="signal")
+    placed.request(DeliverSignal(signal.SIGKILL, pid=5002))
+    assert [type(job.event()), type(job.event())] == [RequestRefused, TrackedOffsets]
+    placed.request(KillBody())
     ended = job.event()
-    assert (ended["ev"], ended["signo"]) == ("signaled", signal.SIGKILL)
-    assert ended["user_s"] + ended["system_s"] >= 0.09
+    assert (type(ended), ended.signo) == (RootKilled, signal.SIGKILL)
+    assert ended.user_s + ended.system_s >= 0.09
 
 
 @pytest.mark.parametrize("sid", [5000, 5002])
@@ -284,10 +300,10 @@ def test_a_job_outlives_its_parent_and_its_children_outlive_it(standing: Standin
     script = 'sleep 60 & echo $!; until [ "$ppid" = 1 ]; do read _ _ _ ppid _ </proc/self/stat; done'
     job = standing.shell(script, sid=sid)
     child = int(job.line())
-    job.placed.send("leave")
-    assert job.event().items() >= {"ev": "exit", "status": 0, "others": [child]}.items()
+    job.placed.request(LeaveParent())
+    assert job.event() == RootExited(0, others=[child], offsets=ANY, user_s=ANY, system_s=ANY)
     assert job.placed.pids() == [job.placed.host_pids()[child]]
-    job.placed.send("signal", signo=signal.SIGKILL, pid=child)
+    job.placed.request(DeliverSignal(signal.SIGKILL, pid=child))
     until(lambda: not job.placed.pids())
 
 
@@ -384,7 +400,7 @@ def test_a_job_of_root_can_signal_its_parent_and_dump_core() -> None:
         job = standing.shell("kill -TERM $PPID; ulimit -c 8 && kill -ABRT $$")
         dumps = writes_core_to_cwd()
         event = job.event()
-        assert (event["ev"], event["signo"], event["core"] or not dumps) == ("signaled", signal.SIGABRT, True)
+        assert (type(event), event.signo, event.core or not dumps) == (RootKilled, signal.SIGABRT, True)
     finally:
         standing.close()
 
