@@ -36,7 +36,7 @@ from migrated.images.hard_links import use_hard_links
 from migrated.images.posix_timers import fire_lost_timers
 from migrated.images.seccomp import forget_filter
 from migrated.images.split_pipes import renumber_write_ends
-from migrated.images.syscall_restart import interrupt_calls, restart_calls
+from migrated.images.syscall_restart import forget_finished_calls, interrupt_calls, restart_calls
 from migrated.images.tcp import correct_windows, mark_established
 from migrated.images.timerfd import rearm_timerfds
 from migrated.linux import syscalls
@@ -109,6 +109,7 @@ class RunningDump:
             use_hard_links(self.request.images_dir)
             randomize_ghost_ids(self.request.images_dir)
             name_ghost_directories(self.request.images_dir)
+            forget_finished_calls(self.request.images_dir, self.request.pid)
             restart_calls(self.request.images_dir)
             rearm_timerfds(self.request.images_dir)
             mark_semaphores(self.request.images_dir)

@@ -8,6 +8,7 @@ the call is left alone, because the program may rely on EINTR.  System call numb
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Iterable, Mapping
 
@@ -16,7 +17,9 @@ from migrated.core.syscall_table import TABLE
 from migrated.images.image import edit_core, images_of
 from migrated.images.messages import Entry
 from migrated.images.processes import core_path, queued_signals, signal_number, tasks
+from migrated.linux.procfs import innermost_id
 from migrated.probe.finished_connects import CONNECT
+from migrated.probe.status import descendants
 from migrated.probe.timed_waits import RESTARTED, Wait
 
 WITH_RESTART_BLOCK = frozenset({7, 35, 202, 230})
@@ -48,8 +51,25 @@ _SA_RESTART = 0x10000000
 _SIG_IGN = 1
 _SIGNALS_WITH_ACTIONS = [signo for signo in range(1, 65) if signo not in (signal.SIGKILL, signal.SIGSTOP)]
 _EINTR = (1 << 64) - 4
-_SYSCALL_BYTES = 2
+_SYSCALL = b"\x0f\x05"
+_NO_CALL = (1 << 64) - 1
 _REGISTER_FIELDS = {"r10": "r10", "rdx": "dx", "rdi": "di"}
+
+
+def forget_finished_calls(images_dir: str, pid: int) -> None:
+    """Clear the call number of each thread that only looks as if it were set up to repeat a call.  Do this first.
+
+    CRIU sets a thread up for that by copying orig_ax to ax, and moving ip back to the `syscall` instruction.  But the
+    two registers are also equal after a read that returns 0 or a write that returns 1.  Only the code at ip tells the
+    cases apart.  `pid`: the root of the dumped tree, still frozen.  Raises ValueError, OSError.
+    """
+    pids_here = {innermost_id(each): each for each in (pid, *descendants(pid))}
+    for task in tasks(images_dir):
+        for path in filter(os.path.exists, (core_path(images_dir, tid) for tid in task.threads)):
+            with edit_core(path) as core:
+                regs = core.thread_info.gpregs
+                if _restarting_call(core) is not None and not _is_syscall(pids_here[task.pid], regs.ip):
+                    regs.orig_ax = _NO_CALL
 
 
 def restart_calls(images_dir: str) -> int:
@@ -115,17 +135,22 @@ def interrupt_calls(images_dir: str, fired: Mapping[int, set[int]]) -> None:
 def _restarting_call(core: Entry) -> int | None:
     """The number of the system call that the thread is set up to repeat, if any.  A zombie has no registers."""
     regs = core.thread_info.gpregs
-    return regs.ax if core.HasField("thread_info") and regs.ax == regs.orig_ax else None
+    return regs.ax if core.HasField("thread_info") and regs.ax == regs.orig_ax != _NO_CALL else None
+
+
+def _is_syscall(pid: int, address: int) -> bool:
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        return os.pread(memory.fileno(), len(_SYSCALL), address) == _SYSCALL
 
 
 def _restart(regs: Entry, call: int) -> None:
     regs.ax = regs.orig_ax = call
-    regs.ip -= _SYSCALL_BYTES
+    regs.ip -= len(_SYSCALL)
 
 
 def _return(regs: Entry, result: int) -> None:
     regs.ax = result
-    regs.ip += _SYSCALL_BYTES
+    regs.ip += len(_SYSCALL)
 
 
 def _deliverable(core: Entry, fired: Iterable[int] = ()) -> list[int]:

@@ -1,5 +1,7 @@
 """The corrections of images, on images built from CRIU's messages."""
 
+import ctypes
+import errno
 import os
 import signal
 import struct
@@ -29,7 +31,7 @@ from migrated.images.messages import (
 from migrated.images.pending_sigcont import take_pending_sigcont
 from migrated.images.pty import make_masters
 from migrated.images.seccomp import forget_filter
-from migrated.images.syscall_restart import interrupt_calls, restart_calls
+from migrated.images.syscall_restart import forget_finished_calls, interrupt_calls, restart_calls
 from migrated.images.tcp import correct_windows
 from migrated.images.timerfd import rearm_timerfds
 from migrated.images.zombie_status import mark_high_statuses, marked_status
@@ -68,6 +70,23 @@ def test_only_sigcont_is_taken_out(tmp_path: Path) -> None:
 
 def thread(ax: int, call: int, ip: int, **parts: object) -> Entry:
     return CoreEntry(thread_info={"gpregs": {"ax": ax % (1 << 64), "orig_ax": call, "ip": ip}}, **parts)
+
+
+@pytest.mark.parametrize(
+    ("call", "offset", "expected"),
+    [(0, 2, (0, 2)), (1, 2, (1, 2)), (7, 2, (7, 2)), (-1, 0, (-1, 0)), (0, 0, (-errno.EINTR, 2))],
+    ids=["read returned 0", "write returned 1", "poll returned 7", "in no call", "read is to be repeated"],
+)
+def test_a_call_that_returned_its_own_number_is_not_interrupted(tmp_path: Path, call, offset, expected) -> None:
+    code = ctypes.create_string_buffer(bytes.fromhex("0f05 4885c0"))  # syscall; test rax, rax
+    start, pid, word = ctypes.addressof(code), os.getpid(), 1 << 64
+    handled = {"sigactions": [{"sigaction": 0x1000}], "signals_s": signal_queue(signal.SIGHUP)}
+    write_image(tmp_path / "pstree.img", task(pid))
+    write_image(tmp_path / f"core-{pid}.img", thread(call, call % word, start + offset, tc=handled))
+    forget_finished_calls(str(tmp_path), pid)
+    interrupt_calls(str(tmp_path), {})
+    regs = read(tmp_path / f"core-{pid}.img")[0].thread_info.gpregs
+    assert (regs.ax, regs.ip - start) == (expected[0] % word, expected[1])
 
 
 @pytest.mark.parametrize(
