@@ -463,7 +463,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     230: ("clock_nanosleep", ANYWHERE),
     231: ("exit_group", AT_HOME),
     232: ("epoll_wait", _POLL),
-    233: ("epoll_ctl", ANYWHERE),
+    233: ("epoll_ctl", EMULATED),
     234: ("tgkill", _in_tree(0)),
     235: ("utimes", AT_HOME),
     236: ("vserver", _NOT_IMPLEMENTED),

@@ -29,6 +29,7 @@ KILL: Final = 62
 QUEUE: Final = 129
 """rt_sigqueueinfo, which is sigqueue(3)."""
 FSTATFS: Final = 138
+EPOLL_CTL: Final = 233
 WATCH: Final = 254
 STAT, FSTAT, LSTAT, NEWFSTATAT, STATX = 4, 5, 6, 262, 332
 STATS: Final = (STAT, FSTAT, LSTAT, NEWFSTATAT, STATX)

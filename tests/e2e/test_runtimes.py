@@ -1,4 +1,4 @@
-"""What language runtimes do unasked: Go keeps a cgroup file open, and libuv creates io_urings."""
+"""What language runtimes do unasked: Go keeps a cgroup file open and offers files to epoll; libuv creates io_urings."""
 
 from __future__ import annotations
 
@@ -83,6 +83,23 @@ def test_a_process_comes_home_for_a_notification(home: Node, groups: dict[int, s
         home.path_of(f"{groups[2]}/cgroup.freeze").write_text("1")
         assert read_line(process) == "b'1'"
         assert "input waited for it" in why_it_came(home, process)
+
+
+def test_epoll_takes_the_same_files_as_at_home(home: Node) -> None:
+    def answers() -> list[str]:
+        new = ["os.open('/tmp/recalled.py', 0)", "os.open('/etc/passwd', 0)", "os.open('/proc/self/mounts', 0)"]
+        ask(process, f"(watcher := select.epoll()), (fds := [address, os.pipe()[0], {', '.join(new)}])")
+        calls = "register(fds[{}])", "modify(fds[{}], select.EPOLLIN)", "unregister(fds[{}])"
+        return [ask(process, f"watcher.{call.format(index)}") for index in range(5) for call in calls]
+
+    with start(home, *PROGRAM, user="om") as process:
+        ask(process, f"(address := os.open('{ADDRESS}', os.O_RDONLY))")
+        expected = answers()
+        assert expected == ["None"] * 6 + ["EPERM"] * 6 + ["None"] * 3
+        ask(process, "os.close(fds[4])")
+        migrate(home, process, 2)
+        assert answers() == expected
+        assert where(home, process) == 2
 
 
 def test_a_ring_is_refused_with_advice_that_works(home: Node) -> None:

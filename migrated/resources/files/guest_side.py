@@ -1,4 +1,4 @@
-"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, and what fstatfs reports."""
+"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, fstatfs and epoll_ctl."""
 
 from __future__ import annotations
 
@@ -8,10 +8,11 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from functools import partial
 
-from migrated.linux.seccomp_notify import FSTATFS, InterceptedCall
+from migrated.linux.seccomp_notify import EPOLL_CTL, FSTATFS, InterceptedCall, answer
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.relay.guest_end import GuestRelay
+from migrated.resources.files.epoll_emulation import epoll_error
 from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
 from migrated.resources.files.memfd import read_memfds
 from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved
@@ -24,7 +25,7 @@ from migrated.wire.messages import Message
 class GuestFiles(GuestSide):
     handles = (OffsetMoved,)
     relayed = ("file",)
-    syscalls = (FSTATFS,)
+    syscalls = (FSTATFS, EPOLL_CTL)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -52,7 +53,11 @@ class GuestFiles(GuestSide):
         return self._offsets.apply(message, self.guest.link.post)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        self._file_systems.take(listener, call)
+        if call.number == FSTATFS:
+            self._file_systems.take(listener, call)
+        else:
+            is_served = self.guest.spec.root == "mfs"
+            answer(listener, call, epoll_error(call, self._file_systems.kinds) if is_served else None)
         return True
 
     def updates(self) -> Iterable[Message]:

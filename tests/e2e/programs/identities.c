@@ -10,6 +10,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
@@ -70,7 +71,7 @@ static void storm(const char *path) {
     TRY(stat(path, &status)) TRY(fstat(fd, &status)) TRY(fstatfs(fd, &system))
     TRY(kill(0, 0)) TRY(sigqueue(getpid(), SIGWINCH, (union sigval){0}))
     TRY(mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0))
-    TRY(listen(pair[0], 1)) TRY(bind(fd, 0, 0))
+    TRY(listen(pair[0], 1)) TRY(bind(fd, 0, 0)) TRY(epoll_ctl(pair[0], EPOLL_CTL_DEL, fd, 0))
 #ifdef __GLIBC__
     TRY(open("/nowhere", O_WRONLY | O_NONBLOCK)) TRY(sendmsg(pair[0], &message, 0))
 #endif
