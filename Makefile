@@ -79,6 +79,7 @@ uninstall: ## remove what `make install` put there
 	@sh setup/install.sh uninstall "$(PREFIX)" "$(DESTDIR)"
 
 deb: setup ## a Debian package in dist (root or fakeroot, dpkg-dev)
+	@rm -f dist/openmosix_*.deb  # so that this pattern names the new package alone
 	@sh packaging/deb/build.sh dist
 
 deb-check: deb ## install, start, stop and purge that package in a virtual node (root)

@@ -16,8 +16,8 @@ from typing import Any, NoReturn
 from omprotocol.at_home import come_home
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 from omprotocol.printable_text import printable as printable
+from omprotocol.version import VERSION as VERSION
 
-VERSION = "0.2.0"
 JSON_VERSION = 1
 EXIT_CLOSED_PIPE = 141
 """128 + SIGPIPE, the status a shell reports for a program killed by that signal."""

@@ -2,7 +2,8 @@
 
 from omdiscd import aliases
 from omprotocol.alias_finder import AliasFinder
+from omprotocol.version import VERSION
 
-__version__ = "0.2.0"
+__version__ = VERSION
 
 AliasFinder("omdiscd", aliases).install()

@@ -1,3 +1,3 @@
 """The version of openmosixview, shown in its About dialog."""
 
-VERSION = "0.2.0"
+from omprotocol.version import VERSION as VERSION

@@ -17,4 +17,5 @@ if command -v flock >/dev/null; then flock 9; fi
 
 set_up_packages
 set_up_venv
+.venv/bin/python setup/version.py >/dev/null
 set_up_criu "$root/.criu"

@@ -8,7 +8,7 @@ output=$(cd "${1:-$root/dist}" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 stage=$work/openmosix
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/pyproject.toml")-1
+version=$("$root/.venv/bin/python" "$root/setup/version.py")-1
 architecture=$(dpkg --print-architecture)
 
 sh "$root/packaging/stage.sh" "$stage"

@@ -7,7 +7,7 @@ mkdir -p "${1:-$root/dist}"
 output=$(cd "${1:-$root/dist}" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/pyproject.toml")
+version=$("$root/.venv/bin/python" "$root/setup/version.py")
 
 sh "$root/packaging/stage.sh" "$work/stage"
 python=$(basename "$(echo "$work"/stage/usr/lib/openmosix/venv/lib/python3.*)")
