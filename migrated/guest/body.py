@@ -1,45 +1,40 @@
-"""The first step of an arrival: builds the jail, and has a body made in it that waits at the post-restore barrier.
+"""The first step of an arrival: starts the jail, and has a body made in it that waits for home's commit.
 
-Where the body comes from is the business of a `BodyMaker`.  Nothing here lets it run; see commit.py.
+Where the body comes from is the business of a `BodyMaker`: CRIU's restore (restore.py), or a fork in a standing jail
+(standing/fork.py).  Nothing here lets it run; see commit.py.
 """
 
 from __future__ import annotations
 
 import abc
-import asyncio
 
-from migrated.guest.before_resume import needs_adjusting
-from migrated.guest.migrate_in import while_linked
-from migrated.guest.spec import jail_spec
-from migrated.guest.stall import unless_stalled
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.events import JailEventQueue
-from migrated.jail.jail import Jail
-from migrated.jail.messages import (
-    JailReady,
-)
-from migrated.registry.table import RESOURCES
-from migrated.resources.interface.guest_side import Arrival
-from migrated.wire.messages import Message, Prepare
+from migrated.jail.interface import TreeJail
+from migrated.resources.interface.guest_side import Arrival, GuestSide
 
 
 class BodyMaker(abc.ABC):
     """One way to get a body into a jail.  The methods are called in this order.
 
-    Up to `check` they may raise MosixError, OSError, ValueError, KeyError and TimeoutError, which fail the move.
+    Up to `check` they may raise MosixError, OSError, ValueError, KeyError and TimeoutError, which fail the arrival.
     """
+
+    @abc.abstractmethod
+    def create_sides(self, arrival: Arrival) -> list[GuestSide]:
+        """The sides of the resource kinds that serve such a body."""
+
+    @abc.abstractmethod
+    def start_jail(self, arrival: Arrival) -> TreeJail:
+        """Have the jail built that `arrival.needs` describes.  Does not wait for that."""
 
     async def receive(self, arrival: Arrival) -> None:
         """Read from the link what home sends after Prepare.  The jail is being built meanwhile."""
         return
 
-    async def wait_for_input(self) -> None:
-        """Wait for what `make` needs and does not come by the link."""
-        return
-
     @abc.abstractmethod
-    async def make(self, arrival: Arrival) -> None:
+    async def make(self, arrival: Arrival, calls: GuestCalls) -> None:
         """Make a body that has not run, with the relays as its descriptors, and set `arrival.host_pids`."""
 
     def check(self, arrival: Arrival) -> None:
@@ -47,8 +42,8 @@ class BodyMaker(abc.ABC):
         return
 
     @abc.abstractmethod
-    async def start(self) -> None:
-        """Home has committed: let the body run, or leave it frozen if the jail `starts_frozen`."""
+    async def start(self, arrival: Arrival) -> None:
+        """Home has committed: let the body run."""
 
     async def free(self) -> None:
         """The body runs: free what it was made from."""
@@ -59,43 +54,22 @@ class BodyMaker(abc.ABC):
         return
 
 
-async def make_body(
-    guest: GuestState, calls: GuestCalls, maker: BodyMaker, prepare: Prepare
-) -> tuple[Arrival, asyncio.Task[Message]]:
-    """Make the body that `prepare` describes.  Returns the arrival, and a task that receives home's decision.
-
-    Raises what the maker and the resource kinds raise, and LinkLost if home gives up.
-    """
-    built = asyncio.create_task(guest.expect(JailReady), name="jail built")
-    arrival = Arrival(prepare, [built])
-    try:
-        _start_jail(guest, calls, arrival)
-        await maker.receive(arrival)
-        return arrival, await while_linked(guest.link, _complete(guest, calls, maker, arrival))
-    finally:
-        for task in arrival.tasks:
-            task.cancel()
-        await asyncio.gather(*arrival.tasks, return_exceptions=True)
-
-
-def _start_jail(guest: GuestState, calls: GuestCalls, arrival: Arrival) -> None:
-    prepare, needs, root = arrival.prepare, arrival.needs, guest.root
-    if unknown := {spec.kind for spec in prepare.relays}.difference(*(one.guest.relayed for one in RESOURCES)):
-        raise ValueError(f"no relay for a {min(unknown)}")
+def begin_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:
+    """Create the sides of the resource kinds, and start the jail.  Raises what they and the maker raise."""
+    prepare = arrival.prepare
     guest.home_revision = prepare.revision
     guest.affinities = {tid: one.processors for tid, one in prepare.attributes.items()}
-    needs.adjusting = needs_adjusting(prepare) or prepare.is_traced
-    needs.intercepts_ptrace = prepare.is_traced
-    guest.kinds = [resource.guest(guest, arrival) for resource in RESOURCES]
-    spec = jail_spec(guest.spec, prepare.jail, needs, str(guest.directory / "jail"), str(guest.images))
-    guest.started_jail = Jail.start(spec, root.device, needs.terminal_fd, init=root.init)
-    root.close_device()
-    guest.started_events = JailEventQueue(guest.jail, lambda jail: root.mounted(jail.init_pid), calls.listen)
+    guest.kinds = maker.create_sides(arrival)
+    for spec in prepare.relays:
+        if not any(spec.kind in kind.relayed for kind in guest.kinds):
+            raise ValueError(f"no relay for a {spec.kind}")
+    guest.started_jail = maker.start_jail(arrival)
+    guest.started_events = JailEventQueue(guest.jail, lambda jail: guest.root.mounted(jail.init_pid), calls.listen)
 
 
-async def _complete(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:
-    await unless_stalled(_make(guest, calls, maker, arrival))
-    await guest.at("guest-made")
+async def complete_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:
+    """Make the body, and show it to the resource kinds.  Raises what they and the maker raise."""
+    await maker.make(arrival, calls)
     maker.check(arrival)
     guest.body = arrival.host_pids[guest.spec.pid]
     guest.descendants.take(guest.jail, arrival.prepare.members, arrival.host_pids)
@@ -103,15 +77,5 @@ async def _complete(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arri
         kind.at_barrier(arrival)
     for relay in guest.relays:
         relay.begin()
-    await arrival.tasks[-1]
-    guest.link.updates = guest.updates
-
-
-async def _make(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arrival: Arrival) -> None:
-    await maker.wait_for_input()
-    await arrival.tasks[0]
-    await calls.cover_home_mounts()
-    for kind in guest.kinds:
-        await kind.before_body(arrival)
-    await maker.make(arrival)
-    await arrival.tasks[-1]
+    if arrival.tasks:
+        await arrival.tasks[-1]

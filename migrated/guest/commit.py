@@ -11,9 +11,7 @@ from collections.abc import Awaitable
 
 from migrated.core.compatibility import FIRST_PROTOCOL, REVISION
 from migrated.core.lease import GuestLease, LeaseAction
-from migrated.guest.before_resume import adjust
 from migrated.guest.body import BodyMaker
-from migrated.guest.connections import until_given_up
 from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.guest_records import write_guest
@@ -44,19 +42,12 @@ async def start_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, arr
 
     Raises MosixError, OSError, TimeoutError.
     """
-    guest.link.survive_outages(lambda: until_given_up(guest.spec))
     write_guest(guest.directory, guest.spec, os.getpid(), guest.body)
     (guest.directory / "ran").touch()
     await guest.at("guest-ran")
     if guest.spec.protocol > FIRST_PROTOCOL:
         calls.begin_recalls()
-    await maker.start()
-    if arrival.prepare.is_traced:
-        guest.create_tracing(is_placed=False).attach()
-    if guest.jail.spec.starts_frozen:
-        adjust(guest, arrival)
-    guest.relays.handed_over()
-    for kind in guest.kinds:
-        kind.resume()
+    await maker.start(arrival)
+    guest.body_started()
     await guest.at("guest-running")
     await guest.link.send(Running(REVISION))

@@ -5,9 +5,13 @@ from __future__ import annotations
 import asyncio
 
 from migrated.core.reasons.staying import Why
+from migrated.guest.before_resume import adjust, needs_adjusting
 from migrated.guest.body import BodyMaker
 from migrated.guest.migrate_in import next_order
+from migrated.guest.spec import jail_spec
+from migrated.guest.stall import unless_stalled
 from migrated.guest.state import GuestState
+from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.images.droppable import adapt_droppable
 from migrated.images.pagemap import remove_pages
 from migrated.images.seccomp import NAME as GUESTS_FILTERS
@@ -24,8 +28,9 @@ from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
 from migrated.processors.loader import enlarge_save_area, save_area_bytes
 from migrated.ptrace.vdso import complete_proxy
+from migrated.registry.table import RESOURCES
 from migrated.resources.interface.errors import Stays
-from migrated.resources.interface.guest_side import Arrival
+from migrated.resources.interface.guest_side import Arrival, GuestSide
 from migrated.wire.messages import ImageFiles
 from omprotocol.timeouts import scaled
 
@@ -40,6 +45,19 @@ class CriuBodyMaker(BodyMaker):
         self._images = guest.images
         self._memory = memory
 
+    def create_sides(self, arrival: Arrival) -> list[GuestSide]:
+        prepare, needs = arrival.prepare, arrival.needs
+        needs.adjusting = needs_adjusting(prepare) or prepare.is_traced
+        needs.intercepts_ptrace = prepare.is_traced
+        return [resource.guest(self._guest, arrival) for resource in RESOURCES]
+
+    def start_jail(self, arrival: Arrival) -> Jail:
+        guest, root, needs = self._guest, self._guest.root, arrival.needs
+        spec = jail_spec(guest.spec, arrival.prepare.jail, needs, str(guest.directory / "jail"), str(self._images))
+        jail = Jail.start(spec, root.device, needs.terminal_fd, init=root.init)
+        root.close_device()
+        return jail
+
     async def receive(self, arrival: Arrival) -> None:
         self._memory.begin(_PAGES_TIMEOUT_S)
         await next_order(self._guest.link, ImageFiles, self._images)
@@ -49,11 +67,17 @@ class CriuBodyMaker(BodyMaker):
         arrival.images_dir = str(self._images)
         arrival.is_confined = (self._images / GUESTS_FILTERS).exists()
 
-    async def wait_for_input(self) -> None:
-        await self._memory.before_restore(self._images, _PAGES_TIMEOUT_S)
+    async def make(self, arrival: Arrival, calls: GuestCalls) -> None:
+        await unless_stalled(self._restore(arrival, calls))
+        await self._guest.at("guest-made")
 
-    async def make(self, arrival: Arrival) -> None:
+    async def _restore(self, arrival: Arrival, calls: GuestCalls) -> None:
         guest = self._guest
+        await self._memory.before_restore(self._images, _PAGES_TIMEOUT_S)
+        await arrival.tasks[0]
+        await calls.cover_home_mounts()
+        for kind in guest.kinds:
+            await kind.before_body(arrival)
         assert isinstance(guest.jail, Jail)
         guest.jail.restore(guest.relays.inherited, arrival.prepare.attributes, arrival.needs)
         await guest.expect(MemoryMapped)
@@ -61,6 +85,7 @@ class CriuBodyMaker(BodyMaker):
         await asyncio.gather(guest.expect(BarrierReached), self._memory.received(arrival.host_pids))
         await self._memory.at_barrier(arrival.host_pids)
         arrival.streamed_bytes = self._memory.streamed_bytes
+        await arrival.tasks[-1]
 
     def check(self, arrival: Arrival) -> None:
         jail = self._guest.jail
@@ -70,9 +95,14 @@ class CriuBodyMaker(BodyMaker):
             if arrival.prepare.had_other_layout and not enlarge_save_area(pid, save_area_bytes(this_processor())):
                 raise Stays(Why.UNKNOWN_LOADER())
 
-    async def start(self) -> None:
-        self._guest.jail.request(ReleaseBody())
-        await self._guest.expect(BodyRestored)
+    async def start(self, arrival: Arrival) -> None:
+        guest = self._guest
+        guest.jail.request(ReleaseBody())
+        await guest.expect(BodyRestored)
+        if arrival.prepare.is_traced:
+            guest.create_tracing(is_placed=False).attach()
+        if guest.jail.spec.starts_frozen:
+            adjust(guest, arrival)
 
     async def free(self) -> None:
         self._memory.end()

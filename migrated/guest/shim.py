@@ -11,17 +11,21 @@ import logging
 import socket
 
 from migrated.core.lease import GuestLease
-from migrated.guest.body import BodyMaker, make_body
+from migrated.guest.body import BodyMaker, begin_body, complete_body
 from migrated.guest.commit import start_body, wait_for_commit
+from migrated.guest.connections import until_given_up
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.lease import LeaseKeeper
-from migrated.guest.migrate_in import in_background, next_order, send_heartbeats, until_hung_up
+from migrated.guest.migrate_in import in_background, next_order, send_heartbeats, until_hung_up, while_linked
 from migrated.guest.state import GuestState
 from migrated.guest.supervise import GuestSupervisor
 from migrated.guest.syscall_dispatch import GuestCalls
-from migrated.wire.link import ReservationCancelled
+from migrated.jail.messages import JailReady
+from migrated.resources.interface.guest_side import Arrival
+from migrated.wire.link import Link, ReservationCancelled
 from migrated.wire.messages import (
     Failed,
+    Message,
     Prepare,
 )
 from omprotocol.errors import MosixError
@@ -65,7 +69,7 @@ class GuestShim:
         prepare = await next_order(link, Prepare, guest.images)
         await guest.at("guest-prepare")
         try:
-            arrival, decision = await make_body(guest, self._calls, self._maker, prepare)
+            arrival, decision = await self._make_body(prepare)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
             why = f"Node {spec.node} could not restore process {spec.pid}: {str(error) or TOO_SLOW}"
             await link.send(Failed.by(error, why))
@@ -73,8 +77,28 @@ class GuestShim:
             return None
         lease = await wait_for_commit(guest, arrival, decision)
         if lease is not None:
+            assert isinstance(link, Link)
+            link.survive_outages(lambda: until_given_up(spec))
             await start_body(guest, self._calls, self._maker, arrival)
         return lease
+
+    async def _make_body(self, prepare: Prepare) -> tuple[Arrival, asyncio.Task[Message]]:
+        """Make the body that `prepare` describes.  Returns the arrival, and a task that receives home's decision.
+
+        Raises what the maker and the resource kinds raise, and LinkLost if home gives up.
+        """
+        guest, calls, maker = self._guest, self._calls, self._maker
+        arrival = Arrival(prepare, [asyncio.create_task(guest.expect(JailReady), name="jail built")])
+        try:
+            begin_body(guest, calls, maker, arrival)
+            await maker.receive(arrival)
+            decision = await while_linked(guest.link, complete_body(guest, calls, maker, arrival))
+        finally:
+            for task in arrival.tasks:
+                task.cancel()
+            await asyncio.gather(*arrival.tasks, return_exceptions=True)
+        guest.link.updates = guest.updates
+        return arrival, decision
 
     async def _serve(self, lease: GuestLease) -> None:
         """The body is frozen when the lease lapses.  The link is closed after the grace time, which ends the guest."""
@@ -94,10 +118,7 @@ class GuestShim:
         self.departures.kill_captured()
         if guest.tracing is not None:
             guest.tracing.reap_in_background()
-        if guest.started_events is not None:
-            guest.events.close()
-        if guest.started_jail is not None:
-            guest.jail.kill()
+        guest.kill_jail()
         self._calls.close()
         self._maker.close()
         self.departures.rounds.end()

@@ -144,6 +144,19 @@ class GuestState:
                 await entered.enter_async_context(kind.saving(departure))
             yield
 
+    def body_started(self) -> None:
+        """The body runs for the first time."""
+        self.relays.handed_over()
+        for kind in self.kinds:
+            kind.resume()
+
+    def kill_jail(self) -> None:
+        """Kill the body with its jail, however far that has been started."""
+        if self.started_events is not None:
+            self.started_events.close()
+        if self.started_jail is not None:
+            self.started_jail.kill()
+
     def reattach(self) -> None:
         """Undo a complete or partial `detach` and `saving`, because the body stays."""
         self.relays.give_back()

@@ -6,7 +6,6 @@ The others have no part there, because the filter of a standing jail recalls a p
 from __future__ import annotations
 
 import asyncio
-from typing import Final
 
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.relay.threaded_syscalls import CallThreads
@@ -26,8 +25,6 @@ from migrated.resources.signals.guest_side import GuestSignals
 from migrated.resources.tty.placed_side import PlacedTerminal
 from migrated.resources.unix.placed_side import PlacedUnix
 from migrated.wire.messages import Prepare
-
-_RELAYED: Final = frozenset({"tty", "pipe", "unix"})
 
 
 class PlacedKinds:
@@ -51,8 +48,6 @@ class PlacedKinds:
 
         Raises OSError, ValueError.
         """
-        if unknown := {spec.kind for spec in arrival.prepare.relays} - _RELAYED:
-            raise ValueError(f"no relay for a {min(unknown)}")
         plan = arrival.prepare.section(FilePlan)
         plan.file_systems = self._file_systems
         arrival.prepare.add(plan)

@@ -7,32 +7,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import socket
 from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
 
-from migrated.catch.description import ProgramStart
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.guest.body import begin_body, complete_body
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.root import GuestRoot
+from migrated.guest.standing.fork import ForkBodyMaker
 from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
 from migrated.guest.supervise import GuestSupervisor
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.guest.usage import usage_of
-from migrated.jail.events import JailEventQueue
 from migrated.jail.guest_records import GuestSpec
-from migrated.jail.messages import (
-    JailReady,
-    ReleaseBody,
-)
-from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import entries_of
 from migrated.mfs.client.job_numbers import JobNumbers
-from migrated.mfs.protocol.inherited_paths import inherited_path
 from migrated.registry.placed import PlacedKinds
 from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.link import Link, LinkLost
@@ -40,11 +33,9 @@ from migrated.wire.messages import AtBarrier, Failed, Go
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.placement_messages import StartJob, enclosed_prepare
 from omprotocol.errors import MosixError
-from omprotocol.portable import tunables_without_avx512
 from omprotocol.rhythm import BEAT_S
 
 _log = logging.getLogger(__name__)
-_TUNABLES = b"GLIBC_TUNABLES="
 
 
 class JobSite(NamedTuple):
@@ -69,6 +60,7 @@ class StandingJob:
         entries = entries_of(may_fork=order.may_fork)
         self.guest = GuestState(spec, link, site.records.directory, GuestRoot(None, None), entries)
         self._calls = GuestCalls(self.guest)
+        self._maker = ForkBodyMaker(self.guest, order, site.jail, site.kinds, site.numbers)
         self._departures = GuestDepartures(self.guest, self._calls, site.pages)
         self._supervisor: GuestSupervisor | None = None
         """None until the program is started."""
@@ -79,9 +71,7 @@ class StandingJob:
         try:
             if await self._start():
                 self._supervisor = GuestSupervisor(self.guest, self._departures, None)
-                self.guest.relays.handed_over()
-                for kind in self.guest.kinds:
-                    kind.resume()
+                self.guest.body_started()
                 await self._supervisor.run()
         except LinkLost:
             _log.debug("standing.job_dropped", extra={"pid": self.guest.spec.pid})  # as home does with a killed one
@@ -95,7 +85,7 @@ class StandingJob:
         guest, node = self.guest, self.guest.spec.node
         try:
             async with asyncio.timeout(BARRIER_TIMEOUT_S):
-                await self._make_body()
+                arrival = await self._make_body()
                 await guest.at("placed-ready")
                 guest.link.post(AtBarrier())
                 if not isinstance(await guest.link.receive(), Go):
@@ -104,7 +94,7 @@ class StandingJob:
             while not self._site.is_leased():  # home may have sent its input, and then could not run it itself
                 await asyncio.sleep(BEAT_S)  # until the lease is renewed, or the link ends
             self._calls.begin_recalls()
-            guest.jail.request(ReleaseBody())
+            await self._maker.start(arrival)
         except LinkLost:
             raise
         except Exception as error:
@@ -116,48 +106,19 @@ class StandingJob:
             return False
         return True
 
-    async def _make_body(self) -> None:
+    async def _make_body(self) -> Arrival:
         guest, site = self.guest, self._site
         full = StaysHome(NotPlaced.START_HOST_FULL(node=guest.spec.node))
         if not site.records.is_open():
             raise full
         arrival = Arrival(enclosed_prepare(self._order.prepare), [])
-        arrival.prepare.jail["tty_index"] = self._order.tty_index
-        guest.home_revision = arrival.prepare.revision
-        guest.kinds = site.kinds.for_job(guest, arrival)
-        guest.started_jail = job = self._fork(arrival)
-        guest.started_events = JailEventQueue(job, lambda _: None, self._calls.listen)
-        await guest.expect(JailReady)
-        guest.body, arrival.host_pids = job.body, {guest.spec.pid: job.body}
-        guest.cleanup.callback(site.numbers.remove, self._order.job, site.numbers.add(self._order.job, job.body))
-        if arrival.prepare.is_traced:
-            guest.create_tracing(is_placed=True).attach()
-        guest.descendants.take(job, (), arrival.host_pids)
-        for kind in guest.kinds:
-            kind.at_barrier(arrival)
-        for relay in guest.relays:
-            relay.begin()
+        begin_body(guest, self._calls, self._maker, arrival)
+        await complete_body(guest, self._calls, self._maker, arrival)
         guest.link.updates = guest.kinds_updates
-        self._is_listed = site.records.add(guest.spec.pid, job.body)
+        self._is_listed = site.records.add(guest.spec.pid, guest.body)
         if not self._is_listed:
             raise full
-
-    def _fork(self, arrival: Arrival) -> PlacedJob:
-        order, needs, relays = self._order, arrival.needs, self.guest.relays.by_number
-        program = _with_inherited_paths(order)
-        try:
-            return self._site.jail.start(
-                _without_avx512(program) if arrival.prepare.hides_avx512 else program,
-                {fd: relays[number].body_fd for fd, number in order.relayed.items()},
-                range(*order.children),
-                needs.job_terminal,
-                order.parents_names,
-                stats=needs.intercepts_stats,
-                may_fork=order.may_fork,
-            )
-        finally:
-            if needs.job_terminal is not None:
-                needs.job_terminal.close()
+        return arrival
 
     def has_process(self, pid: int) -> bool:
         """Whether this process of this machine belongs to the running job."""
@@ -185,10 +146,7 @@ class StandingJob:
         self._supervisor = None
         guest.link.close()
         self._departures.kill_captured()
-        if guest.started_events is not None:
-            guest.events.close()
-        if guest.started_jail is not None:
-            guest.jail.kill()
+        guest.kill_jail()
         self._calls.close()
         self._departures.rounds.end()
         guest.cleanup.close()
@@ -198,29 +156,3 @@ class StandingJob:
         if self._supervisor is None:
             return None
         return usage_of(self.guest.body, {}).cpu_s if self._supervisor.cpu_s is None else self._supervisor.cpu_s
-
-
-def _without_avx512(program: ProgramStart) -> ProgramStart:
-    """The description, with the variable that keeps glibc from using registers that home lacks."""
-    own = [entry.removeprefix(_TUNABLES) for entry in program.environment if entry.startswith(_TUNABLES)]
-    tunables = os.fsencode(tunables_without_avx512(os.fsdecode(b":".join(own))))
-    others = [entry for entry in program.environment if not entry.startswith(_TUNABLES)]
-    return msgspec.structs.replace(program, environment=[*others, _TUNABLES + tunables])
-
-
-def _with_inherited_paths(order: StartJob) -> ProgramStart:
-    """The description, in which each file that home holds open for the job has its path in the jail.
-
-    A file of tmpfile(3) keeps O_TMPFILE among its flags, with which that path could not be opened.
-    """
-    if not order.inherited:
-        return order.program
-    descriptors = [
-        msgspec.structs.replace(
-            one, kind="file", target=inherited_path(order.inherited[one.fd]), flags=one.flags & ~os.O_TMPFILE
-        )
-        if one.fd in order.inherited
-        else one
-        for one in order.program.descriptors
-    ]
-    return msgspec.structs.replace(order.program, descriptors=descriptors)

@@ -1,0 +1,92 @@
+"""Makes a body by a fork in a standing jail.  It waits before the execve(2) of its program."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+import msgspec
+
+from migrated.catch.description import ProgramStart
+from migrated.guest.body import BodyMaker
+from migrated.guest.state import GuestState
+from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.jail.messages import JailReady, ReleaseBody
+from migrated.jail.standing.placed_job import PlacedJob
+from migrated.jail.standing.standing_jail import StandingJail
+from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.protocol.inherited_paths import inherited_path
+from migrated.registry.placed import PlacedKinds
+from migrated.resources.interface.guest_side import Arrival, GuestSide
+from migrated.wire.placement_messages import StartJob
+from omprotocol.portable import tunables_without_avx512
+
+_TUNABLES: Final = b"GLIBC_TUNABLES="
+
+
+class ForkBodyMaker(BodyMaker):
+    """Forks the job that `order` describes in `jail`.  `numbers` tells the file server whose requests are the job's."""
+
+    def __init__(
+        self, guest: GuestState, order: StartJob, jail: StandingJail, kinds: PlacedKinds, numbers: JobNumbers
+    ) -> None:
+        self._guest, self._order, self._jail, self._kinds, self._numbers = guest, order, jail, kinds, numbers
+
+    def create_sides(self, arrival: Arrival) -> list[GuestSide]:
+        arrival.prepare.jail["tty_index"] = self._order.tty_index
+        return self._kinds.for_job(self._guest, arrival)
+
+    def start_jail(self, arrival: Arrival) -> PlacedJob:
+        order, needs, relays = self._order, arrival.needs, self._guest.relays.by_number
+        program = _with_inherited_paths(order)
+        try:
+            return self._jail.start(
+                _without_avx512(program) if arrival.prepare.hides_avx512 else program,
+                {fd: relays[number].body_fd for fd, number in order.relayed.items()},
+                range(*order.children),
+                needs.job_terminal,
+                order.parents_names,
+                stats=needs.intercepts_stats,
+                may_fork=order.may_fork,
+            )
+        finally:
+            if needs.job_terminal is not None:
+                needs.job_terminal.close()
+
+    async def make(self, arrival: Arrival, calls: GuestCalls) -> None:
+        guest, job, number = self._guest, self._guest.jail, self._order.job
+        assert isinstance(job, PlacedJob)
+        await guest.expect(JailReady)
+        arrival.host_pids = {guest.spec.pid: job.body}
+        guest.cleanup.callback(self._numbers.remove, number, self._numbers.add(number, job.body))
+        if arrival.prepare.is_traced:
+            guest.create_tracing(is_placed=True).attach()
+
+    async def start(self, arrival: Arrival) -> None:
+        self._guest.jail.request(ReleaseBody())
+
+
+def _without_avx512(program: ProgramStart) -> ProgramStart:
+    """The description, with the variable that keeps glibc from using registers that home lacks."""
+    own = [entry.removeprefix(_TUNABLES) for entry in program.environment if entry.startswith(_TUNABLES)]
+    tunables = os.fsencode(tunables_without_avx512(os.fsdecode(b":".join(own))))
+    others = [entry for entry in program.environment if not entry.startswith(_TUNABLES)]
+    return msgspec.structs.replace(program, environment=[*others, _TUNABLES + tunables])
+
+
+def _with_inherited_paths(order: StartJob) -> ProgramStart:
+    """The description, in which each file that home holds open for the job has its path in the jail.
+
+    A file of tmpfile(3) keeps O_TMPFILE among its flags, with which that path could not be opened.
+    """
+    if not order.inherited:
+        return order.program
+    descriptors = [
+        msgspec.structs.replace(
+            one, kind="file", target=inherited_path(order.inherited[one.fd]), flags=one.flags & ~os.O_TMPFILE
+        )
+        if one.fd in order.inherited
+        else one
+        for one in order.program.descriptors
+    ]
+    return msgspec.structs.replace(order.program, descriptors=descriptors)
