@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup lint check test test-slow browser demo conformance real faults soak fuzz vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup lint check test test-slow browser demo conformance real corpus faults soak fuzz vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -71,6 +71,9 @@ conformance: setup ## what holds when a process moves; ARGS=--write renews docs/
 
 real: setup ## programs of Debian, moved while they work; ARGS=--write renews docs/conformance.md (root, installs)
 	$(BIN)/python -m tests.real $(ARGS)
+
+corpus: setup ## Debian's packages, built on three nodes and compared; ARGS="NAME --stress SEED" (root, installs)
+	$(BIN)/python -m tests.corpus $(ARGS)
 
 install: setup ## install below PREFIX (default /usr/local), honours DESTDIR
 	@sh setup/install.sh install "$(PREFIX)" "$(DESTDIR)"

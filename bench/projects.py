@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import subprocess
-import tempfile
 from pathlib import Path
 
+from bench.debian_sources import DebianSources
 from bench.rig import shell
 from omlab.node import Node
 from omlab.node_root import CHECKOUT
@@ -72,18 +71,5 @@ def install_tree(node: Node, files: int) -> None:
 
 
 def source_of(package: str) -> Path:
-    """The upstream tarball of a package, from the machine's Debian mirror.  Leaves apt's own state alone."""
-    pattern = f"{package}_*.orig.tar.gz"
-    if not any(CACHE.glob(pattern)):
-        query = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE)", "Label: Debian", "Component: main"]
-        mirror = min(subprocess.run(query, check=True, capture_output=True, text=True).stdout.splitlines(), key=len)
-        CACHE.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory() as state:
-            Path(state, "lists/partial").mkdir(parents=True)
-            Path(state, "mirror.list").write_text(f"deb-src {mirror} main\n")
-            places = {"Etc::SourceList": "/dev/null", "Etc::SourceParts": state, "State::Lists": f"{state}/lists"}
-            apt = ["apt-get", "-qq", "-oAPT::Sandbox::User=root", f"-oDir::Cache={state}"]
-            apt += [f"-oDir::{name}={path}" for name, path in places.items()]
-            subprocess.run([*apt, "update"], check=True)
-            subprocess.run([*apt, "source", "--download-only", package], check=True, cwd=CACHE)
-    return next(CACHE.glob(pattern))
+    """The upstream tarball of a package, from the machine's Debian mirror."""
+    return next(DebianSources(CACHE).fetch(package).glob("*.orig.tar.gz"))

@@ -1,0 +1,1 @@
+"""The corpus: real software, built on a virtual cluster and compared with an unmoved build."""

@@ -1,0 +1,150 @@
+"""`python -m tests.corpus`: build Debian's packages on three virtual nodes, and compare with unmoved builds.
+
+The exit status is 0 only if every selected entry equals its unmoved run, the logs have no failed recall, error or
+traceback, and some of the work was done away from home.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+
+from bench.debian_sources import DebianSources
+from omlab.kernel import reset_ignored_internal_signals
+from omlab.node_root import CHECKOUT
+from omprotocol.errors import MosixError
+from tests.corpus import results, runs
+from tests.corpus.entries import ENTRIES, Entry
+from tests.corpus.results import Result
+from tests.corpus.trial import Trial, trial_cluster
+from tests.real.__main__ import install
+
+
+def main() -> int:
+    options = _options()
+    entries = [entry for entry in ENTRIES if not options.entries or entry.name in options.entries]
+    corpus = Corpus(options.directory.resolve(), options.stress, options.deadline)
+    reset_ignored_internal_signals()
+    print(results.HEADING)
+    found = []
+    for entry in entries:
+        result = results.load(corpus.directory_of(entry))
+        is_kept = options.resume and result is not None and result.has_passed and result.commit == _commit()
+        if not options.report and not is_kept:
+            results.store(corpus.directory_of(entry), result := corpus.judge(entry))
+        if result is not None:
+            print(result.line(), flush=True)
+            found.append(result)
+    print(results.summary(found, len(entries)))
+    if len(found) < len(entries) or not all(result.has_passed for result in found):
+        return 1
+    if not any(result.trial.away_cpu_s for result in found):
+        print("nothing ran away from home, so this shows nothing")
+        return 1
+    return 0
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.corpus", description=__doc__)
+    parser.add_argument("entries", nargs="*", metavar="ENTRY", help="only these (default: all)")
+    parser.add_argument("--stress", type=int, metavar="SEED", help="place everything, and move and recall at random")
+    parser.add_argument("--resume", action="store_true", help="skip the entries that have passed at this commit")
+    parser.add_argument("--report", action="store_true", help="only print the stored results")
+    parser.add_argument("--deadline", type=float, default=900, metavar="SECONDS", help="for one run (default: 900)")
+    parser.add_argument("--directory", type=Path, default=CHECKOUT / "build/corpus", help="default: build/corpus")
+    options = parser.parse_args()
+    if unknown := set(options.entries) - {entry.name for entry in ENTRIES}:
+        known = "".join(f"\n  {entry.name:26} {entry.covers}" for entry in ENTRIES)
+        parser.error(f"there is no entry {min(unknown)}; the entries are:{known}")
+    if os.geteuid() != 0 and not options.report:
+        parser.error("this needs root, to install packages and make virtual nodes")
+    return options
+
+
+class Corpus:
+    """Runs entries in one way, and keeps their sources, outputs, results and logs below `directory`."""
+
+    def __init__(self, directory: Path, seed: int | None, deadline_s: float) -> None:
+        self._directory, self._seed, self._deadline_s = directory, seed, deadline_s
+        self._sources = DebianSources(directory / "sources")
+        self._lab = f"corpus{os.getpid()}"
+
+    def directory_of(self, entry: Entry) -> Path:
+        """Where the entry's last run in this way is kept."""
+        return self._directory / ("defaults" if self._seed is None else f"stress-{self._seed}") / entry.name
+
+    def judge(self, entry: Entry) -> Result:
+        """Run the entry on three nodes, and compare.  Blocks for minutes; a failure is returned, not raised."""
+        result = Result(entry.name, _commit(), "")
+        shutil.rmtree(self.directory_of(entry), ignore_errors=True)
+        try:
+            inputs = self._install(entry)
+            result.unmoved = self._stored_unmoved(entry) or self._unmoved(entry, inputs)
+            result.trial = self._trial(entry, inputs)
+            result.failure, result.unmoved = self._compare(entry, inputs, result.trial.run, result.unmoved)
+        except (subprocess.SubprocessError, OSError, RuntimeError, MosixError) as error:
+            result.failure = f"could not be run: {error}"
+        return result
+
+    def _compare(self, entry: Entry, inputs: Path | None, run: runs.Run, unmoved: runs.Run) -> tuple[str, runs.Run]:
+        """The failure, if any, and the unmoved run that shows it.
+
+        A difference counts once two unmoved runs agree.  The stored one is outdated if a tool has been upgraded since.
+        """
+        if run.status is None:
+            return "HUNG: the deadline passed", unmoved
+        for _ in range(2):
+            if not run.difference(unmoved):
+                break
+            earlier, unmoved = unmoved, self._unmoved(entry, inputs)
+            if not unmoved.difference(earlier):
+                return f"DIFFERS: {run.difference(unmoved)}", unmoved
+        return "the unmoved run is not reproducible" if run.difference(unmoved) else "", unmoved
+
+    def _install(self, entry: Entry) -> Path | None:
+        install(list(entry.packages))
+        if entry.source is None:
+            return None
+        self._sources.install_build_dependencies(entry.source)
+        return self._sources.fetch(entry.source)
+
+    def _stored_unmoved(self, entry: Entry) -> runs.Run | None:
+        path = self._directory / "unmoved" / entry.name / "run.json"
+        return msgspec.json.decode(path.read_bytes(), type=runs.Run) if path.exists() else None
+
+    def _unmoved(self, entry: Entry, inputs: Path | None) -> runs.Run:
+        kept = self._directory / "unmoved" / entry.name
+        with runs.nodes(1, self._lab) as cluster:
+            run = runs.run(cluster.nodes[1], entry, inputs, self._deadline_s)
+            runs.keep(cluster.nodes[1], kept)
+        if run.status != 0 or not run.files:
+            raise RuntimeError(f"it fails without openMosix; see {kept}/output.log")
+        (kept / "run.json").write_bytes(msgspec.json.encode(run))
+        return run
+
+    def _trial(self, entry: Entry, inputs: Path | None) -> Trial:
+        kept = self.directory_of(entry)
+        kept.mkdir(parents=True)
+        with trial_cluster(self._lab, None if self._seed is None else f"{self._seed} {entry.name}") as lab:
+            try:
+                return lab.run(entry, inputs, self._deadline_s)
+            finally:
+                runs.keep(lab.home, kept)
+                (kept / "daemons.log").write_text(lab.cluster.logs())
+
+
+def _commit() -> str:
+    describe = ["git", "describe", "--always", "--dirty", "--exclude=*"]
+    return (
+        subprocess.run(describe, cwd=CHECKOUT, capture_output=True, text=True, check=False).stdout.strip() or "unknown"
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())
