@@ -46,6 +46,7 @@ class Recovery(StrEnum):
 
 
 FINAL = frozenset({State.HOME, State.DEAD})
+"""The states in which the work of a shim ends."""
 
 _TABLE: dict[State, frozenset[State]] = {
     State.LOCAL: frozenset({State.OFFERED, State.DEAD}),
@@ -53,10 +54,12 @@ _TABLE: dict[State, frozenset[State]] = {
     State.FROZEN: frozenset({State.READY, State.LOCAL, State.DEAD}),
     State.READY: frozenset({State.COMMITTED, State.LOCAL, State.DEAD}),
     State.COMMITTED: frozenset({State.AWAY, State.LOCAL, State.DEAD}),
-    State.AWAY: frozenset({State.RETURNING, State.ONWARD, State.DEAD}),
+    # A placed job begins in AWAY, and takes the step to AWAY when it gets the usual deputy.
+    State.AWAY: frozenset({State.AWAY, State.RETURNING, State.ONWARD, State.DEAD}),
     State.RETURNING: frozenset({State.AWAY, State.HOME, State.DEAD}),
     State.ONWARD: frozenset({State.AWAY, State.DEAD}),
-    State.HOME: frozenset(),
+    # The last steps of a restore in place can fail.  The original has not run then, and becomes a deputy again.
+    State.HOME: frozenset({State.AWAY}),
     State.DEAD: frozenset(),
 }
 

@@ -14,6 +14,7 @@ import mmap
 import os
 import time
 from pathlib import Path
+from typing import Protocol
 
 from omprotocol.errors import MosixError
 
@@ -29,8 +30,30 @@ class ProcessLocked(MosixError):
         self.pid = pid
 
 
-class ProcessLock:
-    """A per-process lock that is held."""
+class JobLock(Protocol):
+    """A shim's exclusive control of a process, with the record of its body's effects.
+
+    `fd`: the descriptor that a child of the shim must keep to share the lock; -1 if there is none.
+    """
+
+    fd: int
+
+    @property
+    def had_effect(self) -> bool:
+        """Whether the body has had an effect at home."""
+
+    def effect(self) -> None:
+        """Record that the body is about to have an effect at home."""
+
+    def forget_effects(self) -> None:
+        """Clear the record of effects, for a new body."""
+
+    def release(self) -> None:
+        """Let another shim take the process."""
+
+
+class ProcessLock(JobLock):
+    """A per-process lock that is held.  Children of the shim can record effects too."""
 
     def __init__(self, path: Path, fd: int) -> None:
         self._path = path
@@ -67,16 +90,13 @@ class ProcessLock:
 
     @property
     def had_effect(self) -> bool:
-        """Whether the body has had an effect at home."""
         return self._memory[0] != 0
 
     def effect(self) -> None:
-        """Record that the body is about to have an effect at home. Children of the shim call this too."""
         if not self._memory.closed:
             self._memory[0] = 1
 
     def forget_effects(self) -> None:
-        """Clear the record of effects, for a new body."""
         self._memory[0] = 0
 
     def release(self) -> None:

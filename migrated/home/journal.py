@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
-from migrated.core.commit_states import State
+from migrated.core.commit_states import State, advance
 from migrated.linux.records import UnreadableRecord, read_record
 from migrated.probe.timed_waits import Wait
 
@@ -64,18 +64,33 @@ class Record(msgspec.Struct):
     def deputy(self, serialized: dict[str, Any] | None) -> None:
         self.hollow = serialized
 
+    def advance(self, wanted: State) -> None:
+        """Take one step of the commit protocol.  Nothing else changes `state`.  Raises IllegalStep."""
+        self.state = advance(self.state, wanted)
 
-class Journal:
-    """Records under one directory, named by PID."""
+
+class JobJournal(Protocol):
+    """Where a shim records the steps of a job."""
+
+    directory: Path
+
+    def write(self, record: Record, *, sync: bool = True) -> None:
+        """Store `record`.  Raises OSError if the caller must not act on it.
+
+        Without `sync`, readers see the record at once, but a power failure may bring back the previous one.
+        """
+
+    def remove(self, pid: int) -> None:
+        """Delete the record of `pid`, if there is one.  Raises OSError."""
+
+
+class Journal(JobJournal):
+    """Durable records under one directory, named by PID."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     def write(self, record: Record, *, sync: bool = True) -> None:
-        """Store `record` durably.  Raises OSError if that fails; the caller must then not act on the record.
-
-        Without `sync`, readers see the record at once, but a power failure may bring back the previous one.
-        """
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         final = self.directory / f"{record.pid}{_SUFFIX}"
         draft = self.directory / f".{record.pid}.{os.getpid()}"
@@ -91,12 +106,16 @@ class Journal:
             self._sync_directory()
 
     def remove(self, pid: int) -> None:
-        """Delete the record of `pid`, if there is one."""
+        if self.unlink(pid):
+            self._sync_directory()
+
+    def unlink(self, pid: int) -> bool:
+        """Like `remove`, without a sync.  Returns whether there was a record."""
         try:
             (self.directory / f"{pid}{_SUFFIX}").unlink()
         except (FileNotFoundError, NotADirectoryError):
-            return
-        self._sync_directory()
+            return False
+        return True
 
     def read(self, pid: int) -> Record | None:
         """The record of `pid`, or None when there is none or it is unreadable."""

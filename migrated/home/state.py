@@ -7,16 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from dataclasses import InitVar, dataclass, field
 from pathlib import Path
 
 import msgspec
 
 from migrated.core import precopy_policy
-from migrated.core.commit_states import State, advance, recovery
+from migrated.core.commit_states import State, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
@@ -29,11 +30,11 @@ from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.deputy.pending_signals import PendingFilter
-from migrated.deputy.process_lock import ProcessLock
+from migrated.deputy.process_lock import JobLock
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.home.cancellation import Cancellation
 from migrated.home.descendants import Descendants
-from migrated.home.journal import Journal, Record
+from migrated.home.journal import JobJournal, Record
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.ledger import PointLedger
 from migrated.home.remote_children import RemoteChildren
@@ -118,19 +119,25 @@ class HostSession(Session):
         return not self.link.is_closed and (self.file_server is None or not self.file_server.ended())
 
 
+def _home_sides(home: HomeState) -> list[HomeSide]:
+    return [resource.home(home) for resource in RESOURCES]
+
+
 @dataclass
 class HomeState:
     """The state of this shim's process tree.
 
-    Implements `Home` of the resource interface; see there for its members.
+    Implements `Home` of the resource interface; see there for its members.  Moved and placed jobs differ in their
+    `journal`, `lock`, the link of their `session`, their first recovery point, and the sides of the resource kinds.
     """
 
     spec: HomeSpec
     identity: Identity
-    journal: Journal
+    journal: JobJournal
     record: Record
-    lock: ProcessLock
+    lock: JobLock
     pidfd: int
+    create_sides: InitVar[Callable[[HomeState], Iterable[HomeSide]]] = _home_sides
     survey: Survey | None = None
     deputy: Deputy | None = None
     channel: DeputyChannel | None = None
@@ -173,17 +180,14 @@ class HomeState:
     precopies: int = 0
     """How many attempts of the current request have begun with rounds."""
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, create_sides: Callable[[HomeState], Iterable[HomeSide]]) -> None:
         self.tree_locks = TreeLocks(self.pid, self.work_dir.parent)
         self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.points = PointLedger(self.spec.recovery, self.relays)
         self.processors = ProcessorHistory([self.spec.profile.processor])
         self.remote_children = RemoteChildren(lambda: self.deputies)
-        self.kinds = self._make_kinds()
-
-    def _make_kinds(self) -> list[HomeSide]:
-        return [resource.home(self) for resource in RESOURCES]
+        self.kinds = list(create_sides(self))
 
     @property
     def pid(self) -> int:
@@ -385,17 +389,18 @@ class HomeState:
 
         Raises IllegalStep; JournalUnwritable with the state as it was.
         """
-        before, self.record.state = self.record.state, advance(self.record.state, wanted)
+        stepped = copy.copy(self.record)
+        stepped.advance(wanted)
         try:
             # The process is frozen, so skip the sync where recovery treats the old and the new state alike.
-            self.journal.write(self.record, sync=recovery(wanted) is not recovery(before))
+            self.journal.write(stepped, sync=recovery(wanted) is not recovery(self.state))
         except OSError as error:
-            self.record.state = before
             raise JournalUnwritable(self.pid, self.journal.directory, error) from error
+        self.record.advance(wanted)
 
     def settle(self, wanted: State) -> None:
         """Take a step that holds even if the journal cannot be written: the process's end, or a rollback."""
-        self.record.state = advance(self.record.state, wanted)
+        self.record.advance(wanted)
         try:
             self.journal.write(self.record)
         except OSError as error:

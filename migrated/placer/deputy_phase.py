@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Final
 
 from migrated.catch.group_witness import GroupWitness
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.recall import RULES
-from migrated.deputy.process_lock import ProcessLock, ProcessLocked
 from migrated.deputy.remote_calls import reap_child
 from migrated.home.become_deputies import begin_serving, make_originals_deputies, record_deputies
 from migrated.home.dispatch import HomeDispatcher
@@ -28,10 +26,6 @@ from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
 from omprotocol.errors import MosixError
 from omprotocol.reason import NO_REASON, Reason
-from omprotocol.timeouts import scaled
-
-_LOCK_TIMEOUT_S: Final = scaled(30.0)
-_LOCK_POLL_S: Final = 0.02
 
 
 class _JobMoves(HomeMoves):
@@ -84,15 +78,13 @@ class DeputyPhase:
     async def begin(self, held: HeldProcess, dispatcher: HomeDispatcher) -> None:
         """Make the deputy.  Blocks for a millisecond or two.  Raises MosixError, OSError."""
         home = self._home
-        home.lock = await _lock_of(home)
-        with contextlib.suppress(OSError):  # if the placer then dies, the deputy stays until it is killed
-            home.journal.write(home.record)
+        await home.lock.take(home.work_dir, home.pid)
+        home.journal.write(home.record)
         await held.detach()
         await home.at("placer-detached")
         # In a thread, since each injected call waits for a processor.
         record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, None))
         home.remote_children.exist = True
-        home.record.state = State.COMMITTED
         begin_serving(home)
         if held.witness is not None:
             await _end_witness(home, held.witness)
@@ -127,7 +119,7 @@ class DeputyPhase:
     def close(self) -> None:
         """Release what a new shim for this process would need."""
         home = self._home
-        if home.lock.fd < 0:
+        if not home.lock.is_taken:
             return  # they are another shim's
         with contextlib.suppress(OSError):
             home.journal.remove(home.pid)
@@ -148,15 +140,6 @@ async def _end_witness(home: JobState, witness: GroupWitness) -> None:
     if witness.pid:
         await witness.end()
         reap_child(home.pid, home.deputy, witness.pid)
-
-
-async def _lock_of(home: JobState) -> ProcessLock:
-    """Another shim may hold it for a moment, to credit CPU time or to find that an ancestor cannot move."""
-    async with asyncio.timeout(_LOCK_TIMEOUT_S):
-        while True:
-            with contextlib.suppress(ProcessLocked):
-                return ProcessLock.take(home.work_dir, home.pid)
-            await asyncio.sleep(_LOCK_POLL_S)
 
 
 async def _no_progress(_: MoveProgress) -> None:

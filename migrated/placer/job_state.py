@@ -2,46 +2,23 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import cast
 
 from migrated.catch.description import ProgramStart
-from migrated.core import precopy_policy
 from migrated.core.commit_states import State
-from migrated.deputy.process_lock import ProcessLock
-from migrated.home.journal import Journal, Record
+from migrated.home.journal import Record
 from migrated.home.state import HomeSpec, HomeState
 from migrated.placer.child_pids import ChildPids
+from migrated.placer.journal import PlacedJournal
+from migrated.placer.lock import PlacedLock
 from migrated.probe.status import boot_id
 from migrated.registry.placer_table import PLACER_SIDES
-from migrated.resources.interface.home_side import HomeSide
 from migrated.resources.interface.placer_side import JobStart, PlacerSide
 from migrated.wire.placed_records import PlacerRecords
 from migrated.wire.standing_requests import PlacerSpec
 from omprotocol.paths import Paths
-
-
-class _UnsyncedJournal(Journal):
-    """A sync would hold up all other jobs.  These records serve only to end the deputies of a placer that has died."""
-
-    def write(self, record: Record, *, sync: bool = True) -> None:
-        super().write(record, sync=False)
-
-    def _sync_directory(self) -> None:
-        """Does nothing."""
-
-
-class _NoLock(ProcessLock):
-    """A held process needs no lock: no other shim can take a traced process, and it never runs its program."""
-
-    def __init__(self) -> None:
-        self.fd = -1
-
-    def effect(self) -> None:
-        """Does nothing."""
-
-    def release(self) -> None:
-        """Does nothing."""
 
 
 class PlacerSite:
@@ -51,12 +28,14 @@ class PlacerSite:
         self.spec, self.records, self.child_pids = spec, records, child_pids
         self.run_dir = Path(spec.run_dir)
         self.away_dir = self.run_dir / "away"
-        self.journal = _UnsyncedJournal(Paths(run_dir=self.run_dir, state_dir=Path(spec.state_dir)).journal_dir)
+        self.journal = PlacedJournal(Paths(run_dir=self.run_dir, state_dir=Path(spec.state_dir)).journal_dir)
         self.boot_id = boot_id()
 
 
 class JobState(HomeState):
     """Begins in the state AWAY, which is journaled only when the job gets the usual deputy."""
+
+    lock: PlacedLock
 
     def __init__(self, site: PlacerSite, placement: JobStart, pidfd: int) -> None:
         self.placement, self._run_dir = placement, site.run_dir
@@ -64,10 +43,8 @@ class JobState(HomeState):
         self._work_dir = site.away_dir / str(program.pid)
         spec, record = _home_spec(site.spec, program), _first_record(site, program)
         remote_pids = range(*placement.order.children)
-        super().__init__(spec, spec.identity, site.journal, record, _NoLock(), pidfd, remote_pids=remote_pids)
-
-    def _make_kinds(self) -> list[HomeSide]:
-        return [side(self, self.placement) for side in PLACER_SIDES]
+        sides = partial(_placer_sides, placement)
+        super().__init__(spec, spec.identity, site.journal, record, PlacedLock(), pidfd, sides, remote_pids=remote_pids)
 
     @property
     def sides(self) -> list[PlacerSide]:
@@ -86,9 +63,9 @@ class JobState(HomeState):
     def can_be_local_guest(self) -> bool:
         return False
 
-    @property
-    def no_precopy(self) -> str:
-        return precopy_policy.RECALLED
+
+def _placer_sides(placement: JobStart, home: HomeState) -> list[PlacerSide]:
+    return [side(home, placement) for side in PLACER_SIDES]
 
 
 def _home_spec(spec: PlacerSpec, program: ProgramStart) -> HomeSpec:

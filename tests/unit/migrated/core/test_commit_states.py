@@ -25,7 +25,14 @@ def _reachable(start: State) -> set[State]:
 def test_every_state_can_be_reached_and_left_but_the_last() -> None:
     assert _reachable(State.LOCAL) == set(State)
     for state in State:
-        assert (_reachable(state) == {state}) == (state in FINAL)
+        assert (_reachable(state) == {state}) == (state is State.DEAD)
+
+
+def test_home_is_left_only_by_a_restore_that_fails() -> None:
+    assert advance(State.HOME, State.AWAY) is State.AWAY
+    for state in set(State) - {State.AWAY}:
+        with pytest.raises(IllegalStep):
+            advance(State.HOME, state)
 
 
 def test_the_original_never_runs_again_once_the_copy_may_have_had_an_effect() -> None:
