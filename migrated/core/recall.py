@@ -29,11 +29,13 @@ class Cause(enum.StrEnum):
     RELAYED_DESCRIPTOR = "relayed-descriptor"
     NEW_TERMINAL = "new-terminal"
     PRECAUTION = "precaution"
-    """Of a placed job only: the call works on the host, but might prevent a later return."""
+    """The call works on the host, but might prevent a later return."""
     MOUNTS = "mounts"
     """Of a placed job only."""
     NO_POINT = "no-point"
     """Of a placed job only: its exec no longer serves as its recovery point."""
+    ORPHANS = "orphans"
+    """The root has ended before other processes.  Its deputy, from which theirs are forked, waits for this recall."""
     INSTRUCTION = "instruction"
     """The name is the address of the instruction.  If the recall fails, the thread gets its SIGILL."""
     NATIVE = "native"
@@ -41,7 +43,7 @@ class Cause(enum.StrEnum):
 
 
 NEWER_CAUSES: Final = frozenset(
-    {Cause.SYSTEM_CALL, Cause.NAMESPACE, Cause.SECCOMP, Cause.DESCRIPTOR, Cause.RELAYED_DESCRIPTOR}
+    {Cause.SYSTEM_CALL, Cause.NAMESPACE, Cause.SECCOMP, Cause.DESCRIPTOR, Cause.RELAYED_DESCRIPTOR, Cause.PRECAUTION}
 )
 """The causes that a home shim of release 0.2.0 does not know.  It is sent SYSTEM_V, which it always acts on."""
 
@@ -82,6 +84,7 @@ RULES: Final = {
     Cause.PRECAUTION: RecallRule("it was about to {name}", 0, True, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", 0, True),
     Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", 0, True),
+    Cause.ORPHANS: RecallRule("it ended, and left processes running", 0, True, is_optional=True),
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks", 0, True),
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ", errno.ENOEXEC, True),
 }

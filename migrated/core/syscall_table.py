@@ -72,6 +72,8 @@ _CLONE_NEW_ANY = 0x7E02_0080
 _NEW_NAMESPACES: Final = _if_any(0, _CLONE_NEW_ANY, Recall(Cause.SYSTEM_CALL, "create a namespace"), ANYWHERE)
 _CLONE3: Final = ANYWHERE
 """Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
+_EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
+"""Such a process could not be captured.  The guest shim lets any other thread exit; processes use exit_group(2)."""
 _SECCOMP: Final = Recall(Cause.SECCOMP)
 _PRCTL: Final = ByArgument(
     0,
@@ -290,7 +292,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     57: ("fork", ANYWHERE),
     58: ("vfork", ANYWHERE),
     59: ("execve", AT_HOME),
-    60: ("exit", AT_HOME),
+    60: ("exit", _EXIT),
     61: ("wait4", ANYWHERE),
     62: ("kill", ByProcess(0, EMULATED)),
     63: ("uname", ANYWHERE),

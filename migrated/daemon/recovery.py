@@ -77,6 +77,8 @@ def _recover_locked(record: Record, had_effect: bool) -> str:
                 return _terminate(record, pidfd, KILLED)
             case Recovery.REPORT_END:
                 return _terminate(record, pidfd, record.ending or KILLED)
+            case Recovery.FORGET if record.ending is not None:  # only its orphans have returned
+                return _terminate(record, pidfd, record.ending)
             case Recovery.FORGET:
                 return "runs at home"
     finally:

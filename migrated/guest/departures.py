@@ -81,7 +81,7 @@ class GuestDepartures:
         """Stop the tree and send its state, for a restore in place or a recovery point."""
         try:
             self.thaw_if_leased()
-            self._captured = await GuestCapture.take(self._guest, self._calls)
+            self._captured = await GuestCapture.take(self._guest, self._calls, with_orphans=not is_for_point)
             await self._guest.at("guest-captured")
             if is_for_point:
                 self._captured.check_for_point()

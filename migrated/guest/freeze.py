@@ -50,16 +50,16 @@ async def freeze_for_dump(guest: GuestState, calls: GuestCalls) -> tuple[list[Wa
     raise Stays(why)
 
 
-async def freeze_for_capture(guest: GuestState, body: int, calls: GuestCalls) -> list[Wait]:
+async def freeze_for_capture(guest: GuestState, calls: GuestCalls, *, with_orphans: bool) -> list[Wait]:
     """Like `freeze_settled`, but try a few times more while a resource kind is unsettled."""
-    jail = guest.jail
-    waits = await freeze_settled(jail, body, calls)
+    jail, body = guest.jail, guest.body
+    waits = await freeze_settled(jail, body, calls, with_orphans=with_orphans)
     for _ in range(_CAPTURE_TRIES):
         if calls.recalls.should_stay_frozen or not await guest.obstacles(jail.pids(), for_dump=False):
             break
         thaw_and_resume(jail.pids(), jail, waits)
         await _until_settled(guest, jail.pids())
-        waits = await freeze_settled(jail, body, calls)
+        waits = await freeze_settled(jail, body, calls, with_orphans=with_orphans)
     return waits
 
 
@@ -76,22 +76,23 @@ async def _until_settled(guest: GuestState, tree_pids: list[int]) -> None:
             return
 
 
-async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls) -> list[Wait]:
+async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_orphans: bool = False) -> list[Wait]:
     """Freeze the tree of `body` at a moment when it can move, and return the timed waits that this interrupted.
 
-    It cannot move during a vfork, whose parent cannot be stopped, or while it has an orphan, which would be left
-    behind.  Intercepted system calls are answered first.  Raises Stays, MosixError, TimeoutError.
+    It cannot move during a vfork, whose parent cannot be stopped.  Only a restore in place can be made
+    `with_orphans`; a dump would leave them behind.  Intercepted system calls are answered first.
+    Raises Stays, MosixError, TimeoutError.
     """
     for attempt in range(_TRIES):
         # Check before freezing too, since the obstacle may last long.
-        if not (why := _why_not_now(jail.pids(), body)):
+        if not (why := _why_not_now(jail.pids(), body, with_orphans=with_orphans)):
             waits = read_waits(jail.pids())
             await freeze_jail(jail, calls)
             waits = write_time_left(waits)
-            why = _why_not_now(jail.pids(), body)
+            why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
             may_wait = attempt < COMPARING_TRIES and not calls.recalls.should_stay_frozen
             if not why and not (may_wait and may_compare_files(jail.pids())):
-                if finish_transfers([body, *(pid for pid in jail.pids() if pid != body)], jail):
+                if finish_transfers(sorted(jail.pids(), key=lambda pid: pid != body), jail):
                     await freeze_jail(jail, calls)
                 return waits
             thaw_and_resume(jail.pids(), jail, waits)
@@ -99,10 +100,12 @@ async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls) -> list[W
     raise Stays(why)
 
 
-def _why_not_now(tree_pids: list[int], body: int) -> str:
+def _why_not_now(tree_pids: list[int], body: int, *, with_orphans: bool) -> str:
     """Why these processes cannot move at this moment; empty if they can."""
     if any(map(waits_in_vfork, tree_pids)):
         return Why.CHILD_IN_VFORK()
+    if with_orphans:
+        return ""
     left = set(tree_pids) - {body, *descendants(body)}
     names = set()
     for pid in left:

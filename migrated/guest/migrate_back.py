@@ -13,6 +13,7 @@ from functools import partial
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.reasons.losing import WhyLost
+from migrated.core.reasons.staying import Why
 from migrated.core.recall import RUNS_32_BIT
 from migrated.core.refusals import listed
 from migrated.guest.dump import offsets_of
@@ -36,7 +37,7 @@ from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.reserved_memory import PAGEMAP_LIMIT_BYTES, reserved_reason
 from migrated.probe.sched_attributes import read_attributes
-from migrated.probe.status import EXIT_CODE, children_or_empty, is_32_bit
+from migrated.probe.status import EXIT_CODE, ProcessVanished, children_or_empty, is_32_bit, read_facts, state_of
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.process_state import encode_state
@@ -49,7 +50,7 @@ from migrated.wire.messages import Captured, Failed, Pages, PagesEnd, WantPages
 
 
 class GuestCapture:
-    """A process tree held by ptrace, the root first."""
+    """A process tree held by ptrace.  The root comes first, unless it has ended and left only orphans."""
 
     def __init__(self, guest: GuestState, snapshots: dict[int, BodySnapshot], zombies: dict[int, int]) -> None:
         """Wrap a stopped tree.  `snapshots`: by PID on this machine; `zombies`: PID in the jail -> wait status."""
@@ -58,7 +59,7 @@ class GuestCapture:
         self._zombies = zombies
 
     @classmethod
-    async def take(cls, guest: GuestState, calls: GuestCalls) -> GuestCapture:
+    async def take(cls, guest: GuestState, calls: GuestCalls, *, with_orphans: bool) -> GuestCapture:
         """Stop all processes at one moment.
 
         Raises MosixError, OSError or TimeoutError, and the tree then stays here.
@@ -66,24 +67,22 @@ class GuestCapture:
         jail = guest.jail
         await guest.relays.wait_for_reads()
         await calls.settle()
-        body = jail.host_pids_with_guest()[guest.spec.pid]
         if not kernel_features.has(Feature.PAGEMAP_SCAN) and (why := reserved_reason(jail.pids(), PAGEMAP_LIMIT_BYTES)):
             raise Stays(why)
         await until_signals_delivered(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
-        waits = await freeze_for_capture(guest, body, calls)
-        all_pids = [body, *(pid for pid in jail.pids() if pid != body)]
-        living = [pid for pid in all_pids if read_stat(pid)[0] not in "ZX"]
-        # Reading the state of a 32-bit program takes 64-bit system calls, which would kill it.
-        if why := RUNS_32_BIT if any(map(is_32_bit, living)) else listed(flag_reasons(living)):
+        waits = await freeze_for_capture(guest, calls, with_orphans=with_orphans)
+        all_pids = sorted(jail.pids(), key=lambda pid: pid != guest.body)
+        living = [pid for pid in all_pids if state_of(pid) not in "ZX"]
+        if obstacle := _why_not_captured(all_pids, living):
             thaw_and_resume(jail.pids(), jail, waits)
-            raise Stays(why)
+            raise Stays(obstacle)
         zombies = _zombies(living)
         until_asleep(living)
         kin = read_relations({*living, *(child for pid in living for child in children_or_empty(pid))})
         forked = read_forked_memory(living)
         snapshots = BodySnapshot.of_tree(living, jail)
-        snapshots[body].state.forked = forked
-        snapshots[body].state.kin = kin
+        snapshots[living[0]].state.forked = forked
+        snapshots[living[0]].state.kin = kin
         set_remaining_timeouts(snapshots, waits)
         return cls(guest, snapshots, zombies)
 
@@ -161,6 +160,17 @@ class GuestCapture:
         for snapshot in self._snapshots.values():
             snapshot.release(kill=kill)
         self._snapshots = {}
+
+
+def _why_not_captured(all_pids: list[int], living: list[int]) -> str:
+    for pid in set(all_pids) - set(living):
+        with contextlib.suppress(ProcessVanished):
+            if (facts := read_facts(pid)).threads > 1:
+                return Why.NAMED_MAIN_THREAD_ENDED(name=facts.comm)
+    if not living:
+        return Why.ALL_ENDED()
+    # Reading the state of a 32-bit program takes 64-bit system calls, which would kill it.
+    return RUNS_32_BIT if any(map(is_32_bit, living)) else listed(flag_reasons(living))
 
 
 def _zombies(living: list[int]) -> dict[int, int]:

@@ -49,6 +49,8 @@ class RecallCauses:
         if not isinstance(verdict, Recall):
             return None
         status = read_status(call.tid)
+        if name == "exit" and (int(status["Tgid"]) != call.tid or status["Threads"] == "1"):
+            return None
         tracer = foreign_tracer(call.tid, int(status["TracerPid"]))
         if tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
             return None  # CRIU's parasite

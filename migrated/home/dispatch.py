@@ -58,7 +58,7 @@ class HomeDispatcher:
         self._answers: asyncio.Queue[Message | None] = asyncio.Queue(_QUEUE_LENGTH)
         self.lost = asyncio.Event()
         self.why_lost = ""
-        self.has_body_ended = False
+        self.ended: BodyEnded | None = None
         self._failed: Failed | None = None
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
@@ -77,6 +77,11 @@ class HomeDispatcher:
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
         for message in messages:
             self._handlers[message].append(handler)
+
+    @property
+    def has_body_ended(self) -> bool:
+        """Whether the root has ended on the host.  It may have left orphans."""
+        return self.ended is not None
 
     @property
     def silence_timeout_s(self) -> float | None:
@@ -195,7 +200,7 @@ class HomeDispatcher:
     def _handle(self, message: Message) -> None:
         match message:
             case BodyEnded():
-                self.has_body_ended = True
+                self.ended = message
             case ChildForked():
                 self._home.remote_children.exist = True
                 if self._home.is_away:

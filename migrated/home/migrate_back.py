@@ -5,6 +5,8 @@ journaled, the process released and the body killed.  After an earlier failure t
 the body resumes on its host in the same epoch.  The commit is never in doubt, since the node that decides is also the
 one that will run the process.
 
+If the root has ended, its orphans return without it, and the caller ends its deputy afterwards.
+
 A recovery point is the first half of this, and a recovery the second (recovery/).
 """
 
@@ -25,6 +27,7 @@ from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.create import Deputy
 from migrated.home.dispatch import HomeDispatcher
+from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.processors import register_reasons, repair_loaders, trace_returned
 from migrated.home.receive_memory import receive_memory
@@ -71,6 +74,7 @@ class PlannedReturn:
         """Complete the restore, journal HOME, and let the tree run."""
         home, sides = self.home, self.sides
         groups = {one.facts.pgid for one in home.tree.all_processes} | set(self.new_children.groups.values())
+        self.new_children.end_stand_ins(self.restore.held)
         for side in sides:
             side.fill(self.restore, groups)
         living = list(self.restore.held)
@@ -113,6 +117,10 @@ async def migrate_back(
         await progress(MoveProgress("freeze"))
         await home.at("home-returning")
         back = await capture(home, session, dispatcher)
+        if dispatcher.ended is not None:
+            home.record.ending = Ending(dispatcher.ended.how == "exit", dispatcher.ended.status)
+        elif back.states[0].pid != home.pid:
+            raise NotInPlace(home.pid, [WhyNotBack.ROOT_ENDING()])
         if home.points.is_holding:
             home.points.void(WhyLost.VOID_MOVE())
         with planned_return(home, back, with_new_children=with_new_children) as planned:
@@ -201,9 +209,11 @@ def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[i
     """The children forked on the host.  Raises NotInPlace if the tree is known not to be restorable in place."""
     born = forked_on_host(home, back)
     reasons = [*back.reasons, *register_reasons(back.states)]
-    if born and not are_allowed:
+    kin = back.states[0].kin
+    has_orphans = any(one.parent not in kin for pid, one in kin.items() if pid != home.pid)
+    if born and not are_allowed and not has_orphans:  # a tree with orphans cannot become a local guest
         reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
-    if back.states[0].forked.would_multiply and home.can_be_local_guest:
+    if back.states[0].forked.would_multiply and home.can_be_local_guest and not has_orphans:
         reasons.append(WhyNotBack.FORKED_MEMORY_AWAY())
     if reasons:
         raise NotInPlace(home.pid, reasons)

@@ -129,7 +129,7 @@ class HomeRecalls:
             except Exception:  # an exception here would end the shim, and with it the process
                 _log.exception("home.recall_broken", extra={"pid": wanted.pid})
                 error = self._give_up(wanted)
-            if wanted.cause is not Cause.MAPPED and await self._is_current(link):
+            if wanted.tid and wanted.cause is not Cause.MAPPED and await self._is_current(link):
                 link.post(RecallDeclined(wanted, error))
 
     async def _is_current(self, link: Link) -> bool:
@@ -170,7 +170,7 @@ class HomeRecalls:
             is_over=is_over,
             retry_s=retry_s if rule.is_retried else 0.0,
             pause_s=_CALL_PAUSE_S,
-            outages=_CALL_OUTAGES,
+            outages=frozenset() if wanted.cause is Cause.ORPHANS else _CALL_OUTAGES,  # its parent waits
             outlives_root=wanted.cause is Cause.MAPPED,  # orphans never move, but may close the file
         )
         if not (obstacle := await self._retry(recall, asked_at)):
@@ -190,7 +190,7 @@ class HomeRecalls:
         try:
             needs = self._needed_features(wanted)
             failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
-            if failure is not None and failure.code == "no-daemon" and wanted.cause is Cause.MAPPED:
+            if failure is not None and failure.code == "no-daemon" and wanted.cause in (Cause.MAPPED, Cause.ORPHANS):
                 failure = await _without_daemon(self._home)
         finally:
             self.is_under_way = False

@@ -12,8 +12,11 @@ import contextlib
 import logging
 import os
 import signal
+from collections.abc import Coroutine
+from typing import Any
 
 from migrated.core.commit_states import State
+from migrated.core.recall import Cause
 from migrated.deputy.core_dump import core_directory
 from migrated.home.descendants import is_ours
 from migrated.home.dispatch import HomeDispatcher
@@ -35,6 +38,7 @@ from migrated.wire.messages import (
     Orphaned,
     Signal,
 )
+from migrated.wire.recall_messages import RecallWanted
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -45,7 +49,10 @@ _TERMINAL_STOPS = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 
 
 class Supervisor:
-    """Supervises one process tree.  `ended` is set when nothing is left to supervise."""
+    """Supervises one process tree.  `ended` is set when nothing is left to supervise.
+
+    Also the RecallJudge for the recall of orphans.
+    """
 
     def __init__(self, home: HomeState) -> None:
         self._home = home
@@ -59,7 +66,11 @@ class Supervisor:
         self._closed: set[int] = set()
         self._begun: SupervisedEvent | None = None
         self._was_waiting = False
+        self._has_recalled_orphans = False
+        self.orphans_stay = asyncio.Event()
+        """Set when the root's deputy need not wait any longer for the recall of its orphans."""
         self.ended = asyncio.Event()
+        home.recall_judges[Cause.ORPHANS] = self
 
     async def run(self, dispatcher: HomeDispatcher) -> None:
         """Supervise the process on its current host until it ends.  Cancel this before a move."""
@@ -224,31 +235,56 @@ class Supervisor:
                 os.killpg(os.getpgid(self._home.pid), signo)
 
     async def _body_ended(self, event: BodyEnded, dispatcher: HomeDispatcher) -> None:
-        writing = asyncio.create_task(self._home.relays.written(None), name="last output")
-        killed = asyncio.create_task(self._killed.wait(), name="original killed")
-        await asyncio.wait({writing, killed}, return_when=asyncio.FIRST_COMPLETED)
-        writing.cancel()
-        killed.cancel()
+        await _first_of(self._home.relays.written(None), self._killed.wait())
+        if event.orphans:
+            await self._recall_orphans(dispatcher)
         with self._ending(event):
             self._home.record.ending = Ending(event.how == "exit", event.status)
             self._home.settle(State.DEAD)
-        channel = self._home.channel
-        assert channel is not None
         if not event.orphans:
             self._home.remote_children.close()
             self._home.relays.close()
             self._home.descendants.kill()
         else:
             self._home.remote_children.orphaned()
+        await self._end_deputy(event)
+        if event.orphans:
+            await self._serve_orphans(dispatcher)
+        self.ended.set()
+
+    async def _recall_orphans(self, dispatcher: HomeDispatcher) -> None:
+        """Have the orphans brought home, which cancels this supervisor.  Returns if they stay or have ended."""
+        assert self._home.session is not None
+        if not self._has_recalled_orphans:
+            self._has_recalled_orphans = True
+            self._home.recalls.put_nowait((self._home.session.link, RecallWanted(Cause.ORPHANS, self._home.pid), now()))
+        await _first_of(self.orphans_stay.wait(), dispatcher.lost.wait(), self._killed.wait())
+        self.orphans_stay.set()
+
+    async def allows(self, wanted: RecallWanted) -> bool:
+        return self.orphans_stay.is_set()
+
+    def recall_failed(self, wanted: RecallWanted) -> None:
+        self.orphans_stay.set()
+
+    async def end_after_return(self, event: BodyEnded) -> None:
+        """The orphans run at home: end the root's deputy as its body has ended."""
+        self._ending(event).close()
+        self._loop.add_reader(self._home.pidfd, self._killed.set)
+        try:
+            await self._end_deputy(event)
+        finally:
+            self._loop.remove_reader(self._home.pidfd)
+
+    async def _end_deputy(self, event: BodyEnded) -> None:
+        channel = self._home.channel
+        assert channel is not None
         with core_directory(self._home.run_dir, self._home.pid, event.how) as core_dir:
             if event.how == "exit":
                 channel.exit(event.status & 0xFF)
             else:
                 channel.die(event.status if 0 < event.status < 65 else signal.SIGKILL, core_dir)
             await self._wait_for_original(is_killed=event.how != "exit" and event.status == signal.SIGKILL)
-        if event.orphans:
-            await self._serve_orphans(dispatcher)
-        self.ended.set()
 
     async def _serve_orphans(self, dispatcher: HomeDispatcher) -> None:
         """Keep serving the pipes, files and deputies of the root's orphans on the host until they have ended."""
@@ -294,7 +330,7 @@ class Supervisor:
     async def _wait_for_original(self, *, is_killed: bool) -> None:
         if is_killed or self._home.stop_state.follows_body:  # a stopped deputy cannot act on the order to exit
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
+                signal.pidfd_send_signal(self._home.pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_DEPUTY_EXIT_S):
                 await self._killed.wait()
@@ -332,3 +368,12 @@ class Supervisor:
         contexts = KindContexts()
         contexts.enter(kind.ending(ended) for kind in self._home.kinds)
         return contexts
+
+
+async def _first_of(*waits: Coroutine[Any, Any, object]) -> None:
+    tasks = [asyncio.create_task(wait, name="body ended") for wait in waits]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()

@@ -19,7 +19,7 @@ from migrated.deputy.create import START_TICKS, Deputy, open_channel, run_as_dep
 from migrated.deputy.remote_calls import reap_child, run_in_deputy
 from migrated.inplace.reserve_pids import realtime_priority
 from migrated.inplace.restore_threads import next_id
-from migrated.inplace.sessions import join_group_or_session, session_reasons
+from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
 from migrated.linux.poll import readable
 from migrated.probe.maps import read_stat
 from migrated.ptrace.fd_state import read_open_files
@@ -29,6 +29,7 @@ from omprotocol.timeouts import scaled
 
 UNINHERITED_KINDS = frozenset({"file", "directory", "anonymous"})
 """Kinds of descriptor that a new deputy closes: only the bodies show which of them it shares with its parent."""
+ANY_PID = 0
 _CLONE_PTRACE, _PR_SET_PDEATHSIG = 0x2000, 1
 _PID_TIMEOUT_S, _PAUSE_S = 0.3, 0.005
 """How long to retry, and the pause between tries: another process may take the PID, but is usually short-lived."""
@@ -36,12 +37,13 @@ _END_TIMEOUT_S = scaled(10.0)
 
 
 def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deputy:
-    """Fork a deputy with PID `pid` from the deputy `parent`, start it and return its record.
+    """Fork a deputy with PID `pid`, or ANY_PID, from the deputy `parent`, start it and return its record.
 
     `body`: the group, session and exit signal of the child on the host. Blocks for a few milliseconds. Raises
     InPlaceRestoreFailed, ProcessGone, OSError or TimeoutError, and then leaves no new process behind.
     """
     child = _fork(parent, pid, body.exit_signal)
+    pid = child.tid
     try:
         os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, parent.pid))  # reset by the fork
         child.prepare(parent.site)
@@ -52,7 +54,7 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
         deputy_fd, shim_fd, signal_fd = open_channel(child, parent.stack, contextlib.ExitStack())
         if reasons := session_reasons(pid, body):
             raise InPlaceRestoreFailed(pid, reasons[0])
-        if body.group == pid or _has_group(body.group):  # else the group's leader has yet to create it
+        if body.group == pid or has_group(body.group):  # else the group's leader has yet to create it
             join_group_or_session(child, body)
         record = msgspec.structs.replace(
             parent,
@@ -72,6 +74,11 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
     return record
 
 
+def outlive_parent(child: Tracee) -> None:
+    """Let a new deputy, which is prepared, survive its parent. Raises OSError, ProcessGone."""
+    child.call(Call.PRCTL, _PR_SET_PDEATHSIG, 0)
+
+
 def kill_child_deputy(parent: Deputy, child: Deputy, pidfd: int) -> None:
     """Kill a new deputy that is no longer needed, and make its parent deputy reap it. Blocks briefly."""
     with contextlib.suppress(ProcessLookupError):
@@ -83,7 +90,7 @@ def kill_child_deputy(parent: Deputy, child: Deputy, pidfd: int) -> None:
 def _fork(parent: Deputy, pid: int, exit_signal: int) -> Tracee:
     def fork(deputy: Tracee) -> Tracee:
         deputy.die_with_us()  # inherited by the child, which has no code to run yet
-        with realtime_priority(deputy.tid), next_id(pid):
+        with realtime_priority(deputy.tid), contextlib.nullcontext() if pid == ANY_PID else next_id(pid):
             return deputy.clone(_CLONE_PTRACE | exit_signal & 0xFF)
 
     deadline = time.monotonic() + _PID_TIMEOUT_S
@@ -92,7 +99,7 @@ def _fork(parent: Deputy, pid: int, exit_signal: int) -> Tracee:
             time.sleep(_PAUSE_S)
             continue
         child = run_in_deputy(parent.pid, parent, fork)
-        if child.tid == pid:
+        if pid in (child.tid, ANY_PID):
             return child
         _kill_traced(parent, child)
     raise InPlaceRestoreFailed(pid, f"process id {pid} is taken at home")
@@ -103,11 +110,3 @@ def _kill_traced(parent: Deputy, child: Tracee) -> None:
         os.kill(child.tid, signal.SIGKILL)
     child.detach()
     reap_child(parent.pid, parent, child.tid)
-
-
-def _has_group(group: int) -> bool:
-    try:
-        os.killpg(group, 0)
-    except ProcessLookupError:
-        return False
-    return True

@@ -1,7 +1,11 @@
-"""Create deputies for all children that a process tree has forked on the host, before a restore in place.
+"""Create deputies for all processes that a tree has forked on the host, before a restore in place.
 
 They are then restored like the other deputies. Until that succeeds the bodies remain the real processes; if it fails,
 the new deputies are killed and reaped.
+
+A process that has ended on the host may still be needed: as the parent of an orphan, or as the leader that gave a
+session or process group its id. A temporary deputy, a *stand-in*, takes its place. When it ends, home's kernel finds
+its orphans their new parent.
 """
 
 from __future__ import annotations
@@ -10,12 +14,19 @@ import contextlib
 import os
 import signal
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+
+from msgspec.structs import replace
 
 from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
-from migrated.inplace.fork_deputy import fork_child_deputy, kill_child_deputy
+from migrated.deputy.remote_calls import run_in_deputy
+from migrated.inplace.fork_deputy import ANY_PID, fork_child_deputy, kill_child_deputy, outlive_parent
 from migrated.inplace.reserve_pids import ReservedPids
+from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
 from migrated.ptrace.process_state import ProcessRelations
+from migrated.ptrace.tracee import WAIT_ALL, Tracee
 
 
 class NewChildren:
@@ -23,28 +34,30 @@ class NewChildren:
 
     def __init__(self) -> None:
         self.deputies: dict[int, Deputy] = {}
-        """The new deputies by PID, parents first."""
+        """The new deputies by PID, parents first, without the stand-ins."""
         self.ancestors: dict[int, int] = {}
         """PID of a new deputy -> PID of the original process whose pipes, sockets and terminals it has inherited."""
         self.groups: dict[int, int] = {}
+        self._kin: Mapping[int, ProcessRelations] = {}
+        self._all: dict[int, Deputy] = {}
+        """The original deputies, the new ones and the stand-ins."""
+        self._stand_ins: list[int] = []
         self._parents: dict[int, Deputy] = {}
         self._pidfds: dict[int, int] = {}
+        self._reserved = ReservedPids(())
 
     def create_deputies(
         self, pids: Iterable[int], kin: Mapping[int, ProcessRelations], originals: Mapping[int, Deputy]
     ) -> None:
         """Create the deputies of `pids`, in a few milliseconds each. Raises InPlaceRestoreFailed, ProcessGone."""
-        waiting = sorted(pids)
-        with contextlib.closing(ReservedPids(waiting)) as held:
-            while waiting:
-                deputies = {**originals, **self.deputies}
-                pid = next((pid for pid in waiting if pid in kin and kin[pid].parent in deputies), None)
-                if pid is None:
-                    raise InPlaceRestoreFailed(waiting[0], f"the parent of process {waiting[0]} has ended")
-                waiting.remove(pid)
-                held.release(pid)
+        self._kin, self._all, wanted = kin, dict(originals), sorted(pids)
+        if killed := [pid for pid in wanted if pid not in kin]:
+            raise InPlaceRestoreFailed(killed[0], f"process {killed[0]} has ended")
+        with contextlib.closing(ReservedPids(wanted)) as self._reserved:
+            # A parent that has begun a session must first fork the children that it has left in the old one.
+            for pid in sorted(wanted, key=lambda pid: kin[pid].session in kin):
                 try:
-                    self._create_one(pid, kin, deputies[kin[pid].parent])
+                    self._deputy_of(pid)
                 except (OSError, TimeoutError) as error:
                     raise InPlaceRestoreFailed(pid, str(error)) from error
 
@@ -55,10 +68,24 @@ class NewChildren:
                 with contextlib.suppress(ProcessLookupError):
                     signal.pidfd_send_signal(self._pidfds[pid], signo)
 
+    def end_stand_ins(self, held: Mapping[int, Tracee]) -> None:
+        """End the stand-ins.  `held`: the deputies being restored.  Raises InPlaceRestoreFailed."""
+        while self._stand_ins:
+            pid = self._stand_ins.pop()
+            parent = self._parents[pid]
+            try:
+                for orphan in (one for one in self.deputies if self._parents[one].pid == pid):
+                    outlive_parent(held[orphan])
+                kill_child_deputy(parent, self._all[pid], self._pidfds[pid])
+                if parent.pid in held:  # it cannot be seized a second time
+                    held[parent.pid].call(Call.WAIT4, pid, 0, os.WNOHANG | WAIT_ALL, 0)
+            except (OSError, TimeoutError) as error:
+                raise InPlaceRestoreFailed(pid, str(error)) from error
+
     def give_up(self) -> None:
         """Kill and reap the new deputies. Their parents must be running as deputies. Blocks briefly."""
         for pid in reversed(self._pidfds):
-            kill_child_deputy(self._parents[pid], self.deputies[pid], self._pidfds[pid])
+            kill_child_deputy(self._parents[pid], self._all[pid], self._pidfds[pid])
         self.close()
 
     def close(self) -> None:
@@ -66,11 +93,64 @@ class NewChildren:
         while self._pidfds:
             os.close(self._pidfds.popitem()[1])
 
-    def _create_one(self, pid: int, kin: Mapping[int, ProcessRelations], parent: Deputy) -> None:
-        body = kin[pid]
-        self.deputies[pid] = fork_child_deputy(parent, pid, body)
-        self._parents[pid], self._pidfds[pid] = parent, os.pidfd_open(pid)
-        self.ancestors[pid] = self.ancestors.get(parent.pid, parent.pid)
+    def _deputy_of(self, pid: int) -> Deputy:
+        """Create it if it is missing, and before it the deputies on which it depends."""
+        if pid in self._all:
+            return self._all[pid]
+        body = self._kin[pid]
+        parent = self._deputy_of(body.parent) if body.parent in self._kin else self._parent_for_orphan(pid)
+        if body.session == parent.pid:
+            self._begin_session(parent)
+        if body.group not in self._kin and not has_group(body.group):
+            self._lead(body.group, os.getsid(parent.pid), parent)
         self.groups[pid] = body.group
-        if body.group not in kin and body.group != os.getpgid(pid):
-            raise InPlaceRestoreFailed(pid, f"its child process {pid} is in a group whose founder has ended")
+        if any(one.parent == pid and one.session not in (child, body.session) for child, one in self._kin.items()):
+            body = replace(body, group=os.getpgid(parent.pid), session=os.getsid(parent.pid))  # until that child exists
+        self._reserved.release(pid)
+        self.deputies[pid] = self._fork(parent, pid, body)
+        return self.deputies[pid]
+
+    def _parent_for_orphan(self, pid: int) -> Deputy:
+        """A stand-in whose child can be in the session of the orphan `pid`."""
+        session, first = self._kin[pid].session, next(iter(self._all.values()))
+        if session == pid:
+            session = os.getsid(first.pid)
+        elif session in self._kin:
+            self._begin_session(self._deputy_of(session))
+        members = [one for one in (*self._stand_ins, *self._all) if os.getsid(one) == session]
+        member = self._all[members[0]] if members else self._lead(session, session, first)
+        return (
+            member
+            if member.pid in self._stand_ins
+            else self._stand_in(member, ANY_PID, os.getpgid(member.pid), session)
+        )
+
+    def _begin_session(self, leader: Deputy) -> None:
+        if os.getsid(leader.pid) != leader.pid:
+            if reasons := session_reasons(leader.pid, self._kin[leader.pid]):
+                raise InPlaceRestoreFailed(leader.pid, reasons[0])
+            self._lead(leader.pid, leader.pid, leader)
+
+    def _lead(self, pid: int, session: int, parent: Deputy) -> Deputy:
+        """Create the process group `pid` in `session`, which may be `pid` too.  `parent` forks a missing leader."""
+        if (leader := self._all.get(pid)) is None:
+            return self._stand_in(parent, pid, pid, session)
+        run_in_deputy(pid, leader, partial(join_group_or_session, body=_relations(pid, session)))
+        return leader
+
+    def _stand_in(self, parent: Deputy, pid: int, group: int, session: int) -> Deputy:
+        deputy = self._fork(parent, pid, _relations(group, session))
+        self._stand_ins.append(deputy.pid)
+        return deputy
+
+    def _fork(self, parent: Deputy, pid: int, body: ProcessRelations) -> Deputy:
+        deputy = fork_child_deputy(parent, pid, body)
+        self._all[deputy.pid], self._parents[deputy.pid] = deputy, parent
+        self._pidfds[deputy.pid] = os.pidfd_open(deputy.pid)
+        self.ancestors[deputy.pid] = self.ancestors.get(parent.pid, parent.pid)
+        return deputy
+
+
+def _relations(group: int, session: int) -> ProcessRelations:
+    """Without an exit signal, so that the parent does not notice the end of a stand-in."""
+    return ProcessRelations(0, group, session, has_terminal=False, is_stop_told=False, exit_signal=0)

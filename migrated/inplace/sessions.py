@@ -77,6 +77,15 @@ def parent_reasons(kin: Mapping[int, ProcessRelations], pids: Iterable[int], end
     ]
 
 
+def has_group(group: int) -> bool:
+    """Whether this process group exists on this machine."""
+    try:
+        os.killpg(group, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
 def join_group_or_session(deputy: Tracee, body: ProcessRelations) -> None:
     """Move a prepared deputy into the session or process group of its body. Raises OSError, ProcessGone."""
     if body.session != os.getsid(deputy.tid):

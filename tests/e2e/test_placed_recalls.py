@@ -165,8 +165,8 @@ def test_a_job_comes_home_without_its_program_and_directory(home: Node) -> None:
 def test_a_precaution_that_cannot_bring_the_job_home_lets_the_call_run(home: Node) -> None:
     memfd = f"{PYTHON} -IS -c \"import os; os.memfd_create('x'); print('made')\""
     with placed_shell(home) as process:
-        assert ask(process, f"orphan=$(sleep 60 >&- & echo $!); {memfd}") == "made"
-        assert ask(process, f"kill $orphan; {WHERE}") == "away"
+        assert ask(process, f"bash -c 'exec 1018<&0; \"$@\"; :' - {memfd}") == "made"  # a number of the deputy's
+        assert ask(process, WHERE) == "away"
 
 
 def test_a_named_connection_is_relayed_until_the_job_asks_for_its_address(home: Node) -> None:

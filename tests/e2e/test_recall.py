@@ -131,7 +131,7 @@ def test_the_hpc_tree_is_that_of_home(home: Node, away: NodeProcess) -> None:
 
 
 def test_a_process_that_cannot_come_home_is_told_so_and_lives(home: Node, away: NodeProcess) -> None:
-    assert ask(away, "leave_orphan() or ring()") == "ENOSYS"  # a ring would keep it on its host for good
+    assert ask(away, "bar_the_way_home() or ring()") == "ENOSYS"  # a ring would keep it on its host for good
     said = ask(away, "shell('mps')")
     assert "could not be brought home" in said
     assert said.endswith("(1)")

@@ -112,14 +112,11 @@ def _child_with_children_away(home: Node, then: str) -> Iterator[NodeProcess]:
 
 
 def test_nothing_is_left_of_children_forked_away_that_cannot_come_home(home: Node) -> None:
-    program = (
-        "import os, subprocess; founder = subprocess.Popen(['sleep', '9'], process_group=0);"
-        "os.setpgid(0, founder.pid); founder.kill(); founder.wait(); os.execlp('sleep', 'sleep', '778')"
-    )
+    program = "import os; os.dup2(0, 1018); os.execlp('sleep', 'sleep', '778')"
     then = f'/usr/bin/python3 -c "{program}" & until grep -q sleep /proc/$!/comm; do sleep 0.02; done'
     with _child_with_children_away(home, then) as shell:
         refused = home.run(["migrate", str(shell.pid), "2"], user="om", check=False)
-        assert re.search(r"unmovable: a child of it is away.*founder has ended", refused.stderr), refused.stderr
+        assert re.search(r"unmovable: a child of it is away.*uses descriptor 1018", refused.stderr), refused.stderr
         assert home.run(["pgrep", "-c", "-s", str(shell.pid), "-x", "sh"]).stdout.strip() == "2"
         assert shell.stdin is not None
         shell.stdin.close()

@@ -14,6 +14,7 @@ class WhyNotBack(Catalog):
     # Its processes.
     FORKED_AWAY = "{count} of its child processes were born away"
     FORKED_MEMORY_AWAY = "its processes share memory since their fork, of which each would get a copy"
+    ROOT_ENDING = "its first process is about to end"
     ADOPTED = "process {member} was adopted while away"
     NEW_SESSION = "process {member} is in a session that was begun while away"
     THREAD_ID_TAKEN = "thread id {tid} is taken at home"

@@ -64,6 +64,7 @@ class Why(Catalog):
     CHILD_IN_VFORK = "a child of it has not yet begun its own program", _MOMENT
     BEING_PLACED = "one of its processes is about to start its program on another node", _MOMENT
     ENDING = "one of its processes is about to end", _MOMENT
+    ALL_ENDED = "all its processes have ended"
     CHILD_OF_OTHER_USER = "its child process {member} belongs to another user", _CHILD_ENDED
     CHILD_IN_OTHER_GROUP = "its child process {member} is in a group that stays", _PARENT
     CHILD_WITH_OTHER_LIMITS = "its child process {member} has other cgroup limits", _CHILD_ENDED

@@ -75,8 +75,9 @@ class HomeMoves:
 
     @property
     def has_body_ended(self) -> bool:
-        """Whether the body has ended while its deputy lives on, until the last output is read."""
-        return self._home.state is State.AWAY and self._dispatcher is not None and self._dispatcher.has_body_ended
+        """Whether the body has ended without orphans, while its deputy lives on until the last output is read."""
+        ended = None if self._dispatcher is None else self._dispatcher.ended
+        return self._home.state is State.AWAY and ended is not None and not ended.orphans
 
     async def carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         """Make the requested move.  One call at a time.  Raises a MosixError that says where the process is."""
@@ -137,7 +138,7 @@ class HomeMoves:
         try:
             return await self._in_place(progress, with_new_children=home.is_recalled)
         except NotInPlace as obstacle:
-            if retries.rule_for(obstacle) is _MUST_BE_IN_PLACE:
+            if retries.rule_for(obstacle) is _MUST_BE_IN_PLACE or self._current_dispatcher().has_body_ended:
                 raise
             needs_own_files = home.is_recalled and home.session is not None and home.session.has_file_server
             if home.record.node == here.node and not needs_own_files:  # already a local guest
@@ -156,9 +157,13 @@ class HomeMoves:
                 report = await migrate_back(home, dispatcher, memory, progress, with_new_children=with_new_children)
             except BaseException as error:
                 self._start_supervisor()
+                if isinstance(error, GuestFailed) and Why.ALL_ENDED.is_among(error.causes):
+                    self._supervisor.orphans_stay.set()
                 if isinstance(error, GuestFailed) and any(why.is_among(error.causes) for why in _BY_CRIU_ONLY):
                     raise NotInPlace(home.pid, error.causes) from error
                 raise
+        if dispatcher.ended is not None:
+            await self._supervisor.end_after_return(dispatcher.ended)
         return rounds.add_to(report)
 
     async def _host_answers(self) -> bool:

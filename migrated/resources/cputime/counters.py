@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from migrated.core.errors import ProcessGone
@@ -57,6 +57,16 @@ def accounts_for(head: int, used: Mapping[int, CpuUsage]) -> dict[int, Account]:
             with contextlib.suppress(*_GONE):
                 accounts[number] = Account.between(used[number], _counted(pid, rounded_up=False), owed)
     return accounts
+
+
+def heads(pids: Collection[int]) -> list[int]:
+    """Those of the stopped processes `pids` whose parents are not among them: the root and the orphans."""
+    found = []
+    for pid in pids:
+        with contextlib.suppress(*_GONE):
+            if int(read_stat(pid)[_PARENT]) not in pids:
+                found.append(pid)
+    return found
 
 
 def _tree_pids(head: int) -> dict[int, tuple[int, set[int]]]:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.account import write_account
-from migrated.resources.cputime.counters import accounts_for, tree_usage
+from migrated.resources.cputime.counters import accounts_for, heads, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.cputime.times import Account, Times
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
@@ -32,7 +32,8 @@ class GuestCpuTime(GuestSide):
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         yield
         if self._accounts:
-            departure.answer.add(UsedTime(tree_usage(self.guest.body, self._accounts)))
+            used = (tree_usage(head, self._accounts) for head in heads(departure.pids))
+            departure.answer.add(UsedTime({pid: usage for one in used for pid, usage in one.items()}))
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
         here = Times(*(round(seconds * 1e9) for seconds in cpu_s))

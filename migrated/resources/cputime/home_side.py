@@ -20,7 +20,7 @@ from migrated.probe.maps import read_status
 from migrated.probe.status import ProcessVanished, children, read_facts
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.resources.cputime.account import read_account, write_account
-from migrated.resources.cputime.counters import accounts_for, tree_usage
+from migrated.resources.cputime.counters import accounts_for, heads, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.cputime.times import NO_TIME, Account, CpuUsage, Times
 from migrated.resources.interface.home import Home
@@ -59,7 +59,9 @@ class HomeCpuTime(HomeSide):
 
     def write_accounts(self, used: Mapping[int, CpuUsage], restore: TreeRestore) -> None:
         """Write the totals `used` into the deputies being restored.  A process that has called exec is hooked again."""
-        accounts = accounts_for(self._pid, used) if self._is_carried else {}
+        accounts: dict[int, Account] = {}
+        for head in heads(restore.held) if self._is_carried else ():
+            accounts |= accounts_for(head, used)
         for pid in accounts.keys() & restore.held.keys():
             write_account(restore.held[pid], pid, accounts[pid], may_hook=pid in restore.other_programs)
         self._credit_ancestors(accounts.get(self._pid, Account()).total)

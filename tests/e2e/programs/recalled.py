@@ -85,8 +85,9 @@ def failed_execs(times: int) -> int:
     return failed
 
 
-def leave_orphan() -> None:
-    """Leave an orphan in the background, which keeps the process tree from moving."""
+def bar_the_way_home() -> None:
+    """An orphan rules out a local guest, and a descriptor with a number of the deputy's a restore in place."""
+    os.dup2(0, 1018)
     if not (child := os.fork()):
         if not os.fork():
             hangup = select.poll()

@@ -1,0 +1,149 @@
+"""Gets into the state that its argument names, makes a call that needs home, and prints what it then sees.
+
+It begins when it has read a line.  Its output is the same wherever it has begun.
+"""
+
+import ctypes
+import os
+import signal
+import sys
+import threading
+import time
+
+libc = ctypes.CDLL(None, use_errno=True)
+NAMES = {os.getpid(): "root", os.getpgid(0): "first", os.getsid(0): "first"}
+
+
+def say(*words: object) -> None:
+    os.write(1, " ".join(map(str, words)).encode() + b"\n")
+
+
+def need_home() -> None:
+    assert libc.inotify_init() >= 0, os.strerror(ctypes.get_errno())
+    with open("/proc/thread-self/status") as status:
+        say("away" if "Seccomp:\t2" in status.read() else "home")
+
+
+def fork(name: str, work) -> int:
+    if not (pid := os.fork()):
+        NAMES[os.getpid()] = name
+        try:
+            work()
+        except BaseException as error:
+            say(name, repr(error))
+        os._exit(0)
+    return pid
+
+
+def orphan(work, before=lambda: None):
+    """A function that calls `before`, and forks a child, which does `work` once it is an orphan."""
+
+    def parent() -> None:
+        before()
+        pid = os.getpid()
+
+        def child() -> None:
+            while os.getppid() == pid:
+                time.sleep(0.005)
+            work()
+
+        fork("orphan", child)
+
+    return parent
+
+
+def describe() -> None:
+    say(*(NAMES.get(pid, "other") for pid in (os.getpid(), os.getpgid(0), os.getsid(0))), os.getppid() in NAMES)
+
+
+def has_children() -> bool:
+    try:
+        os.waitpid(-1, os.WNOHANG | 0x40000000)
+    except ChildProcessError:
+        return False
+    return True
+
+
+def beside_orphans() -> None:
+    """The root needs home while it has orphans in every kind of group and session."""
+
+    def killed() -> None:
+        orphan(answer)()
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    def answer() -> None:
+        os.write(done, b"x")
+        used_s = time.process_time()
+        os.read(turn, 1)
+        describe()
+        assert time.process_time() >= used_s
+        os.write(done, b"x")
+
+    (turn, give_turn), (wait, done) = os.pipe(), os.pipe()
+    parents = (
+        orphan(answer),
+        killed,
+        orphan(answer, os.setsid),
+        orphan(answer, os.setpgrp),
+        orphan(lambda: (os.setsid(), answer())),
+        orphan(lambda: (fork("child", answer), answer(), os.wait()), os.setsid),
+    )
+    for parent in parents:
+        os.waitpid(fork("parent", parent), 0)
+    for _ in range(len(parents) + 1):
+        os.read(wait, 1)
+    signal.signal(signal.SIGCHLD, lambda *_: say("SIGCHLD"))
+    need_home()
+    for _ in range(len(parents) + 1):
+        os.write(give_turn, b"x")
+        os.read(wait, 1)
+    say("children", has_children())
+
+
+def in_orphan() -> None:
+    wait, done = os.pipe()
+    os.waitpid(fork("parent", orphan(lambda: (need_home(), describe()), os.setsid)), 0)
+    os.close(done)
+    os.read(wait, 1)
+
+
+def root_ends() -> None:
+    orphan(lambda: (need_home(), describe()))()
+    sys.exit(7)
+
+
+def root_is_killed() -> None:
+    orphan(lambda: (need_home(), describe()))()
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def late_session() -> None:
+    """A parent has children from before and after its setsid."""
+
+    def parent() -> None:
+        turn, give_turn = os.pipe()
+        children = [fork("before", lambda: (os.read(turn, 1), describe()))]
+        os.setsid()
+        children.append(fork("after", lambda: (os.read(turn, 1), describe())))
+        need_home()
+        os.write(give_turn, b"xx")
+        for child in children:
+            os.waitpid(child, 0)
+
+    os.waitpid(fork("parent", parent), 0)
+
+
+def main_thread_ends() -> None:
+    def work() -> None:
+        while "State:\tZ" not in open("/proc/self/status").read():
+            time.sleep(0.005)
+        need_home()
+        os._exit(3)
+
+    threading.Thread(target=work).start()
+    libc.pthread_exit(0)
+
+
+say("ready")
+sys.stdin.readline()
+globals()[sys.argv[1]]()

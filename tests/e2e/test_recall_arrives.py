@@ -1,0 +1,41 @@
+"""A recall arrives from every state that a job can enter on a host, whether the job was moved or placed."""
+
+# ruff: noqa: F811 - the fixtures are imported
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+
+from omlab.node import Node
+from omlab.process import PIPE
+from tests.e2e.conftest import PROGRAMS, PYTHON, migrate, read_line
+from tests.e2e.test_placed_jobs import USER, home, jobs, lab  # noqa: F401
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+STATES = ["beside_orphans", "in_orphan", "root_ends", "root_is_killed", "late_session", "main_thread_ends"]
+
+
+def outcome(home: Node, state: str, way: str) -> tuple[list[str], int]:
+    """The sorted output of `obstacles.py`, and its status."""
+    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
+    argv = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles.py", state]
+    with contextlib.closing(home.popen(argv, user=USER, stdin=PIPE, stdout=PIPE, directory="/tmp")) as process:
+        assert process.stdin is not None
+        assert read_line(process) == "ready"
+        assert (process.pid in jobs(home)) == (way == "placed")
+        if way == "moved":
+            migrate(home, process, 2)
+        process.stdin.write(b"\n")
+        return sorted(iter(lambda: read_line(process), "")), process.wait()
+
+
+@pytest.mark.parametrize("way", ["moved", "placed"])
+@pytest.mark.parametrize("state", STATES)
+def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -> None:
+    logged = len(home.log())
+    expected = outcome(home, state, "at home")
+    assert "home" in expected[0]
+    assert outcome(home, state, way) == expected, home.log()[logged:]
+    assert "recall_failed" not in home.log()[logged:]
