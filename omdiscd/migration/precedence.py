@@ -1,8 +1,8 @@
 """Serialises the move requests for one process by priority.
 
-As in openMosix, a request is refused unless it outranks the one in progress. A higher-ranking one runs as soon as that
-has ended, because a move cannot be reversed midway. A request to go home also waits behind another such request, so
-that its caller learns when the process has arrived.
+A move cannot be reversed midway, so a request either waits for the one in progress or is refused. A balancer's request
+is always refused, and so is the second of two for a named node, as in openMosix. All others wait. In particular nobody
+is refused because of a recall: it is still ending when the process already runs again, and no user can know of it.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
 from enum import IntEnum
 
 from omprotocol.errors import MosixError
@@ -25,33 +26,57 @@ class Rank(IntEnum):
     NODE = 1
     """A request for a named node."""
     HOME = 2
-    """A request to go home."""
+    """A request to go home, or a recall."""
+
+
+@dataclass
+class _Turn:
+    """A move in progress.  `wanted` has a token for each request for a named node that waits for it."""
+
+    rank: Rank
+    over: asyncio.Event = field(default_factory=asyncio.Event)
+    wanted: set[object] = field(default_factory=set)
 
 
 class Turns:
     """A per-process lock for moves, with priorities."""
 
     def __init__(self) -> None:
-        self._under_way: dict[int, tuple[Rank, asyncio.Event]] = {}
+        self._under_way: dict[int, _Turn] = {}
 
     @contextlib.asynccontextmanager
     async def turn(self, pid: int, rank: Rank) -> AsyncIterator[None]:
-        """Hold the lock for moving `pid`, waiting for a lower-ranking request to end.
+        """Hold the lock for moving `pid`.
 
-        Raises MosixError if the request is outranked, or the other does not end within WAIT_S.
+        Raises MosixError if the request is refused or called off, or the other does not end within WAIT_S.
         """
         try:
             async with asyncio.timeout(WAIT_S):
                 while (other := self._under_way.get(pid)) is not None:
-                    if rank <= other[0] and rank is not Rank.HOME:
-                        raise MosixError("busy", "Process was already sent elsewhere.", 255)
-                    await other[1].wait()
+                    await _wait_behind(other, pid, rank)
         except TimeoutError:
             raise MosixError("busy", f"Process {pid} has been on its way for {WAIT_S:.0f} s; try again.", 255) from None
-        over = asyncio.Event()
-        self._under_way[pid] = (rank, over)
+        own = self._under_way[pid] = _Turn(rank)
         try:
             yield
         finally:
             del self._under_way[pid]
-            over.set()
+            own.over.set()
+
+    def call_off_waiting(self, pid: int) -> bool:
+        """Call off the requests for a named node that wait for their turn.  Returns whether there were any."""
+        if (other := self._under_way.get(pid)) is None or not other.wanted:
+            return False
+        other.wanted.clear()
+        return True
+
+
+async def _wait_behind(other: _Turn, pid: int, rank: Rank) -> None:
+    if rank is Rank.BALANCER or rank is other.rank is Rank.NODE:
+        raise MosixError("busy", "Process was already sent elsewhere.", 255)
+    token = object()
+    if rank is Rank.NODE:
+        other.wanted.add(token)
+    await other.over.wait()
+    if rank is Rank.NODE and token not in other.wanted:
+        raise MosixError("cancelled", f"The move of process {pid} was called off before it began.", 255)

@@ -217,10 +217,13 @@ class Migration:
         has_children = root == pid and bool(status.member_uses)
         return Usage(*used, status.waiting, status.kept_for_s, status.outlook, has_children)
 
-    async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def move(
+        self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None, *, is_recall: bool = False
+    ) -> Mapping[str, Any]:
         """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.
 
-        `hints` mark a request of a balancer, which yields to all other requests.
+        `hints` mark a request of a balancer, which yields to all other requests. A recall to another node ranks like
+        one to home.
         """
         by_balancer = hints is not None or to in ("balance", -1)
         advisor, is_here = self._advisor, self._current(pid) == self._node.number
@@ -233,10 +236,11 @@ class Migration:
             place = await advisor.place(pid) if is_here else Placed(self._current(pid))
             to, hints = place.node, msgspec.structs.replace(hints or NO_HINTS, ask_id=place.ask_id)
         target = self._target(to)
-        rank = Rank.BALANCER if by_balancer else Rank.HOME if target == self._node.number else Rank.NODE
+        rank = Rank.BALANCER if by_balancer else Rank.HOME if is_recall or target == self._node.number else Rank.NODE
         attempt = Attempt.begin(pid, self._current(pid), target, by_balancer)
         try:
             async with self._turns.turn(self.service.root_of(pid), rank):
+                attempt = msgspec.structs.replace(attempt, origin=self._current(pid))  # it may have moved meanwhile
                 await self.holds.resume(pid)
                 report = await self.service.move(pid, target, progress, hints)
         except Exception as error:
@@ -302,7 +306,7 @@ class Migration:
     async def _move_for_instruction(self, pid: int, to: int) -> Mapping[str, Any]:
         self.service.crossing.add(pid)
         try:
-            return await self.move(pid, to, _no_progress)
+            return await self.move(pid, to, _no_progress, is_recall=True)
         finally:
             self.service.crossing.discard(pid)
 
@@ -328,7 +332,8 @@ class Migration:
     async def _cancel(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """Call off the requested move of a process, wait for its end, and say where the process is then."""
         pid = _own_process(caller, args).pid
-        over = self._requested.get(pid)
+        has_waited = self._turns.call_off_waiting(self.service.root_of(pid))  # for a move that goes on
+        over = None if has_waited else self._requested.get(pid)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CANCEL_TIMEOUT_S):
                 while over is not None and not over.is_set():
@@ -338,7 +343,7 @@ class Migration:
         return {
             "pid": pid,
             "node": 0 if node == self._node.number else node,
-            "moving": bool(over and not over.is_set()),
+            "moving": has_waited or bool(over and not over.is_set()),
         }
 
     def _note_recall(self, root: int, recall: RecallOrder) -> None:

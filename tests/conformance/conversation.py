@@ -55,13 +55,7 @@ class Run(Conversation):
 
     def _ask_to_migrate(self, to: str) -> CompletedProcess[str]:
         command = ["migrate", str(self.pid), to, "--json"]
-
-        def unless_busy() -> CompletedProcess[str] | None:
-            """A recall that the row has caused may still be under way."""
-            done = self.home.run(command, user=self.row.user, check=False, timeout_s=MOVE_TIMEOUT_S)
-            return None if "already sent elsewhere" in done.stdout + done.stderr else done
-
-        return self.home.wait_for(unless_busy, "the end of a recall", MOVE_TIMEOUT_S)
+        return self.home.run(command, user=self.row.user, check=False, timeout_s=MOVE_TIMEOUT_S)
 
     def _migrate_in_vain(self) -> CompletedProcess[str] | None:
         """Make a move fail at the post-restore barrier.

@@ -5,8 +5,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
+import socket
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -16,7 +18,7 @@ import pytest
 
 from migrated.guest.main import CONNECT_TIMEOUT_S, NEVER_RAN
 from omlab.process import PIPE
-from tests.support.clusters import own_cluster, start_daemons
+from tests.support.clusters import ask, own_cluster, start_daemons
 from tests.support.fault_lab import GRACE_S, LEASE_S, PYTHON, FaultLab, Mover, Program, held
 from tests.support.tiers import slow
 
@@ -211,15 +213,20 @@ def test_two_moves_of_one_process_at_once_are_one_move(lab: FaultLab) -> None:
         program.ends()
 
 
-def test_a_move_requested_while_migrating_back_starts_from_home(lab: FaultLab) -> None:
-    with Program(lab, "met") as program:
+@pytest.mark.parametrize("step", ["home-finished", "home-over"])
+def test_a_move_requested_while_migrating_back_starts_from_home(lab: FaultLab, step: str) -> None:
+    with Program(lab, "met") as program, socket.socket(socket.AF_UNIX) as second:
         assert program.move().result().returncode == 0
-        with held(lab.home, "home-over") as reached:
+        with held(lab.home, step) as reached:
             first = program.move("home")
             reached()
-            second = program.move()
+            second.connect(str(lab.home.path_of("/run/openmosix/control")))
+            second.sendall(b'{"v": 1, "verb": "migrate", "args": {"pid": %d, "to": 2}}\n' % program.pid)
+            ask(lab.home, "status")  # by its answer, the daemon has read that request
         assert first.result().returncode == 0
-        assert second.result().returncode == 0, second.result().stderr
+        with second.makefile() as lines:
+            answer = next(line for line in map(json.loads, lines) if "ok" in line)
+        assert answer["ok"], answer
         assert program.node() == 2
         program.goes_on()
         program.ends()

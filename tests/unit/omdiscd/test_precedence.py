@@ -47,3 +47,26 @@ async def test_a_request_for_home_waits_for_a_move_home_in_progress() -> None:
         await asyncio.sleep(0)
         order.append("first")
     assert order == ["first", "second"]
+
+
+async def test_a_request_for_a_node_waits_for_a_move_home_unless_it_is_called_off() -> None:
+    turns, order = Turns(), []
+
+    async def request(name: str) -> None:
+        try:
+            async with turns.turn(7, Rank.NODE):
+                order.append(name)
+                await asyncio.sleep(0)
+        except MosixError as error:
+            order.append(f"{name}: {error.code}")
+
+    async with asyncio.TaskGroup() as tasks, turns.turn(7, Rank.HOME):
+        assert not turns.call_off_waiting(7)
+        tasks.create_task(request("interrupted"))
+        await asyncio.sleep(0)
+        assert turns.call_off_waiting(7)
+        tasks.create_task(request("first"))
+        tasks.create_task(request("second"))
+        await asyncio.sleep(0)
+        order.append("home")
+    assert order == ["home", "interrupted: cancelled", "first", "second: busy"]
