@@ -6,6 +6,7 @@ Node 1 takes points often, node 3 keeps its first point, and node 2 is the host.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -51,6 +52,32 @@ def test_a_job_is_recovered_from_its_first_point(rare: FaultLab) -> None:
         chain.until_home()
         chain.ends()
     assert losses(rare.home) == (recovered + 1, lost)
+
+
+@pytest.mark.parametrize("home", [3, 1], ids=["first point", "point from the host"])
+def test_no_file_at_home_shows_the_memory_of_a_job(lab: FaultLab, home: int) -> None:
+    lab, secret = lab.at_home_on(home), "correct-horse-battery-staple"
+    with Chain(lab.home, "secret", prefix=("env", f"PASSWORD={secret}")) as chain:
+        chain.move()
+        if home == 1:
+            with held(lab.home, "home-point-stored") as reached:
+                stored = _open_state_files(lab, reached())
+        else:
+            chain.until_recoverable()
+            stored = _open_state_files(lab, lab.home_shim(chain.pid))
+        assert len(stored) > 1 << 20
+        assert secret.encode() not in stored
+        chain.ends()
+
+
+def _open_state_files(lab: FaultLab, shim: int) -> bytes:
+    """The contents of all files that the shim has open in the state directory."""
+    stored = b""
+    for fd in lab.home.path_of(f"/proc/{shim}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+            if "/var/lib/openmosix/" in os.readlink(fd) and fd.is_file():
+                stored += fd.read_bytes()
+    return stored
 
 
 def test_the_shim_of_the_last_return_does_not_count_as_a_reader_of_the_input(rare: FaultLab) -> None:

@@ -39,6 +39,21 @@ def test_a_point_is_a_prefix_of_the_log_in_which_later_pages_win(tmp_path: Path)
     second.close()
 
 
+def test_a_log_is_encrypted_and_damage_is_noticed(tmp_path: Path) -> None:
+    log, page = PageLog(tmp_path, 1 << 20), b"a password, 16 B" * 256
+    log.write_pages(7, 0, page)
+    log.write_pages(7, 4096, page)
+    (file,) = (path for path in Path("/proc/self/fd").iterdir() if path.resolve().parent == tmp_path)
+    stored, point = file.read_bytes(), log.cut({})
+    assert len({stored[at : at + 16] for at in range(0, len(stored), 16)} - {page[:16]}) == 512
+    assert list(point.read()) == [(7, 0, page), (7, 4096, page)]
+    file.write_bytes(stored[:-1] + bytes([stored[-1] ^ 1]))
+    with pytest.raises(OSError, match="damaged"):
+        list(point.read())
+    point.close()
+    log.close()
+
+
 def test_a_log_does_not_grow_beyond_its_bound(tmp_path: Path) -> None:
     log = PageLog(tmp_path, 4)
     log.write_pages(7, 0, b"aaa")
