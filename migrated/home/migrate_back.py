@@ -229,8 +229,6 @@ def _decoded(pid: int, raw: bytes) -> BodyState:
 
 async def _stay_away(home: HomeState, dispatcher: HomeDispatcher) -> None:
     """After a failed restore in place: resume the body."""
-    if home.state is State.HOME:
-        home.record.state = State.RETURNING
     home.settle(State.AWAY)
     with contextlib.suppress(LinkLost):
         await dispatcher.resume_guest()

@@ -13,6 +13,7 @@ import os
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from migrated.core.commit_states import State
@@ -61,13 +62,21 @@ class _Recall:
 
 
 class HomeRecalls:
-    """Handles the recall requests of one process tree.  The lock `moving` is held during each of its moves."""
+    """Handles the recall requests of one process tree.  The lock `moving` is held during each of its moves.
 
-    def __init__(self, home: HomeState, moving: asyncio.Lock) -> None:
+    `rejoin` restores the tree in place without the daemon, and raises MosixError.  By default it asks the home shim.
+    """
+
+    def __init__(
+        self, home: HomeState, moving: asyncio.Lock, rejoin: Callable[[], Awaitable[object]] | None = None
+    ) -> None:
+        self._rejoin = rejoin or partial(_ask_own_shim, home)
         self._home = home
         self._moving = moving
         self._failed_at = -_CALL_PAUSE_S
         self.is_under_way = False
+        self.last_wanted: RecallWanted | None = None
+        """The last request for which an attempt was made."""
 
     async def run(self) -> None:
         """Serve until cancelled."""
@@ -186,17 +195,24 @@ class HomeRecalls:
     async def _attempt(self, link: Link, why: str, wanted: RecallWanted) -> MosixError | None:
         if now() < self._failed_at + _CALL_PAUSE_S:  # for another call
             return MosixError("too-soon", "an attempt has just failed")
-        self.is_under_way = True
+        self.is_under_way, self.last_wanted = True, wanted
         try:
             needs = self._needed_features(wanted)
             failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
-            if failure is not None and failure.code == "no-daemon" and wanted.cause in (Cause.MAPPED, Cause.ORPHANS):
-                failure = await _without_daemon(self._home)
+            if failure is not None and failure.code == "no-daemon" and self._can_do_without_daemon(wanted):
+                await self._rejoin()
+                failure = None
+        except MosixError as error:
+            failure = error
         finally:
             self.is_under_way = False
         if await self._is_current(link):
             self._failed_at = now()
         return failure
+
+    def _can_do_without_daemon(self, wanted: RecallWanted) -> bool:
+        """The daemon may never come back.  Do not wait for it if another process waits, or it knows no other way."""
+        return wanted.cause in (Cause.MAPPED, Cause.ORPHANS) or not self._home.can_be_local_guest
 
 
 async def _ask_daemon(
@@ -215,12 +231,12 @@ async def _ask_daemon(
     return None
 
 
-async def _without_daemon(home: HomeState) -> MosixError | None:
-    """Ask this shim for a restore in place.  Another process waits for that, and the daemon may never come back."""
+async def _ask_own_shim(home: HomeState) -> None:
     try:
         async with asyncio.timeout(REQUEST_TIMEOUT_S):
             answer = await send_request(home.work_dir, RejoinRequest(), MoveReport)
     except TimeoutError:
         text = f"Process {home.pid} has not come home within {REQUEST_TIMEOUT_S:g} s; the move goes on."
-        return MosixError("timeout", text, EXIT_TIMEOUT)
-    return None if answer is None or answer.ok else MosixError.from_wire(answer.error)
+        raise MosixError("timeout", text, EXIT_TIMEOUT) from None
+    if answer is not None and not answer.ok:
+        raise MosixError.from_wire(answer.error)

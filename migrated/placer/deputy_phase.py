@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 
 from migrated.catch.group_witness import GroupWitness
 from migrated.catch.held import HeldProcess
@@ -20,47 +21,9 @@ from migrated.home.remote_session import clear_directory
 from migrated.home.requests.moves import HomeMoves
 from migrated.placer.job_state import JobState
 from migrated.placer.recovery import JobRecovery, RecoveringSupervisor
-from migrated.wire.link import Link, LinkLost
 from migrated.wire.messages import REMOTE_CHILDREN, Signal
-from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
-from omprotocol.errors import MosixError
 from omprotocol.reason import NO_REASON, Reason
-
-
-class _JobMoves(HomeMoves):
-    def __init__(self, home: JobState, tasks: asyncio.TaskGroup, over: asyncio.Event, recovery: JobRecovery) -> None:
-        super().__init__(home, tasks, over)
-        self._supervisor = RecoveringSupervisor(home, recovery)
-
-    def _current_dispatcher(self) -> HomeDispatcher:
-        if (dispatcher := super()._current_dispatcher()).lost.is_set():  # a return would interrupt the recovery
-            raise LinkLost(dispatcher.why_lost)
-        return dispatcher
-
-    def supervise(self, dispatcher: HomeDispatcher) -> None:
-        self._dispatcher = dispatcher
-        self._start_supervisor()
-
-
-class _JobRecalls(HomeRecalls):
-    """Recalls the job even without a daemon.  `wanted` is the last request that was acted on."""
-
-    def __init__(self, home: JobState, moving: asyncio.Lock, phase: DeputyPhase) -> None:
-        super().__init__(home, moving)
-        self._phase = phase
-        self.wanted: RecallWanted | None = None
-
-    async def _attempt(self, link: Link, why: str, wanted: RecallWanted) -> MosixError | None:
-        self.wanted = wanted
-        failure = await super()._attempt(link, why, wanted)
-        if failure is None or failure.code != "no-daemon":
-            return failure
-        try:
-            await self._phase.bring_home(_no_progress)
-        except MosixError as error:
-            return error
-        return None
 
 
 class DeputyPhase:
@@ -72,8 +35,8 @@ class DeputyPhase:
         self._home, self._tasks, self._returning = home, tasks, returning
         self._moving = asyncio.Lock()
         self._over = asyncio.Event()
-        self._moves = _JobMoves(home, tasks, self._over, recovery)
-        self._recalls = _JobRecalls(home, self._moving, self)
+        self._moves = HomeMoves(home, tasks, self._over, RecoveringSupervisor(home, recovery))
+        self._recalls = HomeRecalls(home, self._moving, partial(self.bring_home, _no_progress))
 
     async def begin(self, held: HeldProcess, dispatcher: HomeDispatcher) -> None:
         """Make the deputy.  Blocks for a millisecond or two.  Raises MosixError, OSError."""
@@ -88,7 +51,7 @@ class DeputyPhase:
         begin_serving(home)
         if held.witness is not None:
             await _end_witness(home, held.witness)
-        self._moves.supervise(dispatcher)
+        self._moves.adopt(dispatcher)
 
     async def until_over(self) -> None:
         """Serve until the process has ended or runs at home."""
@@ -112,7 +75,7 @@ class DeputyPhase:
     @property
     def why_recalled(self) -> Reason:
         """The cause of the recall; NO_REASON if the job was brought home on request."""
-        if (wanted := self._recalls.wanted) is None:
+        if (wanted := self._recalls.last_wanted) is None:
             return NO_REASON
         return Reason(RULES[wanted.cause].text.format(name=wanted.name))
 

@@ -25,6 +25,7 @@ from migrated.home.state import HomeState, HostSession
 from migrated.home.supervise import Supervisor
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.resources.interface.errors import NotInPlace, Pinned
+from migrated.wire.link import LinkLost
 from migrated.wire.requests import (
     Destination,
     HomeRequest,
@@ -58,11 +59,13 @@ _MUST_BE_IN_PLACE = RetryRule(NotInPlace, times=5, wait_s=0.1)
 class HomeMoves:
     """The moves of one tree.  Its tasks run in `tasks`; `over` is set when the supervisor has seen the tree end."""
 
-    def __init__(self, home: HomeState, tasks: asyncio.TaskGroup, over: asyncio.Event) -> None:
+    def __init__(
+        self, home: HomeState, tasks: asyncio.TaskGroup, over: asyncio.Event, supervisor: Supervisor | None = None
+    ) -> None:
         self._home = home
         self._tasks = tasks
         self._over = over
-        self._supervisor = Supervisor(home)
+        self._supervisor = supervisor or Supervisor(home)
         self._supervising: asyncio.Task[None] | None = None
         self._dispatcher: HomeDispatcher | None = None
         self._keeper: PointKeeper | None = None
@@ -78,6 +81,11 @@ class HomeMoves:
         """Whether the body has ended without orphans, while its deputy lives on until the last output is read."""
         ended = None if self._dispatcher is None else self._dispatcher.ended
         return self._home.state is State.AWAY and ended is not None and not ended.orphans
+
+    def adopt(self, dispatcher: HomeDispatcher) -> None:
+        """Serve a body that has reached its host without a move, and has a deputy by now."""
+        self._dispatcher = dispatcher
+        self._start_supervisor()
 
     async def carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         """Make the requested move.  One call at a time.  Raises a MosixError that says where the process is."""
@@ -194,6 +202,8 @@ class HomeMoves:
         if self._home.is_waiting:
             text = f"Process {self._home.pid} waits on node {self._home.record.node}, which cannot be reached"
             raise MosixError("waiting", f"{text}; it goes on by itself when the network is back.", 255)
+        if self._dispatcher.lost.is_set():
+            raise LinkLost(self._dispatcher.why_lost)
         return self._dispatcher
 
     def _dispatch(self, session: HostSession) -> HomeDispatcher:
