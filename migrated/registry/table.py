@@ -50,3 +50,4 @@ RESOURCES: Final = (
     CPU_TIME,
     MPI,
 )
+PLACER_SIDES: Final = tuple(side for resource in RESOURCES for side in resource.placer)

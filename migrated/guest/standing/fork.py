@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -16,8 +17,8 @@ from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.inherited_paths import inherited_path
-from migrated.registry.placed import PlacedKinds
 from migrated.resources.interface.guest_side import Arrival, GuestSide
+from migrated.resources.interface.standing_site import JobSides
 from migrated.wire.placement_messages import StartJob
 from omprotocol.portable import tunables_without_avx512
 
@@ -28,13 +29,13 @@ class ForkBodyMaker(BodyMaker):
     """Forks the job that `order` describes in `jail`.  `numbers` tells the file server whose requests are the job's."""
 
     def __init__(
-        self, guest: GuestState, order: StartJob, jail: StandingJail, kinds: PlacedKinds, numbers: JobNumbers
+        self, guest: GuestState, order: StartJob, jail: StandingJail, kinds: Sequence[JobSides], numbers: JobNumbers
     ) -> None:
         self._guest, self._order, self._jail, self._kinds, self._numbers = guest, order, jail, kinds, numbers
 
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         arrival.prepare.jail["tty_index"] = self._order.tty_index
-        return self._kinds.for_job(self._guest, arrival)
+        return [side for create in self._kinds for side in create(self._guest, arrival)]
 
     def start_jail(self, arrival: Arrival) -> PlacedJob:
         order, needs, relays = self._order, arrival.needs, self._guest.relays.by_number

@@ -26,8 +26,8 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import entries_of
 from migrated.mfs.client.job_numbers import JobNumbers
-from migrated.registry.placed import PlacedKinds
 from migrated.resources.interface.guest_side import Arrival
+from migrated.resources.interface.standing_site import JobSides
 from migrated.wire.link import Link, LinkLost
 from migrated.wire.messages import AtBarrier, Failed, Go
 from migrated.wire.placed_records import StandingRecords
@@ -43,7 +43,7 @@ class JobSite(NamedTuple):
 
     spec: GuestSpec
     jail: StandingJail
-    kinds: PlacedKinds
+    kinds: list[JobSides]
     records: StandingRecords
     pages: socket.socket
     is_leased: Callable[[], bool]

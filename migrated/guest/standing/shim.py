@@ -32,7 +32,8 @@ from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
 from migrated.mfs.dfsa.mount_point import device_at, mounted_for
 from migrated.probe.maps import read_status
-from migrated.registry.placed import PlacedKinds
+from migrated.registry.table import RESOURCES
+from migrated.resources.interface.standing_site import JobSides, StandingSite
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost
 from migrated.wire.messages import BadMessage, Failed, LeaseGranted, Message
@@ -72,7 +73,8 @@ class StandingShim:
         self._new_terminals = RecallMount(partial(self._enter_mount, Cause.NEW_TERMINAL))
         self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
         self._mfs_device: int | None = None
-        self._kinds = PlacedKinds(owner.uid)
+        self._shared: StandingSite | None = None
+        self._kinds: list[JobSides] = []
         self._jail: StandingJail | None = None
 
     async def run(self) -> None:
@@ -117,7 +119,8 @@ class StandingShim:
             await self._new_terminals.cover(jail.init_pid, Path(NEW_TERMINALS_DIR))
             if spec.mfs is None and order.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
-            await self._kinds.set_up(jail, enclosed_prepare(order.prepare))
+            self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))
+            self._kinds = await asyncio.to_thread(lambda: [resource.placed(site) for resource in RESOURCES])
         except (MosixError, OSError, ValueError) as error:
             await self._link.send(Failed.by(error, f"Node {self._spec.node} could not build a standing jail: {error}"))
             await until_hung_up(self._link, _CLOSE_TIMEOUT_S)
@@ -198,7 +201,8 @@ class StandingShim:
         self._new_terminals.close()
         if self._jail is not None:
             self._jail.kill()
-        self._kinds.close()
+        if self._shared is not None:
+            self._shared.close()
 
 
 def _look_up(path: bytes) -> None:

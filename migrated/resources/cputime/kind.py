@@ -5,7 +5,10 @@ from __future__ import annotations
 from migrated.resources.cputime import hooks
 from migrated.resources.cputime.guest_side import GuestCpuTime
 from migrated.resources.cputime.home_side import HomeCpuTime
+from migrated.resources.cputime.placed_side import PlacedCpuTime
+from migrated.resources.cputime.placer_side import PlacerCpuTime
 from migrated.resources.interface.resource import Resource
+from migrated.resources.interface.standing_site import per_job
 
 
 def _preload() -> None:
@@ -13,4 +16,11 @@ def _preload() -> None:
     hooks.clock_offset()
 
 
-CPU_TIME = Resource("cputime", home=HomeCpuTime, guest=GuestCpuTime, preload=_preload)
+CPU_TIME = Resource(
+    "cputime",
+    home=HomeCpuTime,
+    guest=GuestCpuTime,
+    preload=_preload,
+    placer=[PlacerCpuTime],
+    placed=per_job(PlacedCpuTime),
+)

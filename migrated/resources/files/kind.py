@@ -15,6 +15,8 @@ from migrated.resources.files.guest_side import GuestFiles
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.kernel_files import kernel_file_reasons
 from migrated.resources.files.memfd import PREFIX
+from migrated.resources.files.placed_side import set_up_files
+from migrated.resources.files.placer_side import PlacerFiles
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
 from omprotocol.reason import Reason
@@ -53,4 +55,4 @@ def _former_name_reasons(everything: list[Descriptor]) -> list[Reason]:
     return []
 
 
-FILES = Resource("files", FilesCheck, HomeFiles, GuestFiles)
+FILES = Resource("files", FilesCheck, HomeFiles, GuestFiles, placer=[PlacerFiles], placed=set_up_files)

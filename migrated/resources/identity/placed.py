@@ -15,6 +15,15 @@ from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, hook_new_program
 from migrated.resources.identity.stat_emulation import StatEmulator
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.interface.standing_site import JobSides, StandingSite
+
+
+def set_up_identity(site: StandingSite) -> JobSides:
+    """The kind's `PlacedSetUp`.  It has no side unless home's file server tags devices."""
+    if not (numbers := site.shared.section(HomeNumbers)).places:
+        return lambda guest, arrival: []
+    shared = PlacedIdentity(numbers, site.jail)
+    return lambda guest, arrival: [JobIdentity(guest, arrival, shared, site.threads)]
 
 
 class PlacedIdentity:
@@ -23,10 +32,6 @@ class PlacedIdentity:
     def __init__(self, home: HomeNumbers, jail: StandingJail) -> None:
         self._places = home.places
         self._shared = pair_standing_jail(home, jail.init_pid, jail.spec.mfs)
-
-    def for_job(self, guest: Guest, arrival: Arrival, threads: CallThreads) -> JobIdentity:
-        """The kind's side for a job that is not forked yet."""
-        return JobIdentity(guest, arrival, self, threads)
 
     def identities_of(self, job: PlacedJob) -> Identities:
         """The translation for a job that is ready, with the file systems that it has to itself."""

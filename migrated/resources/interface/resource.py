@@ -9,6 +9,10 @@ from migrated.resources.interface.check import Check
 from migrated.resources.interface.daemon_side import DaemonSide
 from migrated.resources.interface.guest_side import GuestSide
 from migrated.resources.interface.home_side import HomeSide
+from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.standing_site import PlacedSetUp, per_job
+
+_NO_SIDES = per_job()
 
 
 def _no_correction(images_dir: str, pids: Sequence[int]) -> None:
@@ -25,6 +29,9 @@ class Resource:
 
     `refresh_images` corrects a finished dump of the frozen `pids`, at home or on a host.  `preload` fills the kind's
     caches in the zygote, so that the shims need not; it may raise MosixError or OSError.
+
+    `placer` serves a placed job at home, and `placed` on its host.  A kind needs neither if a held process cannot have
+    such a resource, and the filter of a standing jail recalls a job before it gets one.
     """
 
     name: str
@@ -34,3 +41,5 @@ class Resource:
     refresh_images: Callable[[str, Sequence[int]], None] = _no_correction
     daemon: type[DaemonSide] = DaemonSide
     preload: Callable[[], None] = _nothing_to_load
+    placer: Sequence[type[PlacerSide]] = ()
+    placed: PlacedSetUp = _NO_SIDES

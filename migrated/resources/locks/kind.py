@@ -6,9 +6,12 @@ The deputies keep the locks that the tree had at home.  Those that it takes whil
 from __future__ import annotations
 
 from migrated.resources.interface.resource import Resource
+from migrated.resources.interface.standing_site import per_job
 from migrated.resources.locks.home_side import (
     HomeFileLocks,
 )
 from migrated.resources.locks.local_guest import LocalGuestLocks
+from migrated.resources.locks.placed_side import PlacedLocks
+from migrated.resources.locks.placer_side import PlacerLocks
 
-LOCKS = Resource("locks", home=HomeFileLocks, guest=LocalGuestLocks)
+LOCKS = Resource("locks", home=HomeFileLocks, guest=LocalGuestLocks, placer=[PlacerLocks], placed=per_job(PlacedLocks))

@@ -12,7 +12,9 @@ from migrated.probe.file_users import has_other_user, is_below_mfs, mapped_files
 from migrated.probe.tree import Survey
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
+from migrated.resources.interface.standing_site import per_job
 from migrated.resources.mappings.home_side import BELOW_MFS, HomeMappings
+from migrated.resources.mappings.placed_side import PlacedMappings
 from omprotocol.reason import Reason
 
 
@@ -29,4 +31,4 @@ class MappingsCheck(Check):
         return []
 
 
-MAPPINGS = Resource("mappings", MappingsCheck, HomeMappings)
+MAPPINGS = Resource("mappings", MappingsCheck, HomeMappings, placed=per_job(PlacedMappings))

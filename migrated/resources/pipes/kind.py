@@ -13,6 +13,9 @@ from migrated.resources.interface.check import Check, Tables
 from migrated.resources.interface.resource import Resource
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.home_side import HomePipes
+from migrated.resources.pipes.jobserver_home import PlacerJobserver
+from migrated.resources.pipes.placed_side import set_up_pipes
+from migrated.resources.pipes.placer_side import PlacerPipes
 from migrated.resources.pipes.shared import with_split_pipes
 from omprotocol.reason import Reason
 
@@ -47,4 +50,4 @@ class PipesCheck(Check):
         return reasons
 
 
-PIPES = Resource("pipes", PipesCheck, HomePipes, GuestPipes)
+PIPES = Resource("pipes", PipesCheck, HomePipes, GuestPipes, placer=[PlacerJobserver, PlacerPipes], placed=set_up_pipes)

@@ -16,13 +16,24 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import OPENAT, InterceptedCall, answer, answer_with_descriptor, still_waits
 from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
-from migrated.resources.interface.guest_side import Arrival, Guest
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.interface.standing_site import JobSides, StandingSite
 from migrated.resources.pipes.fifo_open_waiters import FifoOpening, any_opening_in
 from migrated.resources.pipes.guest_side import GuestPipes
 from migrated.resources.pipes.jobserver_guest import PlacedJobserver
 from migrated.resources.pipes.messages import FifoWaitEnded, FifoWanted
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import RecallWanted
+
+
+def set_up_pipes(site: StandingSite) -> JobSides:
+    """The kind's `PlacedSetUp`."""
+
+    def sides(guest: Guest, arrival: Arrival) -> list[GuestSide]:
+        jobserver = PlacedJobserver(guest, arrival, site.jail.spec.owner.uid)
+        return [jobserver, PlacedPipes(guest, arrival, site.threads, jobserver)]
+
+    return sides
 
 
 class PlacedPipes(GuestPipes):

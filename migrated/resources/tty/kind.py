@@ -9,8 +9,11 @@ from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey, internal_terminals
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
+from migrated.resources.interface.standing_site import per_job
 from migrated.resources.tty.guest_side import GuestTerminal
 from migrated.resources.tty.home_side import HomeTerminal
+from migrated.resources.tty.placed_side import PlacedTerminal
+from migrated.resources.tty.placer_side import PlacerTerminal
 from migrated.resources.tty.restore_modes import TerminalModeRepair
 from omprotocol.reason import Reason
 
@@ -42,4 +45,12 @@ def _leads_session_on(process: Survey, terminals: set[str]) -> bool:
     return facts.sid == facts.pid and facts.tty_device != 0 and facts.tty_device in devices
 
 
-TERMINALS = Resource("tty", TerminalsCheck, HomeTerminal, GuestTerminal, daemon=TerminalModeRepair)
+TERMINALS = Resource(
+    "tty",
+    TerminalsCheck,
+    HomeTerminal,
+    GuestTerminal,
+    daemon=TerminalModeRepair,
+    placer=[PlacerTerminal],
+    placed=per_job(PlacedTerminal),
+)

@@ -11,8 +11,8 @@ from migrated.probe.socket_state import copy_socket
 from migrated.resources.interface.home import Session
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placer_side import PlacerSide, refusal_of
+from migrated.resources.unix.check import UnixCheck
 from migrated.resources.unix.home_side import HomeUnix
-from migrated.resources.unix.kind import UnixCheck
 from migrated.wire.messages import Prepare
 
 

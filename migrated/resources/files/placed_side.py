@@ -1,0 +1,21 @@
+"""The regular files of a placed job on its host.  Home describes its file systems once for the whole jail."""
+
+from __future__ import annotations
+
+from migrated.resources.files.guest_side import GuestFiles
+from migrated.resources.files.messages import FilePlan
+from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.interface.standing_site import JobSides, StandingSite
+
+
+def set_up_files(site: StandingSite) -> JobSides:
+    """The kind's `PlacedSetUp`."""
+    file_systems = site.shared.section(FilePlan).file_systems
+
+    def sides(guest: Guest, arrival: Arrival) -> list[GuestSide]:
+        plan = arrival.prepare.section(FilePlan)
+        plan.file_systems = file_systems
+        arrival.prepare.add(plan)
+        return [GuestFiles(guest, arrival)]
+
+    return sides
