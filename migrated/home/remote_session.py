@@ -70,7 +70,8 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
         if (undo := _begin_undo_log(home)) is not None:
             session.undo, keep = undo, keep | undo.for_server
-        session.file_server = fork_child("files", keep, partial(_serve_files, home, session, parts))
+        session.file_server = server = fork_child("files", keep, partial(_serve_files, home, session, parts))
+        session.release_files = lambda wait=True: server.kill()
         if undo is not None:
             undo.forked()
         invalidations.server_pid = session.file_server_pid = session.file_server.pid

@@ -33,6 +33,7 @@ from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.mfs.server.standing.job_files import JobFiles
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
@@ -64,6 +65,7 @@ class StandingHost:
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
+        self._job_files = JobFiles()
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
@@ -81,10 +83,11 @@ class StandingHost:
         self._locks = SharedLockPage()
         self._mounts = MountWatch()
         self._has_old_mounts = False
-        keep = {*order.for_server, *self.files.for_server, *self.undo.for_server}
+        keep = {*order.for_server, *self.files.for_server, *self.undo.for_server, self._job_files.servers_end.fileno()}
         self._server = fork_child("files", keep, self._serve_files)
         order.server_pid = self._server.pid
         self.undo.forked()
+        self._job_files.servers_end.close()
         loop = asyncio.get_running_loop()
         loop.add_reader(self._mounts, self._follow_mounts)
         loop.add_reader(order.renames, self._tell_renamed)
@@ -190,6 +193,7 @@ class StandingHost:
             files_port=reservation.ports.files,
         )
         session.file_server_pid, session.shared_locks = self._server.pid, self._locks
+        session.release_files = partial(self._job_files.release, number)
         return number, session
 
     def end_session(self, session: HostSession) -> None:
@@ -246,6 +250,7 @@ class StandingHost:
         self._link.close()
         self._order.close()
         self.files.close()
+        self._job_files.close()
         self.undo.close()
 
     def _serve_files(self) -> int:
@@ -259,6 +264,7 @@ class StandingHost:
             news=self._order,
             digests=DigestTable(Path(spec.run_dir)),
             inherited=self.files,
+            job_files=self._job_files,
             undo=self.undo if spec.recovery.is_on else None,
         )
         return 0

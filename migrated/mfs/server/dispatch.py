@@ -239,6 +239,7 @@ class ServedConnection:
 
     def _carry_out(self, header: Header, body: memoryview) -> bool:
         session, opcode = self.session, header.opcode
+        session.requester = header.pid
         try:
             if session.impersonator is not None and opcode not in _USERLESS:
                 session.impersonator.become(header.uid, header.gid)

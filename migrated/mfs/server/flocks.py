@@ -30,6 +30,10 @@ class Flocks:
         """The PID that took each lock, by the descriptor that holds it."""
         return dict(self._held.values())
 
+    def descriptor_of(self, file: ServedFile) -> int | None:
+        """The descriptor that holds the lock of this open file, if it has one."""
+        return self._held.get(file, (None, 0))[0]
+
     def adopt(self, file: ServedFile, lock: LockIn, fd: int) -> None:
         """Take over a lock that `fd` already holds. Takes ownership of `fd`."""
         self.released(file)

@@ -14,15 +14,16 @@ class ServedFile:
     `is_restored` means that the deputy may have it open too. `late_error` is the errno of a failed write-behind write.
     `log` is set if the offset is shared with processes at home (see shared_descriptions).
     `is_inherited` means that `fd` is the very description that processes at home have (see inherited_files).
+    On a standing connection, `job` is the number of the job that has opened or locked it, or 0 (see job_files).
     """
 
-    __slots__ = ("fd", "is_inherited", "is_restored", "late_error", "log", "node")
+    __slots__ = ("fd", "is_inherited", "is_restored", "job", "late_error", "log", "node")
 
     def __init__(self, fd: int, node: Inode) -> None:
         self.fd = fd
         self.node = node
         self.is_restored = self.is_inherited = False
-        self.late_error = 0
+        self.job = self.late_error = 0
         self.log: SharedOffset | None = None
 
     def continues_log(self, offset: int) -> bool:

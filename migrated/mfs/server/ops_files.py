@@ -84,6 +84,7 @@ def _add_file(session: ServerSession, fd: int, node: Inode) -> tuple[int, Served
         os.close(fd)
         raise
     session.files[handle] = file = ServedFile(fd, node)
+    file.job = session.requester
     if session.locks is not None:
         session.locks.opened(file)
     return handle, file
@@ -191,6 +192,7 @@ def _open_inherited(session: ServerSession, inherited: ServedInheritance, node: 
     fd = session.open_retrying(str(node.fd), flags) if description is None else description.fd
     session.files[handle] = file = ServedFile(fd, node)
     file.is_inherited = description is not None
+    file.job = session.requester if description is None else description.job
     if description is not None and description.next_offset is not None:
         file.log = description
     node.handles += 1
@@ -381,7 +383,8 @@ def flush(session: ServerSession, header: Header, body: memoryview) -> bytes:
 
 
 def release(session: ServerSession, header: Header, body: memoryview) -> bytes:
-    file = session.files.pop(handle := RELEASE_IN.unpack(body).fh, None)
+    with session.closing:
+        file = session.files.pop(handle := RELEASE_IN.unpack(body).fh, None)
     if file is not None:
         if session.credits is not None:
             session.credits.closed(handle, file)

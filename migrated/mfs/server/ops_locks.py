@@ -20,7 +20,9 @@ def getlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
 
 def setlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
     lock = _lock(body)
-    _locks(session).change(header.unique, session.unshared_file(lock.fh), lock, waits=header.opcode == Opcode.SETLKW)
+    file = session.unshared_file(lock.fh)
+    file.job = file.job or header.pid
+    _locks(session).change(header.unique, file, lock, waits=header.opcode == Opcode.SETLKW)
     raise AnsweredLater
 
 

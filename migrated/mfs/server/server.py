@@ -38,6 +38,7 @@ from migrated.mfs.server.session import ServerOptions, ServerSession
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
+from migrated.mfs.server.standing.job_files import JobFiles, serve_releases
 from migrated.mfs.server.standing.leases import RESTING_S
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.recorder import UndoRecorder
@@ -74,6 +75,7 @@ def serve(
     digests: DigestTable | None = None,
     inherited: InheritedFiles | None = None,
     undo: UndoControl | None = None,
+    job_files: JobFiles | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -87,6 +89,7 @@ def serve(
     * `kernel_files` are open files of sysfs or a cgroup, to be served in KERNEL_DIRECTORY.
     * `digests` lets the host read equal system files from its own disk (see content_offers).
     * `undo` lets the shim take back the guest's changes (see undo/recorder).
+    * `job_files` lets the placer close the files of one job (see standing/job_files).
     * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
       invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
     """
@@ -121,6 +124,8 @@ def serve(
         session.socket_files = SocketFiles(socket_files, session.nodes)
     if news is not None and session.watch is not None:
         session.watch.keep(news)
+    if job_files is not None:
+        serve_releases(job_files, session)
     recorder = None if undo is None else UndoRecorder(undo, session)
     try:
         with Heartbeat(stream, options.heartbeat_s) as heartbeat:

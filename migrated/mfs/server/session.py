@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -164,6 +165,10 @@ class ServerSession:
         self.kernel_directory: Inode | None = None
         self.kernel_files: list[Inode] = []
         self.files: dict[int, ServedFile] = {}
+        self.closing = threading.Lock()
+        """Held to remove one of `files`, since another thread uses their descriptors (see job_files)."""
+        self.requester = 0
+        """The PID field of the current request.  On a standing connection it holds a job's number."""
         self.directories: dict[int, OpenDirectory] = {}
         self._next_handle = 1
         os.umask(0)

@@ -98,7 +98,14 @@ class HomeFiles(HomeSide):
         if ended is not None:
             apply_final_offsets(self.home.tree, self._files, ended.offsets)
             self._files.close()  # or the parent could not execute a file that it has written
+            if self._has_kept_files and not ended.orphans and self.home.session is not None:
+                self.home.session.release_files()
         yield
+
+    @property
+    def _has_kept_files(self) -> bool:
+        """Whether the jail keeps files open beyond the body's end, to report their offsets."""
+        return bool(self._files.tracked)
 
     def _with_paths_for_target(self, move: Move) -> Images:
         if move.source is None:

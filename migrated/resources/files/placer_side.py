@@ -69,6 +69,8 @@ class PlacerFiles(PlacerSide, HomeFiles):
             self._files.offsets.take(self.home.pid, followed)
             yield
         finally:
+            if self._handed and self.home.session is not None:  # it has not run there, and must not be delayed
+                self.home.session.release_files(wait=False)
             self._withdraw()
             self._files.close()
 
@@ -111,8 +113,15 @@ class PlacerFiles(PlacerSide, HomeFiles):
         return None
 
     def prepare_restart(self) -> dict[int, list[int]]:
+        assert self.home.session is not None
+        self.home.session.release_files()
         self._files.offsets.rewind()
+        self._files.close()
         return {}
+
+    @property
+    def _has_kept_files(self) -> bool:
+        return bool(self.placement.order.inherited)
 
     def _descriptions(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         """The lowest descriptor of each open regular file."""
@@ -123,7 +132,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
         order, server = self.placement.order, self.placement.files
         file = self._files.add(copy_descriptor(self.home.pid, entry.fd))
         is_log = is_like_a_log(entry) and file.is_at_end()
-        order.inherited[entry.fd] = number = server.add(file.fd, is_log=is_log)
+        order.inherited[entry.fd] = number = server.add(file.fd, is_log=is_log, job=order.job)
         self._handed[number] = entry
         if (offset := server.next_offset(number)) is not None:
             self._logs[number], file.next_offset = file, offset

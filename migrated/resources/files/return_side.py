@@ -43,6 +43,11 @@ class ReturningFiles(ReturnSide):
         is_in_deputy = self._inodes.get((process.state.pid, file.fd)) == file.inode
         return None if is_in_deputy else self._nameless.descriptor_for(file)
 
+    def let_go(self) -> None:
+        self.back.source.release_files()
+        self._shared.close()
+        self.close()
+
     def close(self) -> None:
         if self._nameless is not None:
             self._nameless.close()

@@ -20,6 +20,13 @@ from migrated.wire.recall_messages import RecallWanted
 from omprotocol.reason import Reason
 
 
+class ReleaseFiles(Protocol):
+    """Closes the files that a file server holds open for writing, or locked, for a body that will not run again."""
+
+    def __call__(self, *, wait: bool = True) -> None:
+        """With `wait`, they are closed on return.  Blocks briefly."""
+
+
 @dataclass(eq=False)
 class Session:
     """Home's connection with one guest shim.
@@ -34,6 +41,7 @@ class Session:
     has_file_server: bool
     file_server_pid: int | None = field(default=None, init=False)
     shared_locks: SharedLockPage | None = field(default=None, init=False)
+    release_files: ReleaseFiles = field(default_factory=lambda: lambda wait=True: None, init=False)
 
 
 class JobControl(Protocol):

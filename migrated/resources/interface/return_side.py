@@ -55,7 +55,7 @@ class ProcessReturn:
 
 
 class ReturnSide:
-    """A kind's part in one return in place.  The hooks are called in this order, and each may fail."""
+    """A kind's part in one return in place.  The hooks are called in this order, and all but the last may fail."""
 
     def __init__(self, home: Home, back: Return) -> None:
         self.home = home
@@ -76,3 +76,9 @@ class ReturnSide:
 
     def requeue(self) -> None:
         """Put unread input back into home's sockets and terminal.  Called late, since it cannot always be undone."""
+
+    def let_go(self) -> None:
+        """The processes are about to run: close what helpers still have open of their files.  This must not fail.
+
+        A process that closes such a file at once must be able to execute it, and must have released its lock.
+        """

@@ -23,9 +23,13 @@ class ReturningLocks(ReturnSide):
             locks = (with_first_holder(one, process.inherited) for one in self._taken)
             process.locks += [one for one in locks if one.lock.pid == process.state.pid]
 
+    def let_go(self) -> None:
+        self.close()
+
     def close(self) -> None:
-        """Close the shim's duplicates."""
-        close_taken_locks(self._taken)
+        """Close the shim's duplicates.  Idempotent."""
+        taken, self._taken = self._taken, []
+        close_taken_locks(taken)
 
 
 def captured_files(back: Return) -> dict[int, list[DumpedFile]]:

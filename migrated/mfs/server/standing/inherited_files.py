@@ -21,8 +21,8 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.shared_descriptions import FILES_MAX, NO_LOG, SharedOffset
 
-_CHANGE: Final = struct.Struct("=QI")
-"""A file's number and the index of its offset. With a descriptor it adds the file, and without one removes it."""
+_CHANGE: Final = struct.Struct("=QQI")
+"""A file's number, its job, and the index of its offset. With a descriptor it adds the file, and without removes it."""
 _BUFFER_BYTES: Final = 16 << 20
 _SO_SNDBUFFORCE: Final = 32
 
@@ -45,7 +45,7 @@ class InheritedFiles:
         """The descriptors that the server needs."""
         return {self.receiver.fileno()}
 
-    def add(self, fd: int, *, is_log: bool) -> int:
+    def add(self, fd: int, *, is_log: bool, job: int = 0) -> int:
         """Pass a copy of `fd` to the server, and return its number. Never blocks. Raises OSError.
 
         With `is_log`, sequential writes go through the description's own offset (see shared_descriptions).
@@ -54,7 +54,7 @@ class InheritedFiles:
         if not self._free:
             raise OSError(errno.EMFILE, f"the jobs on one host have inherited {FILES_MAX} files")
         self.offsets[self._free[-1]] = os.lseek(fd, 0, os.SEEK_CUR) if is_log else NO_LOG
-        socket.send_fds(self._sender, [_CHANGE.pack(self._last + 1, self._free[-1])], [fd])
+        socket.send_fds(self._sender, [_CHANGE.pack(self._last + 1, job, self._free[-1])], [fd])
         self._last += 1
         self._indexes[self._last] = self._free.pop()
         return self._last
@@ -77,8 +77,14 @@ class InheritedFiles:
     def _send_removals(self) -> None:
         with contextlib.suppress(OSError):  # the server has ended; or it is stalled, and a later call tells it
             while self._removed:
-                self._sender.send(_CHANGE.pack(self._removed[-1], 0))
+                self._sender.send(_CHANGE.pack(self._removed[-1], 0, 0))
                 self._free.append(self._indexes.pop(self._removed.pop()))
+
+
+class _Inherited(SharedOffset):
+    def __init__(self, fd: int, cell: memoryview, job: int) -> None:
+        super().__init__(fd, cell)
+        self.job = job
 
 
 class ServedInheritance:
@@ -92,7 +98,7 @@ class ServedInheritance:
         self._offsets = files.offsets
         self._nodes = nodes
         self._by_number: dict[int, Inode] = {}
-        self._unopened: dict[Inode, SharedOffset] = {}
+        self._unopened: dict[Inode, _Inherited] = {}
 
     def poll(self) -> None:
         """Take over what the placer has added and removed."""
@@ -104,9 +110,9 @@ class ServedInheritance:
             if not message:
                 self.is_over = True
                 return
-            number, index = _CHANGE.unpack(message)
+            number, job, index = _CHANGE.unpack(message)
             if fds:
-                self._add(number, index, fds[0])
+                self._add(number, _Inherited(fds[0], self._offsets[index:], job))
             elif (node := self._by_number.pop(number, None)) is not None:
                 if (unopened := self.take(node)) is not None:
                     os.close(unopened.fd)
@@ -119,14 +125,14 @@ class ServedInheritance:
             raise OSError(errno.ENOENT, "no job inherits such a file")
         return self._nodes.again(node)
 
-    def take(self, node: Inode) -> SharedOffset | None:
+    def take(self, node: Inode) -> _Inherited | None:
         """The description of this node, whose descriptor the caller then owns. None if it has been taken."""
         return self._unopened.pop(node, None)
 
-    def _add(self, number: int, index: int, fd: int) -> None:
+    def _add(self, number: int, description: _Inherited) -> None:
         try:
-            node = self._by_number[number] = self._nodes.inherit(fd)
+            node = self._by_number[number] = self._nodes.inherit(description.fd)
         except OSError:  # out of descriptors: the job does not find the file, and so runs at home
-            os.close(fd)
+            os.close(description.fd)
         else:
-            self._unopened[node] = SharedOffset(fd, self._offsets[index:])
+            self._unopened[node] = description
