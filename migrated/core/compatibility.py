@@ -14,10 +14,12 @@ PROTOCOL: Final = 2
 
 Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
-REVISION: Final = 2
+REVISION: Final = 3
 """Counts the additions to PROTOCOL that a shim may use only if its peer knows them.  Release 0.2.0 has revision 0."""
 POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
+OWN_CONNECTIONS_REVISION: Final = 3
+"""The first revision whose home shim relays a connection that a tree has made to its own listener."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

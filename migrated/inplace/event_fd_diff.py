@@ -1,4 +1,4 @@
-"""Decides which eventfd, signalfd, timerfd and epoll descriptors of a body can be restored in place.  Pure.
+"""Decides which eventfd, signalfd, timerfd, pidfd and epoll descriptors of a body can be restored in place.  Pure.
 
 Their state is in `OpenFile.details`, as lines in the format of proc_pid_fdinfo(5).
 """
@@ -32,7 +32,12 @@ def is_far_below(file: OpenFile, own: OpenFile) -> bool:
 
 def can_make(file: OpenFile, body: Collection[int]) -> bool:
     """Whether a new descriptor with the state of `file` can be created."""
-    return file.link == TIMER or can_set(file, body)
+    return file.link == TIMER or process_of(file) > 0 or can_set(file, body)
+
+
+def process_of(file: OpenFile) -> int:
+    """The PID to which a pidfd refers; not positive if that process has been reaped, or `file` is no pidfd."""
+    return next((int(line.split()[1]) for line in file.details if line.startswith("process ")), 0)
 
 
 def is_semaphore(file: OpenFile) -> bool:

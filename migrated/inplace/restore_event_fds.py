@@ -14,7 +14,7 @@ import struct
 from collections.abc import Collection, Iterable
 
 from migrated.core.x86 import Call
-from migrated.inplace.event_fd_diff import is_semaphore, value_of, watches
+from migrated.inplace.event_fd_diff import is_semaphore, process_of, value_of, watches
 from migrated.linux.poll import readable
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines
 from migrated.linux.syscalls import copy_descriptor
@@ -27,7 +27,7 @@ _ADD, _REMOVE, _CHANGE = 1, 2, 3
 _EVENT = struct.Struct("=IQ")
 _SYS_TIMERFD_CREATE, _SYS_SIGNALFD4 = 283, 289
 _MASK_BYTES = 8
-_STATUS = os.O_NONBLOCK
+_STATUS, _PIDFD_THREAD = os.O_NONBLOCK, os.O_EXCL
 
 
 def create_like(file: OpenFile) -> int:
@@ -42,6 +42,8 @@ def create_like(file: OpenFile) -> int:
         return counter
     if file.link == SIGNALS:
         return _signals(-1, file, flags)
+    if (pid := process_of(file)) > 0:
+        return os.pidfd_open(pid, file.flags & (_STATUS | _PIDFD_THREAD))
     return raw_syscall(_SYS_TIMERFD_CREATE, int(file.details[0].split()[1]), flags)
 
 

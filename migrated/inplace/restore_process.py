@@ -191,10 +191,10 @@ class InPlaceRestore:
             return [WhyNotBack.RESTORE_FAILED(error=str(error.strerror))]
         return []
 
-    def new_event_fds(self) -> list[tuple[int, str]]:
-        """Return (number, /proc link) of each event descriptor that must be newly created."""
+    def new_event_fds(self) -> list[tuple[int, int | str]]:
+        """Return, for each event descriptor that must be newly created, a key that is equal if it may be shared."""
         opens = self._descriptors.opens if self._descriptors is not None else []
-        return [(entry.fd, entry.link) for entry in opens if entry.kind == "anonymous"]
+        return [entry.shared or (entry.fd, entry.link) for entry in opens if entry.kind == "anonymous"]
 
     def layouts(self) -> tuple[list[Mapping], list[Mapping]]:
         """The mappings that the deputy keeps, without its own pages, and those of the body."""

@@ -28,3 +28,13 @@ async def until_readable(fd: int) -> None:
         await ready.wait()
     finally:
         loop.remove_reader(fd)
+
+
+async def until_writable(fd: int) -> None:
+    """Wait until a write to `fd` would not block.  May be cancelled."""
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_writer(fd, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_writer(fd)

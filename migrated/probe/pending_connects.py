@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 
 from migrated.probe.fds import socket_links
 from migrated.probe.unix_diag import UnixSocket, unix_sockets
@@ -25,12 +25,13 @@ def has_transient_socket(pids: Collection[int], asking: socket.socket | None = N
     return _has_socket(pids, asking, lambda one: _has_backlog(one) or one.is_about_to_listen)
 
 
-def has_pending_connections(pids: Iterable[int], asking: socket.socket | None = None) -> bool:
+def has_pending_connections(pids: Iterable[int], asking: socket.socket | None = None, but: Container[str] = ()) -> bool:
     """Whether a unix socket of these processes has a connection that waits to be accepted.
 
     CRIU cannot dump what the client has sent on it.  The accept may come late, or never.  `asking`: see `unix_sockets`.
+    `but`: the /proc links of sockets to ignore.
     """
-    return _has_socket(pids, asking, _has_backlog)
+    return _has_socket(pids, asking, lambda one: _has_backlog(one) and f"socket:[{one.inode}]" not in but)
 
 
 def _has_backlog(one: UnixSocket) -> bool:

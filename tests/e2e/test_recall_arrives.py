@@ -5,16 +5,37 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 
 import pytest
 
+from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
 from tests.e2e.conftest import PROGRAMS, PYTHON, migrate, read_line
 from tests.e2e.test_placed_jobs import USER, home, jobs, lab  # noqa: F401
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-STATES = ["beside_orphans", "in_orphan", "root_ends", "root_is_killed", "late_session", "main_thread_ends"]
+STATES = [
+    "beside_orphans",
+    "in_orphan",
+    "root_ends",
+    "root_is_killed",
+    "late_session",
+    "main_thread_ends",
+    "unread_connections",
+    "workers",
+    "removed_on_overlay",
+]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def overlay(lab: Cluster) -> Iterator[None]:
+    layers = "lowerdir=lower,upperdir=upper,workdir=work"
+    script = f"cd /tmp; mkdir -m 777 overlay lower upper work; mount -t overlay -o {layers} none overlay"
+    lab.nodes[1].run(["sh", "-ec", script])
+    yield
+    lab.nodes[1].run(["umount", "--lazy", "/tmp/overlay"])
 
 
 def outcome(home: Node, state: str, way: str) -> tuple[list[str], int]:

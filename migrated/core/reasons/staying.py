@@ -196,6 +196,7 @@ class Why(Catalog):
     ABSTRACT_PEER = "descriptor {fd} is a datagram socket that is connected to an abstract name", _CLOSE
     ABSTRACT_SELF_CONNECTION = "descriptor {fd} is connected to itself by an abstract name", _CLOSE
     SOCKET_NAME_LOST = "descriptor {fd} is a unix socket that was renamed, or bound by way of .. or a link", _CLOSE
+    OWN_CONNECTION_REROUTED = "a connection that it has made with itself is being routed through home", _MOMENT
     UNREAD_SELF_CONNECTION = "it does not accept, or read, a connection that it has made with itself", _LATER
     DATAGRAM_SELF_CONNECTION = "has a datagram socket with a name that is connected to one of its own", _CLOSE_SOCKET
     DATAGRAM_NAME_TWICE = "has two datagram sockets of the same name", _CLOSE_SOCKET
@@ -239,7 +240,14 @@ class Why(Catalog):
 LASTING: Final = frozenset(why.code for why in Why if why.advice == _START_THERE)
 """The codes of reasons that nothing but a new start of the program removes."""
 TRANSIENT: Final = frozenset(
-    why.code for why in (Why.CRIU_TRANSIENT, Why.NAME_CHANGED, Why.FILE_RENAMED, Why.COPY_GOT_OTHER_FILE)
+    why.code
+    for why in (
+        Why.CRIU_TRANSIENT,
+        Why.NAME_CHANGED,
+        Why.FILE_RENAMED,
+        Why.COPY_GOT_OTHER_FILE,
+        Why.OWN_CONNECTION_REROUTED,
+    )
 )
 """The codes of failures after which the same move is worth another attempt at once."""
 

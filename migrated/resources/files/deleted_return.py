@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.linux.credentials import Credentials, acting_as
 from migrated.mfs.server.open_fd_access import served_files
 from migrated.mfs.server.shared_descriptions import open_in_mount_of
 from migrated.probe.maps import Mapping
@@ -32,9 +33,15 @@ class DeletedFiles:
     """
 
     def __init__(
-        self, pid: int, server: int | None, states: Iterable[BodyState], memories: Iterable[MemfdState]
+        self,
+        pid: int,
+        user: Credentials,
+        server: int | None,
+        states: Iterable[BodyState],
+        memories: Iterable[MemfdState],
     ) -> None:
         self._root = f"/proc/{pid}/root"
+        self._user = user
         self._server = server
         self._held = contextlib.ExitStack()
         self._opened: dict[tuple[int, int, int, Hashable], int] = {}
@@ -77,10 +84,22 @@ class DeletedFiles:
         for link in Path(f"/proc/{self._server}/fd").iterdir():
             with contextlib.suppress(OSError):  # closed just now, or no directory
                 if os.readlink(link) == name:
-                    ours = open_in_mount_of(self._directory_above(state.cwd), str(link), os.O_PATH | os.O_DIRECTORY)
+                    ours = self._open_directory(state.cwd, str(link))
                     self._held.callback(os.close, ours)
                     return ours
         return None
+
+    def _open_directory(self, name: str, link: str) -> int:
+        """Without file handles another removed directory must do: through `link`, ".." would lead to other mounts."""
+        above, flags = self._directory_above(name), os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+        with contextlib.suppress(OSError):
+            return open_in_mount_of(above, link, os.O_PATH | os.O_DIRECTORY)
+        with contextlib.ExitStack() as held:
+            held.callback(os.close, parent := os.open(above, flags & ~os.O_NOFOLLOW))
+            held.enter_context(acting_as(self._user))
+            os.mkdir(base := os.path.basename(name.removesuffix(DELETED)), dir_fd=parent)
+            held.callback(os.rmdir, base, dir_fd=parent)
+            return os.open(base, flags, dir_fd=parent)
 
     def _directory_above(self, name: str) -> str:
         """The nearest one that has not been removed."""
@@ -128,4 +147,8 @@ class DeletedFiles:
     def _open_served(self, directory: str, device: int, inode: int, flags: int) -> int | None:
         modes = flags & os.O_ACCMODE, os.O_RDWR
         link = next((use.link for use in self._served.get((device, inode), ()) if use.access in modes), None)
-        return None if link is None else open_in_mount_of(directory, link, flags)
+        if link is None:
+            return None
+        with contextlib.suppress(OSError):
+            return open_in_mount_of(directory, link, flags)
+        return os.open(link, flags | os.O_CLOEXEC)  # without file handles; CRIU then cannot dump the process

@@ -11,6 +11,7 @@ from migrated.resources.files.kernel_files import KernelFiles, is_alias
 from migrated.resources.files.messages import MemoryFiles
 from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
+from migrated.resources.files.shared_memory_return import NewSharedMemory
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
@@ -22,13 +23,14 @@ class ReturningFiles(ReturnSide):
         self._kernel = kernel
         self._server = back.source.file_server_pid
         self._nameless: DeletedFiles | None = None
+        self._memory = NewSharedMemory()
         self._inodes: dict[tuple[int, int], int] = {}
         if self._server is not None:
             update_paths(home.pid, self._server, back.states)
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         memfds = self.back.captured.section(MemoryFiles).own_memory
-        self._nameless = DeletedFiles(self.home.pid, self._server, self.back.states, memfds)
+        self._nameless = DeletedFiles(self.home.pid, self.home.user, self._server, self.back.states, memfds)
         for process in tree:
             process.injected |= self._shared.logs_to_inject(process.files)
             self._keep_home_offsets(process)
@@ -36,6 +38,7 @@ class ReturningFiles(ReturnSide):
             process.state.mappings, process.mapped = self._nameless.rename(process.state)
             if (directory := self._nameless.directory_of(process.state)) is not None:
                 process.mapped[process.state.cwd] = directory
+        self._memory.match(tree)
         self._inodes = {(one.state.pid, entry.fd): entry.inode for one in tree for entry in one.present}
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
@@ -49,6 +52,7 @@ class ReturningFiles(ReturnSide):
         self.close()
 
     def close(self) -> None:
+        self._memory.close()
         if self._nameless is not None:
             self._nameless.close()
 

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
 from typing import ClassVar
 
+from migrated.core.compatibility import OWN_CONNECTIONS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
 from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
@@ -112,8 +113,10 @@ class GuestInet(GuestSide):
             yield
 
     def _save_for_return(self, departure: Departure) -> None:
-        waiting = self._network.count_unaccepted() + has_pending_connections(departure.pids, self._network.diag_socket)
-        idle, options = IdleSockets(calls=waiting), SocketOptions()
+        is_rerouted = self.guest.home_revision >= OWN_CONNECTIONS_REVISION
+        relayed = {relay.identity for relay in self.guest.relays if relay.spec.listens and is_rerouted}
+        has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)
+        idle, options = IdleSockets(calls=self._network.count_unaccepted() + has_pending), SocketOptions()
         for pid, files in departure.files.items():
             idle.sockets |= idle_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
             for link, number in socket_links(pid).items():

@@ -8,6 +8,8 @@ import socket
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
+from migrated.core.compatibility import OWN_CONNECTIONS_REVISION
+from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.images.external_unix import SocketSettings, socket_settings
 from migrated.linux.credentials import Credentials
@@ -276,6 +278,9 @@ class GuestUnix(GuestSide):
             self._has_unread_descriptors(departure.pids) or self._passed.is_any_shared(departure.pids)
         ):
             raise Stays(SHARES_PASSED_FILE)
+        may_reroute = departure.states is not None and self.guest.home_revision >= OWN_CONNECTIONS_REVISION
+        if may_reroute and self._namespace.listeners.reroute_own_connections(departure.pids):
+            raise Stays(Why.OWN_CONNECTION_REROUTED())
         yield
         self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
         self._namespace.proxies.adopt_external(departure.pids)

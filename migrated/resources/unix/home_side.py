@@ -31,6 +31,7 @@ from migrated.resources.unix.messages import (
     ConnectionAccepted,
     Listening,
     LocalSocketFound,
+    OwnListenerConnected,
     PeerReply,
     PeerRequest,
     ProxyConnected,
@@ -44,6 +45,7 @@ from migrated.wire.messages import Message, Prepare
 class HomeUnix(HomeSide):
     handles = (
         AbstractNameConnected,
+        OwnListenerConnected,
         ConnectionAccepted,
         Closed,
         ProxyCreated,
@@ -126,7 +128,7 @@ class HomeUnix(HomeSide):
 
     def handle(self, message: Message, session: Session) -> None:
         match message:
-            case AbstractNameConnected() | ConnectionAccepted() | Closed():
+            case AbstractNameConnected() | OwnListenerConnected() | ConnectionAccepted() | Closed():
                 self._sockets.handle(message)
             case ProxyCreated() | ProxyConnected() | Listening() | BindRequest() if self._attached is not None:
                 self._attached.handle(message)

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import random
 import socket
 from functools import partial
 
+from migrated.linux.credentials import Credentials
 from migrated.relay.datagram_ends import AddressedSink, AddressedSource, SharedAddressedSource, name_if_addressed
 from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.home_end import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
 from migrated.relay.home_table import HomeRelays
-from migrated.relay.messages import Closed
+from migrated.relay.messages import Broken, Closed, EndOfInput
 from migrated.relay.read_on_demand import SharedSocketSource
 from migrated.relay.socket_ends import SocketSink, SocketSource
-from migrated.resources.unix.listen_home import HomeListener, SharedListener
-from migrated.resources.unix.messages import AbstractNameConnected, ConnectionAccepted, IncomingUnixConnection
+from migrated.resources.unix.listen_home import BACKLOG_PAUSE_S, HomeListener, SharedListener, connect_to
+from migrated.resources.unix.messages import (
+    AbstractNameConnected,
+    ConnectionAccepted,
+    IncomingUnixConnection,
+    OwnListenerConnected,
+)
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW
 
 
@@ -40,12 +47,14 @@ class HomeSockets:
             if relay.is_waiting:
                 self._announce(relay)
 
-    def handle(self, message: AbstractNameConnected | ConnectionAccepted | Closed) -> None:
+    def handle(self, message: AbstractNameConnected | OwnListenerConnected | ConnectionAccepted | Closed) -> None:
         """Act on a message of the guest.  One about an unknown relay is ignored."""
         relay = self._table.find(message.relay)
         match message:
             case AbstractNameConnected(relay=number, name=name):
                 self._connect_abstract(number, name, name if message.with_sender else b"")
+            case OwnListenerConnected():
+                self._connect_own(message)
             case ConnectionAccepted() if relay is not None and relay.is_waiting:
                 relay.listener = -1
                 self._begin(relay)
@@ -127,6 +136,22 @@ class HomeSockets:
         self._attach_socket(relay)
         if relay.source is not None and not self._table.is_paused:
             relay.source.resume()
+
+    def _connect_own(self, message: OwnListenerConnected) -> None:
+        listener = self._table.find(message.listener)
+        try:
+            if listener is None or listener.fd < 0:
+                raise ConnectionRefusedError
+            with socket_of(listener.fd) as listening:
+                sock = connect_to(listening, Credentials(*self._sender[1:]))
+        except BlockingIOError:
+            asyncio.get_running_loop().call_later(BACKLOG_PAUSE_S, self._connect_own, message)
+        except OSError:
+            self._table.post(EndOfInput(relay=message.relay))
+            self._table.post(Broken(relay=message.relay))
+        else:
+            self.add(message.relay, sock)
+            self._table.post(ConnectionAccepted(relay=message.relay))
 
     def _connect_abstract(self, number: int, name: bytes, address: bytes) -> None:
         """Connect a relay to an abstract name.  If that is gone, the error is reported at the first send."""

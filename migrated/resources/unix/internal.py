@@ -86,6 +86,10 @@ class RecreatedSockets:
             return sock.fileno()
         return None
 
+    def copy_of(self, link: str) -> socket.socket:
+        """A duplicate of the socket that was recreated for `link`."""
+        return self._sockets[link].dup()
+
     def close(self) -> None:
         """Drop our own descriptors."""
         self._held.close()

@@ -13,17 +13,19 @@ import os
 import random
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials
 from migrated.linux.poll import readable
 from migrated.mfs.server.socket_files import DIRECTORY
+from migrated.probe.fds import Descriptor
 from migrated.probe.unix_diag import OPEN_FILE
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.messages import Closed
-from migrated.relay.socket_pairs import JailSockets
-from migrated.resources.unix.messages import ConnectionAccepted, IncomingUnixConnection, Listening
+from migrated.relay.socket_pairs import JailSockets, copy_body_descriptor
+from migrated.resources.unix.messages import ConnectionAccepted, IncomingUnixConnection, Listening, OwnListenerConnected
 from migrated.resources.unix.unreachable_names import UnreachableNames
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.timeouts import scaled
@@ -107,6 +109,42 @@ class GuestListeners:
                 assert relay.source is not None
                 relay.source.resume()
 
+    def reroute_own_connections(self, pids: list[int]) -> bool:
+        """Relay through home what the stopped tree has sent to its own listeners and not accepted.  False if nothing.
+
+        The data of such a connection can be read only by accepting it, which cannot be undone.  Raises OSError.
+        """
+        self.collect_connections()
+        backlogs = {f"socket:[{one.inode}]": one.waiting for one in self._sockets.known().values() if one.listens}
+        has_rerouted = False
+        for number in self._names:
+            link = self._relays[number].identity
+            ours = [relay for relay, (incoming, _) in self._waiting.items() if incoming.listener == number]
+            if backlogs.get(link, 0) <= len(ours):
+                continue
+            if (fd := copy_body_descriptor(partial(_has_link, link), pids)) is not None:
+                with socket.socket(fileno=fd) as listener:
+                    self._reroute(number, listener, ours)
+                has_rerouted = True
+        return has_rerouted
+
+    def _reroute(self, number: int, listener: socket.socket, ours: list[int]) -> None:
+        """`ours`: the connections from home in the same queue.  They are dropped; home announces them again."""
+        with contextlib.ExitStack() as dropped:
+            for relay in ours:
+                self._connections.pop(relay).cancel()
+            ends = {os.fstat(dropped.enter_context(self._waiting.pop(one)[1]).fileno()).st_ino for one in ours}
+            while readable([listener], 0):
+                sock, _ = listener.accept()
+                if (peer := self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)) in ends:
+                    sock.close()
+                    continue
+                new, link = random.randrange(FIRST_NEW, LAST_NEW), f"socket:[{peer}]" if peer else ""
+                spec = RelaySpec(new, link, "unix", inward=True, outward=True, socket_type=sock.type)
+                self._relays[new] = GuestRelay(spec, -1, link)
+                self._relays[new].connect(sock, self._sockets, self._post)
+                self._post(OwnListenerConnected(relay=new, listener=number))
+
     def report_closed(self) -> None:
         """Tell home which listeners the body has closed."""
         known = {f"socket:[{inode}]" for inode in self._sockets.known()} if self._names else set()
@@ -145,6 +183,10 @@ class GuestListeners:
 
         kind = self._relays[incoming.listener].spec.socket_type
         return self._sockets.connect_as(kind, self._names[incoming.listener], Credentials(*incoming.peer), bind)
+
+
+def _has_link(link: str, entry: Descriptor) -> bool:
+    return entry.target == link
 
 
 async def bind_at_home(sock: socket.socket, root: str, directory: str, name: bytes) -> int:

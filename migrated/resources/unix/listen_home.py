@@ -2,13 +2,32 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 from collections.abc import Callable
 
+from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
+from migrated.linux.syscalls import set_file_user
+from migrated.relay.datagram_ends import address_of, sendto_address
 from migrated.relay.ends import Post, Source
 from migrated.relay.read_on_demand import OnDemand
+
+BACKLOG_PAUSE_S = 0.01
+
+
+def connect_to(listener: socket.socket, client: Credentials) -> socket.socket:
+    """Repeat a connection that `client` was permitted to make.  Raises OSError; BlockingIOError if it must wait."""
+    with contextlib.ExitStack() as always, contextlib.ExitStack() as on_error:
+        if isinstance(address := address_of(listener), int):
+            always.callback(os.close, address)
+        with acting_as(client):
+            sock = on_error.enter_context(socket.socket(socket.AF_UNIX, listener.type | socket.SOCK_NONBLOCK))
+            set_file_user(0)
+            sock.connect(sendto_address(address))
+        on_error.pop_all()
+        return sock
 
 
 class HomeListener(Source):

@@ -52,6 +52,13 @@ class AbstractNameConnected(Message, tag="CalledByName"):
     with_sender: bool = False
 
 
+class OwnListenerConnected(Message, tag="OwnListenerConnected"):
+    """From the host: like ProxyConnected, for the body's own listener, whose relay is `listener`."""
+
+    relay: int
+    listener: int
+
+
 class ConnectionAccepted(Message, tag="Answered"):
     """From either side: the connection is established.  Home reports a refusal with EndOfInput and Broken."""
 

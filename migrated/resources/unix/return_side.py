@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.socket_options import Option, set_options
@@ -15,6 +16,7 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 from migrated.resources.unix.datagram_return import fits, put_back
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
+from migrated.resources.unix.unread_return import SHIM_END, can_join, join, join_unaccepted, pair_with_unread
 from omprotocol.reason import Reason
 
 
@@ -26,31 +28,54 @@ class ReturningUnix(ReturnSide):
         links = back.captured.links
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
+        unread = {link: back.captured.unread.get(one.number, b"") + one.front for link, one in self._relays.items()}
+        self._unread = {link: data for link, data in unread.items() if data and can_join(self._relays[link])}
+        """By link: the unread data of each connection that is replaced."""
+        replaced = {self._relays[link].number for link in self._unread}
+        self._others = [relay for relay in home.relays.relays if relay.number not in replaced]
+        self._pairs: dict[str, RecreatedSockets] = {}
 
     def reasons(self) -> list[Reason]:
-        relays, unread = self.home.relays.relays, self.back.captured.unread
+        relays, unread = self._others, self.back.captured.unread
         full = sum(relay.is_socket and not fits(relay, unread.get(relay.number, b"")) for relay in relays)
         reasons = [WhyNotBack.SOCKETS_UNREAD(count=full)] if full else []
-        waiting = sum(relay.is_waiting for relay in relays)
+        waiting = sum(relay.is_waiting and not can_join(relay) for relay in relays)
         return [*reasons, WhyNotBack.UNACCEPTED(count=waiting)] if waiting else reasons
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         sockets = self.back.captured.section(InternalSockets).own_sockets
         self._recreated = RecreatedSockets(sockets, self.home.user, self.home.work_dir / "names")
+        for link, data in self._unread.items():
+            options = self.back.captured.section(SocketOptions).options.get(link, [])
+            self._pairs[link] = pair_with_unread(self._relays[link], link, data, options, self.home.work_dir / "names")
+        for process, file in ((one, file) for one in tree for file in one.files if file.link in self._pairs):
+            if (end := self._pairs[file.link].end_of(file)) is None:
+                raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
+            process.injected[file.fd] = end
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._recreated is not None
         return self._relays[file.link].fd if file.link in self._relays else self._recreated.end_of(file)
 
     def requeue(self) -> None:
-        if not put_back(self.home.relays.relays, self.back.captured.unread, self.home.work_dir / "names"):
+        if not put_back(self._others, self.back.captured.unread, self.home.work_dir / "names"):
             raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
         # Last, because a relay cannot read a socket that has SO_PASSCRED or SO_PEEK_OFF.
         for link, options in self.back.captured.section(SocketOptions).options.items():
-            if (relay := self._relays.get(link)) is not None and relay.fd >= 0:
+            if (relay := self._relays.get(link)) is not None and relay.fd >= 0 and link not in self._pairs:
                 with socket_of(relay.fd) as sock:
                     set_options(sock, options, self._departed.get(relay.number))
 
     def close(self) -> None:
-        if self._recreated is not None:
-            self._recreated.close()
+        if self.back.is_home:
+            self._join_connections()
+        for made in (self._recreated, *self._pairs.values()):
+            if made is not None:
+                made.close()
+
+    def _join_connections(self) -> None:
+        for link, pair in self._pairs.items():
+            self.home.linger(partial(join, socket_of(self._relays[link].fd), pair.copy_of(SHIM_END)))
+        for relay in (relay for relay in self._others if relay.is_waiting):
+            if (listener := self.home.relays.find(relay.listener)) is not None and listener.fd >= 0:
+                self.home.linger(partial(join_unaccepted, socket_of(relay.fd), socket_of(listener.fd)))

@@ -4,9 +4,13 @@ It begins when it has read a line.  Its output is the same wherever it has begun
 """
 
 import ctypes
+import mmap
 import os
+import select
 import signal
+import socket
 import sys
+import tempfile
 import threading
 import time
 
@@ -142,6 +146,72 @@ def main_thread_ends() -> None:
 
     threading.Thread(target=work).start()
     libc.pthread_exit(0)
+
+
+def without_local_guest() -> None:
+    """Start an orphan that lives as long as this process, so that only a restore in place can bring the tree home."""
+    wait, done = os.pipe()
+    os.waitpid(fork("parent", orphan(lambda: (os.close(done), os.read(wait, 1)))), 0)
+
+
+def unread_connections() -> None:
+    """As gpg-agent: a daemon needs home before it has accepted its client.  A second client has an answer unread."""
+    without_local_guest()
+    with tempfile.TemporaryDirectory() as directory:
+        server, early, late = (socket.socket(socket.AF_UNIX) for _ in range(3))
+        server.bind(f"{directory}/socket")
+        server.listen()
+        early.connect(server.getsockname())
+        accepted = server.accept()[0]
+        accepted.send(b"unread")
+        late.connect(server.getsockname())
+        late.send(b"unaccepted")
+        select.select([early], [], [])
+        select.select([server], [], [])
+        need_home()
+        socket.send_fds(accepted, [b", later"], [1])
+        accepted.close()
+        late.shutdown(socket.SHUT_WR)
+        say(early.recv(6), early.getpeername() == server.getsockname())
+        data, (fd,), _, _ = socket.recv_fds(early, 99, 1)
+        say(data, os.path.sameopenfile(fd, 1), early.recv(1))
+        with server.accept()[0] as second:
+            say(second.recv(99), second.recv(1), second.send(b"answer"))
+        say(late.recv(99), late.recv(1))
+
+
+def workers() -> None:
+    """Two children share new memory with their parent, which has pidfds of them.  Each has an epoll set of its own."""
+
+    def work() -> None:
+        with select.epoll() as waiting:
+            waiting.register(turn, select.EPOLLIN)
+            os.write(done, b"x")
+            waiting.poll()
+        memory[mmap.PAGESIZE + os.read(turn, 1)[0]] = memory[0]
+
+    without_local_guest()
+    memory, (turn, give_turn), (wait, done) = mmap.mmap(-1, 2 * mmap.PAGESIZE), os.pipe(), os.pipe()
+    memory[:2] = b"ab"
+    children = [fork("worker", work) for _ in range(2)]
+    pidfds = [os.pidfd_open(child) for child in children]
+    os.read(wait, 1), os.read(wait, 1)
+    need_home()
+    memory[0] = memory[1]
+    os.write(give_turn, bytes([0, 1]))
+    say([os.waitid(os.P_PIDFD, fd, os.WEXITED).si_status for fd in pidfds], memory[mmap.PAGESIZE :][:2])
+
+
+def removed_on_overlay() -> None:
+    """An overlay has no file handles."""
+    without_local_guest()
+    os.chdir(tempfile.mkdtemp(dir="/tmp/overlay"))
+    with open("file", "w+") as file:
+        print("kept", file=file, flush=True)
+        os.remove("file")
+        os.rmdir(os.getcwd())
+        need_home()
+        say(os.pread(file.fileno(), 9, 0), os.listdir(), os.listdir(".."))
 
 
 say("ready")

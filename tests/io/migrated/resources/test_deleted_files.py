@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from migrated.inplace.snapshot import BodySnapshot
+from migrated.linux.credentials import Credentials
 from migrated.probe.maps import SHARED_ANONYMOUS, Mapping
 from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.memfd import read_memfds
@@ -43,7 +44,7 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
             state = snapshot.state
             memories = read_memfds({process.pid: state}, 1 << 20)
             assert read_memfds({process.pid: state}, 10) == []
-            with closing(DeletedFiles(process.pid, process.pid, [state], memories)) as files:
+            with closing(DeletedFiles(process.pid, Credentials(0, 0), process.pid, [state], memories)) as files:
                 ends = {file.link.split("/")[-1]: files.descriptor_for(file) for file in state.files}
                 deleted, memory = ends["doomed (deleted)"], ends["memfd:named (deleted)"]
                 assert deleted is not None

@@ -1,0 +1,58 @@
+"""Recreates the anonymous memory that the processes of a returning tree have first shared while away."""
+
+from __future__ import annotations
+
+import ctypes
+import mmap
+import os
+from collections import defaultdict
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from migrated.probe.maps import Mapping, read_mappings
+from migrated.resources.interface.return_side import ProcessReturn
+
+_MAP_NORESERVE = 0x4000
+
+
+class NewSharedMemory:
+    """The shim's descriptors for that memory.  Call `close` once the processes have mapped it."""
+
+    def __init__(self) -> None:
+        self._fds: dict[int, int] = {}
+        """By inode on the host."""
+
+    def match(self, tree: Sequence[ProcessReturn]) -> None:
+        """Have each process map it like a deleted file.  Its contents arrive as pages.  Raises OSError."""
+        users: dict[int, list[Mapping]] = defaultdict(list)
+        new = set()
+        for state in (process.state for process in tree):
+            if shared := [one for one in state.mappings if one.is_shared_anonymous]:
+                places = {_place(one) for one in read_mappings(state.pid) if one.is_shared_anonymous}
+                new |= {one.inode for one in shared if _place(one) not in places}
+                for one in shared:
+                    users[one.inode].append(one)
+        for inode in (inode for inode in new if len(users[inode]) > 1):
+            self._fds[inode] = _create(max(one.offset + one.end - one.start for one in users[inode]))
+        for process in tree:
+            for at, one in enumerate(process.state.mappings):
+                if one.is_shared_anonymous and one.inode in self._fds:
+                    process.state.mappings[at] = replace(one, name=(name := f"{one.inode} {one.name}, ours"))
+                    process.mapped[name] = self._fds[one.inode]
+
+    def close(self) -> None:
+        """Close the shim's descriptors."""
+        while self._fds:
+            os.close(self._fds.popitem()[1])
+
+
+def _place(mapping: Mapping) -> tuple[int, int, int]:
+    return mapping.start, mapping.end, mapping.offset
+
+
+def _create(size_bytes: int) -> int:
+    """Open the file behind new anonymous memory.  A memfd would show another name in /proc/PID/maps."""
+    with mmap.mmap(-1, size_bytes, mmap.MAP_SHARED | _MAP_NORESERVE) as memory:
+        start = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+        return os.open(f"/proc/self/map_files/{start:x}-{start + size_bytes:x}", os.O_RDWR | os.O_CLOEXEC)

@@ -1,0 +1,94 @@
+"""Gives a returning process the connections that it has not accepted, and the stream data that it has not read.
+
+No system call can put either back.  So the process gets a new connection, which the shim joins to the old one until
+that ends, as a Feed does for a pipe.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import select
+import socket
+import struct
+from pathlib import Path
+
+from migrated.linux.credentials import Credentials
+from migrated.linux.poll import until_readable, until_writable
+from migrated.linux.socket_options import Option
+from migrated.probe.socket_state import polled
+from migrated.relay.home_end import HomeRelay, peer_of, type_of
+from migrated.resources.unix.internal import RecreatedSockets
+from migrated.resources.unix.listen_home import BACKLOG_PAUSE_S, connect_to
+from migrated.resources.unix.messages import InternalSocket
+
+_CHUNK_BYTES = 65536
+_CONTROL_BYTES = socket.CMSG_SPACE(253 * 4)  # SCM_MAX_FD descriptors
+_BACKLOG_TRIES = 6000
+"""About a minute.  The wait must end, because it keeps open a listener that the process may have closed."""
+SHIM_END = "the shim's end"
+
+
+def can_join(relay: HomeRelay) -> bool:
+    """Whether the shim may read this socket on behalf of a process at home."""
+    return relay.is_socket and relay.fd >= 0 and not relay.is_shared and type_of(relay.fd) == socket.SOCK_STREAM
+
+
+def pair_with_unread(
+    relay: HomeRelay, link: str, unread: bytes, options: list[Option], names: Path
+) -> RecreatedSockets:
+    """A connection to replace that of `relay`.  Its end `link` holds `unread`; the other is SHIM_END."""
+    own, peer = relay.paths
+    ends = (
+        InternalSocket(link, SHIM_END, socket.SOCK_STREAM, [unread], 0, options, own),
+        InternalSocket(SHIM_END, link, socket.SOCK_STREAM, [], 0, [], peer),
+    )
+    return RecreatedSockets(ends, Credentials(*peer_of(relay.fd)), names)
+
+
+async def join(old: socket.socket, new: socket.socket) -> None:
+    """Forward data and descriptors between two connections until both directions have ended.  Owns both."""
+    with old, new:
+        await asyncio.gather(_forward(old, new), _forward(new, old))
+
+
+async def join_unaccepted(old: socket.socket, listener: socket.socket) -> None:
+    """Connect to `listener` again for a connection that only the shim has accepted, and join the two.  Owns both."""
+    new, client = None, Credentials(*peer_of(old.fileno()))
+    with old:
+        with listener:
+            for _ in range(_BACKLOG_TRIES):
+                with contextlib.suppress(BlockingIOError):
+                    new = connect_to(listener, client)
+                    break
+                await asyncio.sleep(BACKLOG_PAUSE_S)
+        if new is not None:
+            await join(old, new)
+
+
+async def _forward(source: socket.socket, sink: socket.socket) -> None:
+    """Never changes file status flags, which the process may share."""
+    with contextlib.suppress(ConnectionError):  # a peer has closed its end
+        while True:
+            await until_readable(source.fileno())
+            data, control, _, _ = source.recvmsg(_CHUNK_BYTES, _CONTROL_BYTES, socket.MSG_DONTWAIT)
+            if not data:
+                break
+            await _send(sink, data, b"".join(one for _, kind, one in control if kind == socket.SCM_RIGHTS))
+    source.shutdown(socket.SHUT_RD)
+    sink.shutdown(socket.SHUT_RDWR if polled(source, 0) & select.POLLHUP else socket.SHUT_WR)
+
+
+async def _send(sink: socket.socket, data: bytes, fds: bytes) -> None:
+    """Closes `fds`, an array of descriptors."""
+    control = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, fds)] if fds else []
+    try:
+        while data:
+            try:
+                data, control = data[sink.sendmsg([data], control, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL) :], []
+            except BlockingIOError:
+                await until_writable(sink.fileno())
+    finally:
+        for (fd,) in struct.iter_unpack("i", fds):
+            os.close(fd)
