@@ -88,7 +88,13 @@ class PlannedReturn:
         for side in sides:
             side.requeue()
         sync_attributes(list(self.deputies), self.back.captured.attributes, self.back.captured.processors)
-        self.restore.finish(lambda: trace_returned(home, living))
+
+        def before_running() -> None:
+            trace_returned(home, living)
+            for side in sides:
+                side.let_go()
+
+        self.restore.finish(before_running)
         self.new_children.close()
         self.back.is_home = True
 
@@ -133,8 +139,6 @@ async def migrate_back(
             streamed_bytes = await home.cancellation.during(receiving)
             home.points.void(WhyLost.VOID_MOVE())
             await planned.commit()
-            if session.file_server is not None:
-                session.file_server.kill()  # it holds open, and may have locked, the process's files
         await home.at("home-finished")
     except BaseException as failure:
         await _stay_away(home, dispatcher)
