@@ -27,6 +27,8 @@ from migrated.wire.requests import (
     AnswerLine,
     CancelRequest,
     MoveProgress,
+    MoveReport,
+    MoveRequest,
     MovingRequest,
     NoResult,
     ProgressLine,
@@ -55,6 +57,7 @@ class HomeShim:
         self._home = home
         self._tasks = tasks
         self._busy = asyncio.Lock()
+        self._is_leaving = False
         self._over = asyncio.Event()
         self._moves = HomeMoves(home, tasks, self._over)
         self._recalls = HomeRecalls(home, self._busy)
@@ -180,10 +183,18 @@ class HomeShim:
         if isinstance(request, ShutOutRequest):
             self._shut_out(request)
             return NoResult()
-        if self._busy.locked():
+        return await self._move(request, progress)
+
+    async def _move(self, request: MovingRequest, progress: ReportProgress) -> MoveReport:
+        """Waits for a move in progress.  The daemon's turns do not cover that of a child, or of an earlier daemon."""
+        if isinstance(request, MoveRequest) and self._is_leaving:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
-            return await self._moves.carry_out(request, progress, is_recall=self._recalls.is_under_way)
+            self._is_leaving = isinstance(request, MoveRequest)
+            try:
+                return await self._moves.carry_out(request, progress, is_recall=self._recalls.is_under_way)
+            finally:
+                self._is_leaving = False
 
     def _shut_out(self, request: ShutOutRequest) -> None:
         """A recovery needs the file server for its undo, and then ends it."""

@@ -11,13 +11,16 @@ import signal
 import socket
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from migrated.guest.main import CONNECT_TIMEOUT_S, NEVER_RAN
+from omlab.node import Node
 from omlab.process import PIPE
+from tests.e2e.conftest import read_line
 from tests.support.clusters import ask, own_cluster, start_daemons
 from tests.support.fault_lab import GRACE_S, LEASE_S, PYTHON, FaultLab, Mover, Program, held
 from tests.support.tiers import slow
@@ -213,6 +216,18 @@ def test_two_moves_of_one_process_at_once_are_one_move(lab: FaultLab) -> None:
         program.ends()
 
 
+def request_move(home: Node, client: socket.socket, pid: int) -> None:
+    """Return when the daemon has read a request to move the process to node 2."""
+    client.connect(str(home.path_of("/run/openmosix/control")))
+    client.sendall(b'{"v": 1, "verb": "migrate", "args": {"pid": %d, "to": 2}}\n' % pid)
+    ask(home, "status")
+
+
+def answer_on(client: socket.socket) -> dict:
+    with client.makefile() as lines:
+        return next(line for line in map(json.loads, lines) if "ok" in line)
+
+
 @pytest.mark.parametrize("step", ["home-finished", "home-over"])
 def test_a_move_requested_while_migrating_back_starts_from_home(lab: FaultLab, step: str) -> None:
     with Program(lab, "met") as program, socket.socket(socket.AF_UNIX) as second:
@@ -220,16 +235,31 @@ def test_a_move_requested_while_migrating_back_starts_from_home(lab: FaultLab, s
         with held(lab.home, step) as reached:
             first = program.move("home")
             reached()
-            second.connect(str(lab.home.path_of("/run/openmosix/control")))
-            second.sendall(b'{"v": 1, "verb": "migrate", "args": {"pid": %d, "to": 2}}\n' % program.pid)
-            ask(lab.home, "status")  # by its answer, the daemon has read that request
+            request_move(lab.home, second, program.pid)
         assert first.result().returncode == 0
-        with second.makefile() as lines:
-            answer = next(line for line in map(json.loads, lines) if "ok" in line)
-        assert answer["ok"], answer
+        assert (answer := answer_on(second))["ok"], answer
         assert program.node() == 2
         program.goes_on()
         program.ends()
+
+
+def test_a_parent_leaves_when_the_return_of_its_child_has_ended(lab: FaultLab) -> None:
+    script = "sleep 600 >/dev/null 2>&1 & echo $!; read line; kill $!; exit 7"
+    with lab.home.popen(["sh", "-c", script], stdin=PIPE, stdout=PIPE) as parent:
+        child = int(read_line(parent))
+        lab.home.wait_for(lambda: lab.home.path_of(f"/proc/{child}/comm").read_text() == "sleep\n", "its exec")
+        ask(lab.home, "migrate", pid=child, to=2)
+        with ThreadPoolExecutor(1) as pool, socket.socket(socket.AF_UNIX) as second:
+            with held(lab.home, "home-finished") as reached:
+                first = pool.submit(ask, lab.home, "migrate", pid=child, to="home")
+                reached()
+                request_move(lab.home, second, parent.pid)
+                lab.home_shim(child)  # by its answer, the shim has read the daemon's request
+            assert first.result()["in_place"]
+            assert (answer := answer_on(second))["ok"], answer
+        assert [entry["pid"] for entry in ask(lab.home, "away")["away"]] == [parent.pid]
+        parent.communicate(b"\n")
+        assert parent.returncode == 7
 
 
 def test_a_host_that_cannot_restore_a_process_says_why(lab: FaultLab) -> None:
