@@ -192,7 +192,7 @@ class Doctor:
             return [await check_absent(self._node, node, address)]
         findings = [
             Finding("key", "ok", "the same"),  # otherwise its datagrams would not decrypt
-            *verdicts.compatibility(__version__, own, member.version, theirs, self._migration.obstacle_to(node)),
+            *verdicts.compatibility(__version__, own, _release_of(member), theirs, self._migration.obstacle_to(node)),
         ]
         try:
             return findings + await self._network(member, users)
@@ -244,3 +244,8 @@ def _ordinary_users() -> verdicts.UserNames:
     """The uid and name of each ordinary account. Blocks on the name service."""
     accounts = (entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY)
     return [(entry.pw_uid, entry.pw_name[:64]) for entry in accounts][: verdicts.USERS_MAX]
+
+
+def _release_of(member: MemberView) -> str:
+    """Two releases call themselves 0.2.0.  Only the later one has a node ID."""
+    return "0.2.0 (c3951ee9)" if member.version == "0.2.0" and member.node_id else member.version

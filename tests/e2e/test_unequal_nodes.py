@@ -204,6 +204,7 @@ def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(ru
         meet(first, second)
         start_jobs("om")
         upgrade(first)
+        assert f"it has 0.2.0 (c3951ee9), this node {__version__}" in str(request(first, "doctor")["findings"])
         start_jobs("root")  # another user gets a new placer and a new standing jail
         upgrade(second)
         for home, _, process in jobs:
