@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
+import sys
 import time
-from typing import Any
+from typing import Any, TextIO
 
-from moscmd.command import print_json
+from moscmd.command import print_json, printable
 from moscmd.restarted_daemon import restarted_status
 from omprotocol.control import request
 from omprotocol.errors import EXIT_OK, EXIT_TIMEOUT, MosixError
@@ -16,8 +18,11 @@ _LOOK_S = 0.1
 
 
 def remove(names: list[str], as_json: bool) -> int:
-    """Returns EXIT_TIMEOUT if a node that was up has not taken the new key in time.  Raises MosixError."""
-    answer = request("cluster.remove", {"nodes": names})
+    """Returns EXIT_TIMEOUT if a node that was up has not taken the new key in time.  Raises MosixError.
+
+    The processes that it cuts off are named on standard error, before that happens.
+    """
+    answer = request("cluster.remove", {"nodes": names}, lambda affected: _print_processes(affected, sys.stderr))
     awaited = {one["node"] for one in answer["remaining"] if one["is_up"]}
     changed = _wait_for_members(awaited, answer["boot_id"])
     remaining = [one | {"has_key": one["is_up"] and one["node"] in changed} for one in answer["remaining"]]
@@ -31,7 +36,19 @@ def remove(names: list[str], as_json: bool) -> int:
             print(f"{_described(one)}: {state}")
         if remaining:
             print("If one of these is not your machine, remove it too.")
+        if not os.path.sameopenfile(1, 2):  # a saved output is complete, and a terminal does not show them twice
+            _print_processes(answer, sys.stdout)
     return EXIT_OK if awaited <= changed else EXIT_TIMEOUT
+
+
+def _print_processes(affected: dict[str, Any], stream: TextIO) -> None:
+    for one in affected.get("processes", ()):  # a daemon before release 0.3 lists none
+        fate = f"is killed: {one['why']}" if one["is_killed"] else "is recovered at home, or killed if that fails"
+        process = f"process {one['pid']} of node {one['home']} ({one['user']}, {one['command']})"
+        print(printable(f"{process} on node {one['node']} {fate}"), file=stream)
+    for node in affected.get("unlisted", ()):
+        print(f"Node {node} has not listed all its processes; see 'mosctl report' for losses there.", file=stream)
+    stream.flush()
 
 
 def _described(one: dict[str, Any]) -> str:

@@ -88,6 +88,14 @@ def as_text(totals: Mapping[str, Any]) -> list[str]:
             if (host := node["as_host"]).get("recovered") or host.get("lost")
         ],
     )
+    lines += _table(
+        ("USER", "HOME", "LOST NODE", "JOBS KILLED"),
+        [
+            (_name(row["uid"]), str(row["home"]), str(row["node"]), str(row["lost"]))
+            for row in totals["rows"]
+            if row.get("lost")
+        ],
+    )
     causes = Counter(totals["total"]["failures"]).most_common()
     if causes:
         lines += ["", "FAILED  CAUSE"]

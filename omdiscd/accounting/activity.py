@@ -11,6 +11,8 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Hashable
 from typing import Final, NamedTuple
 
+import msgspec
+
 from migrated.jail.guest_records import Away
 from migrated.jail.placed_processes import PlacedAway
 from migrated.wire.loss_records import LossRecord
@@ -78,19 +80,21 @@ class ActivityRecorder:
     def note_start(self, path: str, host: int) -> None:
         """Record that a process has been placed."""
         self._starts += 1
-        event = NodeEvent("started", 0.0, self._admin.cluster.own_node, host, _name(os.path.basename(path)))
+        event = NodeEvent("started", 0.0, 0, host, _name(os.path.basename(path)))
         self._events.add(event, time.monotonic())
 
     def note_loss(self, loss: LossRecord) -> None:
         """Record that a job has lost its host."""
-        event = NodeEvent(
-            "recovered" if loss.is_recovered else "lost", 0.0, self._admin.cluster.own_node, loss.node, ""
-        )
+        event = NodeEvent("recovered" if loss.is_recovered else "lost", 0.0, 0, loss.node, "")
         self._events.add(event, time.monotonic())
 
     def events(self) -> list[NodeEvent]:
-        """The latest moves, failed moves, starts and losses of this node's processes."""
-        return self._events.events(time.monotonic())
+        """The latest moves, failed moves, starts and losses of this node's processes.
+
+        Their home is filled in only now: a daemon that has just started counts losses before it holds its number.
+        """
+        home = self._admin.cluster.own_node
+        return [msgspec.structs.replace(event, home=home) for event in self._events.events(time.monotonic())]
 
     async def activity(self) -> NodeActivity:
         """The present state.  Waits for the shims, for at most SHIMS_S."""
@@ -117,7 +121,7 @@ class ActivityRecorder:
         event = NodeEvent(
             "failed" if attempt.cause else "moved",
             0.0,
-            self._admin.cluster.own_node,
+            0,
             attempt.target,
             _name(attempt.command),
             pid=attempt.pid,

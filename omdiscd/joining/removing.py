@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Awaitable, Callable, Collection
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -23,6 +24,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.joining.file_changes import FileChanges
 from omdiscd.joining.key_grant import open_grant
 from omdiscd.joining.protocol import GRANT_VERB, NODE_ID_VERB, SealedGrant, require_root
+from omdiscd.joining.removed_jobs import cut_off_processes
 from omdiscd.wire.seal import key_id
 from omprotocol import cluster_key
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, MosixError
@@ -44,9 +46,11 @@ class Removing:
     ) -> None:
         self._node, self._settings, self._own, self._store, self._restart = node, settings, own, store, restart
         self._is_changing = False
+        self._verbs = Registry()
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
+        self._verbs = verbs
         verbs.add("cluster.remove", self._remove, "owner")  # the handler requires root
         peer_verbs.add(NODE_ID_VERB, self._tell_id)
         peer_verbs.add(GRANT_VERB, self._take_grant)
@@ -75,6 +79,10 @@ class Removing:
         if old := [str(one.node) for one in others if not one.node_id]:
             raise _refused(f"node {', '.join(old)} cannot take a new key; upgrade openMosix there, or remove it too")
         up = {member.node_id for member in self._node.members() if member.is_up}
+        remaining = {self._node.number, *(one.node for one in others)}
+        ask = partial(self._verbs.handle, caller, "node.ask")
+        affected = await cut_off_processes(ask, remaining, {one.node for one in removed} - remaining)
+        await caller.progress(dict(affected))
         key = self._new_key()
         await self._change_key(key, {self._node.node_id, *(one.node_id for one in others)})
         return {
@@ -82,6 +90,7 @@ class Removing:
             "remaining": [_shown(one, up) for one in sorted(others, key=lambda one: one.node)],
             "boot_id": self._node.boot_id,
             "key_fingerprint": cluster_key.fingerprint(key),
+            **affected,
         }
 
     def _find(self, name: str) -> KnownNode:

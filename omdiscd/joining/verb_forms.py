@@ -29,7 +29,23 @@ class KnownMachine(TypedDict):
     is_up: bool
 
 
-class RemoveResult(TypedDict):
+class CutOffProcess(TypedDict):
+    pid: Annotated[int, "at its home"]
+    home: int
+    node: Annotated[int, "on which it runs"]
+    uid: int
+    user: str
+    command: str
+    is_killed: Annotated[bool, "if false, it is recovered at home, or killed if that fails"]
+    why: Annotated[str, "why it is killed; otherwise empty"]
+
+
+class CutOffProcesses(TypedDict):
+    processes: Annotated[list[CutOffProcess], "those that run on a removed machine, or have their home there"]
+    unlisted: Annotated[list[int], "the remaining nodes whose processes may be missing from that list"]
+
+
+class RemoveResult(CutOffProcesses):
     removed: list[KnownMachine]
     remaining: Annotated[list[KnownMachine], "the other machines, which get the new key"]
     boot_id: Annotated[str, "of this daemon, before its restart"]
@@ -38,7 +54,8 @@ class RemoveResult(TypedDict):
 
 FORMS = {
     "cluster.remove": VerbForm(
-        "Shuts machines out by making a new cluster key, and restarts the daemon.",
+        "Shuts machines out by making a new cluster key, and restarts the daemon. "
+        "Before that, one progress line has `processes` and `unlisted`.",
         RemoveResult,
         {"nodes": VerbArgument(list[str], "numbers, addresses, host names or node IDs", True)},
         is_for_root=True,

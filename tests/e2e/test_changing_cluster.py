@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from omlab.node import Node
 from omlab.process import PIPE
 from tests.support.clusters import ask, configure, map_states, own_cluster, start_daemons, wait_for_map
+from tests.support.fault_lab import PYTHON
 from tests.support.placed_lab import wait_until_placing
 from tests.support.recovery_lab import CHAIN, Chain
 from tests.support.tiers import slow
@@ -114,7 +117,17 @@ def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str)
                 chain.move(to)
             assert "only root" in admin.run(["mosctl", "remove", "3"], user="om", check=False).stderr
             assert "that is this node" in admin.run(["mosctl", "remove", "2"], check=False).stderr
-            lines = admin.run(["mosctl", "remove", "node3"]).stdout.splitlines()
+            recovered.until_recoverable()
+            done = admin.run(["mosctl", "remove", "node3"])
+            lines = done.stdout.splitlines()
+            assert done.stderr.splitlines() == lines[4:]
+            assert [line.partition(": ")[0] for line in lines[4:7]] == [
+                f"process {recovered.pid} of node 1 (om, {PYTHON} /tmp/chain.py /tmp/recovered silent) on node 3"
+                " is recovered at home, or killed if that fails",
+                f"process {lost.pid} of node 1 (om, {PYTHON} /tmp/chain.py /tmp/lost silent) on node 3 is killed",
+                f"process {foreign.pid} of node 3 (om, {PYTHON} /tmp/chain.py /tmp/foreign silent) on node 2 is killed",
+            ]
+            assert lines[7:] == ["Node 4 has not listed all its processes; see 'mosctl report' for losses there."]
             assert [(line[:6], line.rpartition(": ")[2]) for line in lines[:3]] == [
                 ("node 3", "shut out"),
                 ("node 1", "has the new key"),
@@ -124,6 +137,10 @@ def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str)
             admin.wait_for(lambda: [one["home"] for one in ask(admin, "guests")["guests"]] == [1], "one guest less")
             recovered.until_home()
             recovered.ends()
+            report = home.run(["mosctl", "report", "--node", "1"]).stdout
+            assert re.search(r"^USER +HOME +LOST NODE +JOBS KILLED\nom +1 +3 +1$", report, re.MULTILINE)
+            events = ask(home, "node.details")["events"]
+            assert [(one["home"], one["target"]) for one in events if one["kind"] == "lost"] == [(1, 3)]
             assert stolen.run(["ls", "/mfs/1/tmp"], check=False).returncode
             assert kept.node == 2
             kept.goes_on()
