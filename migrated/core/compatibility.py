@@ -18,8 +18,8 @@ REVISION: Final = 3
 """Counts the additions to PROTOCOL that a shim may use only if its peer knows them.  Release 0.2.0 has revision 0."""
 POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
-OWN_CONNECTIONS_REVISION: Final = 3
-"""The first revision whose home shim relays a connection that a tree has made to its own listener."""
+ORPHANS_REVISION: Final = 3
+"""The first revision that brings orphans home, and relays a tree's connection to its own listener for that."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

@@ -35,7 +35,7 @@ class Cause(enum.StrEnum):
     NO_POINT = "no-point"
     """Of a placed job only: its exec no longer serves as its recovery point."""
     ORPHANS = "orphans"
-    """The root has ended before other processes.  Its deputy, from which theirs are forked, waits for this recall."""
+    """The tree has a lasting orphan, or only orphans.  No call waits, but the deputy of a root that has ended does."""
     INSTRUCTION = "instruction"
     """The name is the address of the instruction.  If the recall fails, the thread gets its SIGILL."""
     NATIVE = "native"
@@ -84,7 +84,7 @@ RULES: Final = {
     Cause.PRECAUTION: RecallRule("it was about to {name}", 0, True, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", 0, True),
     Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", 0, True),
-    Cause.ORPHANS: RecallRule("it ended, and left processes running", 0, True, is_optional=True),
+    Cause.ORPHANS: RecallRule("it had left processes running in the background", 0, True, is_optional=True),
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks", 0, True),
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ", errno.ENOEXEC, True),
 }

@@ -118,7 +118,7 @@ def _compile(rule: Rule, options: frozenset[str]) -> _Code:
                 code += [_Instruction(_IF_EQUAL, last, 0, len(body)), *body]
             return (*code, *_compile(rule.otherwise, options))
         case ByProcess():
-            return (_load_argument(rule.argument), *_TO_OWN_IDS)
+            return _INTERCEPTED if is_intercepted(rule.inside) else (_load_argument(rule.argument), *_TO_OWN_IDS)
         case ByOption():
             return _INTERCEPTED if rule.option in options else _compile(rule.otherwise, options)
     return _INTERCEPTED if is_intercepted(rule) else _ALLOWED

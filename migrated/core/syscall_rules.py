@@ -54,10 +54,11 @@ class ByArgument:
 
 @dataclass(frozen=True)
 class ByProcess:
-    """The call runs anywhere if argument number `argument` is the id of a process or thread of the tree."""
+    """The verdict is `inside` if argument number `argument` is the id of a process or thread of the tree."""
 
     argument: int
     otherwise: Verdict
+    inside: Verdict = Works.ANYWHERE
 
 
 @dataclass(frozen=True)
@@ -80,7 +81,7 @@ def decide(rule: Rule, words: Sequence[int], own_ids: Container[int], options: C
             chosen = next((case for values, case in rule.cases.items() if value in values), rule.otherwise)
             return decide(chosen, words, own_ids, options)
         case ByProcess():
-            return Works.ANYWHERE if words[rule.argument] & INT in own_ids else rule.otherwise
+            return rule.inside if words[rule.argument] & INT in own_ids else rule.otherwise
         case ByOption():
             return Works.EMULATED if rule.option in options else decide(rule.otherwise, words, own_ids, options)
     return rule
@@ -92,7 +93,7 @@ def verdicts(rule: Rule) -> set[Verdict]:
         case ByArgument():
             return verdicts(rule.otherwise).union(*map(verdicts, rule.cases.values()))
         case ByProcess():
-            return {Works.ANYWHERE, rule.otherwise}
+            return {rule.inside, rule.otherwise}
         case ByOption():
             return {Works.EMULATED, *verdicts(rule.otherwise)}
     return {rule}

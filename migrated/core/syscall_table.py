@@ -20,7 +20,6 @@ SEMAPHORE_PID: Final = MARKER_PID + 1
 """With getsid(2) of this PID, a guest asks for a call on a semaphore at home."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
-PTRACE_OPTION: Final = "ptrace"
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -40,8 +39,11 @@ def _if_any(argument: int, bits: int, then: Rule, otherwise: Rule) -> Rule:
 # Processes.  The jail's PID namespace has the tree, and no other process of home.
 
 
+_OUTSIDE: Final = Recall(Cause.NAMESPACE, "call {call} on a process outside its tree")
+
+
 def _in_tree(argument: int) -> Rule:
-    return ByProcess(argument, Recall(Cause.NAMESPACE, "call {call} on a process outside its tree"))
+    return ByProcess(argument, _OUTSIDE)
 
 
 def _self_or_tree(argument: int) -> Rule:
@@ -52,11 +54,13 @@ _PRIO_PROCESS, _IOPRIO_WHO_PROCESS, _PTRACE_TRACEME = 0, 1, 0
 _PRIORITY: Final = ByArgument(0, {(_PRIO_PROCESS,): _self_or_tree(1)}, _IN_PLACE)
 _IO_PRIORITY: Final = ByArgument(0, {(_IOPRIO_WHO_PROCESS,): _self_or_tree(1)}, _IN_PLACE)
 _PTRACE_ATTACH, _PTRACE_SEIZE = 16, 0x4206
+_TRACING: Final = Recall(Cause.PRECAUTION, "trace a process")
+"""A thread has only one tracer, and every move needs to be that."""
 _PTRACE: Final = ByArgument(
     0,
     {
-        (_PTRACE_TRACEME,): ByOption(PTRACE_OPTION, ANYWHERE),
-        (_PTRACE_ATTACH, _PTRACE_SEIZE): ByOption(PTRACE_OPTION, _in_tree(1)),
+        (_PTRACE_TRACEME,): _TRACING,
+        (_PTRACE_ATTACH, _PTRACE_SEIZE): ByProcess(1, _OUTSIDE, _TRACING),
     },
     _in_tree(1),
 )
@@ -70,6 +74,13 @@ _SCHEDULER: Final = ByArgument(
 )
 _CLONE_NEW_ANY = 0x7E02_0080
 _NEW_NAMESPACES: Final = _if_any(0, _CLONE_NEW_ANY, Recall(Cause.SYSTEM_CALL, "create a namespace"), ANYWHERE)
+_CLONE_FS_OR_FILES = 0x600
+_UNSHARE: Final = _if_any(
+    0,
+    _CLONE_NEW_ANY,
+    _NEW_NAMESPACES,
+    _if_any(0, _CLONE_FS_OR_FILES, Recall(Cause.PRECAUTION, "unshare its directory or descriptors"), ANYWHERE),
+)
 _CLONE3: Final = ANYWHERE
 """Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
@@ -504,7 +515,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     269: ("faccessat", AT_HOME),
     270: ("pselect6", _POLL),
     271: ("ppoll", _POLL),
-    272: ("unshare", _NEW_NAMESPACES),
+    272: ("unshare", _UNSHARE),
     273: ("set_robust_list", ANYWHERE),
     274: ("get_robust_list", _self_or_tree(0)),
     275: ("splice", AT_HOME),

@@ -36,7 +36,8 @@ def possible_recall(call: InterceptedCall, entry_for: CallTable) -> Recall | Non
 class RecallCauses:
     """Examines the calls of one guest.  `tree_pids` lists its processes by their PIDs on this machine."""
 
-    def __init__(self, tree_pids: Callable[[], list[int]], entry_for: CallTable) -> None:
+    def __init__(self, tree_pids: Callable[[], list[int]], entry_for: CallTable, *, is_local: bool = False) -> None:
+        self._is_local = is_local
         self._tree_pids = tree_pids
         self._entry_for = entry_for
         self._own_objects: set[tuple[str, int]] = set()
@@ -51,6 +52,10 @@ class RecallCauses:
         status = read_status(call.tid)
         if name == "exit" and (int(status["Tgid"]) != call.tid or status["Threads"] == "1"):
             return None
+        if int(status["Tgid"]) not in self._tree_pids():
+            return None  # CRIU
+        if self._is_local and verdict.cause is Cause.NAMESPACE and _has_user_namespace(call.tid):
+            return None  # it has left home's namespaces, as a sandbox does before it mounts
         tracer = foreign_tracer(call.tid, int(status["TracerPid"]))
         if tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
             return None  # CRIU's parasite
@@ -76,6 +81,10 @@ class RecallCauses:
             self._own_objects.clear()
         self._own_objects.add(wanted)
         return True
+
+
+def _has_user_namespace(tid: int) -> bool:
+    return not os.path.samefile(f"/proc/{tid}/ns/user", "/proc/self/ns/user")
 
 
 class _TreeIds:

@@ -9,6 +9,7 @@ RecallMount ends with EINTR, and is restarted like the other calls in INTERRUPTE
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import math
 import os
@@ -19,6 +20,7 @@ from typing import Final
 
 import msgspec
 
+from migrated.core.compatibility import ORPHANS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import NEWER_CAUSES, RULES, Cause
 from migrated.core.x86 import ERESTARTNOINTR
@@ -28,6 +30,7 @@ from migrated.guest.shared_mappings import mapped_files
 from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
+from migrated.probe.relatives import orphans_among
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
@@ -56,6 +59,8 @@ class GuestRecalls:
         self._asked: set[RecallWanted] = set()
         self._declined: dict[RecallWanted, int] = {}
         """Answers that came while their calls were being restarted."""
+        self._orphans: set[int] | None = set()
+        """Those that `check_orphans` has seen; None once it has asked."""
         self._staying_32_bit: set[tuple[int, str]] = set()
         """The 32-bit programs that could not come home, by PID and path.  All their calls are intercepted."""
 
@@ -73,7 +78,8 @@ class GuestRecalls:
         self, listener: int, tree_pids: Callable[[], list[int]], *, has_remote_files: bool, home_revision: int
     ) -> None:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
-        self._causes, self._home_revision = RecallCauses(tree_pids, self._table), home_revision
+        self._causes = RecallCauses(tree_pids, self._table, is_local=not has_remote_files)
+        self._home_revision = home_revision
         self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
         for wanted in mapped_files(tree_pids()) if has_remote_files and not home_revision else ():
             self._post(wanted)
@@ -105,6 +111,19 @@ class GuestRecalls:
     def hold_thread(self, tid: int, cause: Cause, name: str, end: Callable[[int], None]) -> None:
         """Ask home about a thread that its tracer holds.  See `on_host.AskHome`.  Raises ProcessGone."""
         self._hold(recall_request(tid, cause, name), end)
+
+    def check_orphans(self, body: int) -> None:
+        """Called every few seconds: ask for a recall, once, if an orphan has lived since the last time.
+
+        A tree with an orphan can only be restored in place, and may enter a state that prevents that.
+        """
+        if self._has_remote_files and self._home_revision >= ORPHANS_REVISION and self._orphans is not None:
+            before, pids = self._orphans, self._tree_pids()
+            self._orphans = orphans_among(pids, body) if len(pids) > 1 and body in pids else set()
+            if before & self._orphans:
+                self._orphans = None
+                with contextlib.suppress(ProcessGone):
+                    self._post(msgspec.structs.replace(recall_request(body, Cause.ORPHANS), tid=0))
 
     def enter_mount(self, tid: int, end: Callable[[int], None], cause: Cause = Cause.HPC_TREE) -> None:
         """Hold a thread that enters a RecallMount."""

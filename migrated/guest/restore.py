@@ -48,7 +48,6 @@ class CriuBodyMaker(BodyMaker):
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         prepare, needs = arrival.prepare, arrival.needs
         needs.adjusting = needs_adjusting(prepare) or prepare.is_traced
-        needs.intercepts_ptrace = prepare.is_traced
         return [resource.guest(self._guest, arrival) for resource in RESOURCES]
 
     def start_jail(self, arrival: Arrival) -> Jail:

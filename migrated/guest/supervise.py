@@ -120,6 +120,7 @@ class GuestSupervisor:
             return False
         if self._link.is_connected:
             self._link.post(usage_of(self._guest.body, self._guest.descendants.with_new_children()))
+            self._guest.recalls.check_orphans(self._guest.body)
         return True
 
     async def _leave(self) -> None:

@@ -130,7 +130,6 @@ class Jail:
             heard=True,
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
-            ptrace=needs.intercepts_ptrace,
         )
         self.request(request, [*inherited.values()])
 

@@ -97,14 +97,13 @@ def launch(
     heard: bool,
     stats: bool,
     polls: bool = False,
-    ptrace: bool = False,
     lazy_pages: bool = False,
 ) -> Launch:
     """Start CRIU to restore the guest of `chain`.
 
     The guest inherits `fds` under CRIU's `keys`.  Helper processes avoid the PIDs in `taken`.  `freeze_dir` is the
     guest's cgroup.  With `heard`, the supervisor intercepts system calls of the guest, such as those that send signals;
-    for `stats`, `polls` and `ptrace`, see `filter_program`.  For `lazy_pages`, see RestoreRequest.
+    for `stats` and `polls`, see `filter_program`.  For `lazy_pages`, see RestoreRequest.
     """
     spec = chain.spec
     joins = spec.pgid not in (0, spec.pid)
@@ -133,9 +132,7 @@ def launch(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
         is_at_home = spec.root == "local"
-        intercepted = filter_program(
-            members, future_pids, stats=stats, polls=polls, ptrace=ptrace, is_at_home=is_at_home
-        )
+        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, is_at_home=is_at_home)
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + intercepted
         started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

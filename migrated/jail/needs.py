@@ -17,7 +17,6 @@ class JailNeeds:
     """Whether the jail may use the host's copies of directories that are identical to home's."""
     intercepts_stats: bool = False
     intercepts_polls: bool = False
-    intercepts_ptrace: bool = False
     tracked: dict[str, int] = field(default_factory=dict)
     """The root's descriptors whose file offsets the jail reports, by the key to report them under."""
     terminal_fd: int | None = None

@@ -246,7 +246,6 @@ class Subreaper:
             heard=request.heard,
             stats=request.stats,
             polls=request.polls,
-            ptrace=request.ptrace,
             lazy_pages=request.lazy_pages,
         )
 

@@ -81,19 +81,16 @@ def filter_program(
     *,
     stats: bool,
     polls: bool = False,
-    ptrace: bool = False,
     is_at_home: bool = False,
 ) -> bytes:
     """Build the filter.  With `stats` it intercepts the calls in STATS too, and with `polls` those in POLLS.
 
-    With `ptrace` it intercepts every attempt to become a tracer.  Another call on a process is not intercepted if its
-    target is in `members` or in `unborn`, the ids for children and threads created on the host.  `is_at_home`: the jail
-    is on the home node, where 32-bit programs may run.
+    Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
+    threads created on the host.  `is_at_home`: the jail is on the home node, where 32-bit programs may run.
     """
     options = {
         syscall_table.STATS_OPTION: stats,
         syscall_table.POLLS_OPTION: polls,
-        syscall_table.PTRACE_OPTION: ptrace,
     }
     return syscall_filter.compile_filter(
         members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home

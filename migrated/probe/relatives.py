@@ -116,6 +116,16 @@ def is_outside(pid: int, pids: Container[int]) -> bool:
     return pid not in pids and ancestor not in pids
 
 
+def orphans_among(pids: Collection[int], root: int) -> set[int]:
+    """Those of the processes of a jail, other than `root`, whose parents have ended."""
+    found = set()
+    for pid in set(pids) - {root}:
+        with contextlib.suppress(ProcessVanished):
+            if parent_of(pid) not in pids:
+                found.add(pid)
+    return found
+
+
 def has_forked(pids: Collection[int]) -> bool:
     """Whether a process of `pids` has a living child that is not in it."""
     return any(child not in pids and state_of(child) not in "ZX" for pid in pids for child in children_or_empty(pid))

@@ -84,11 +84,20 @@ class GuestTracing(TracerOwner):
         self._tracer.resume(pid)
 
     def make_way(self, listener: int, call: InterceptedCall) -> bool:
-        """Stop tracing a thread that this call of ptrace(2) gives to a tracer in the tree.  True if it is answered."""
+        """Stop tracing a thread that this call of ptrace(2) gives to a tracer in the tree.  True if it is answered.
+
+        Such a call causes no recall, since the thread might be traced at home too, where no filter reports the call.
+        """
         request = call.integer(0)
         tid = call.tid if request == _TRACEME else self._find(call.integer(1)) if request in _ATTACHING else 0
-        if not self._tracer.has(tid):
-            return False
+        if self._tracer.has(tid) and self._release(tid, listener, call):
+            return True
+        if tid:
+            answer(listener, call, None)
+        return bool(tid)
+
+    def _release(self, tid: int, listener: int, call: InterceptedCall) -> bool:
+        """True if the thread is the caller, whose call is then restarted."""
         with contextlib.suppress(ProcessGone, PermissionError, TimeoutError):
             tracee = Tracee(tid)
             try:

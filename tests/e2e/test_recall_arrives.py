@@ -14,6 +14,7 @@ from omlab.node import Node
 from omlab.process import PIPE
 from tests.e2e.conftest import PROGRAMS, PYTHON, migrate, read_line
 from tests.e2e.test_placed_jobs import USER, home, jobs, lab  # noqa: F401
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 STATES = [
@@ -25,6 +26,10 @@ STATES = [
     "main_thread_ends",
     "unread_connections",
     "workers",
+    "traced_child",
+    "thread_apart",
+    slow("lasting_orphan"),
+    "interfaces",
     "removed_on_overlay",
 ]
 

@@ -2,9 +2,6 @@
 
 A placed job has no network, and cannot become a local guest.  It is recalled before it gets into a state that a restore
 in place could not recreate.  That is a precaution: if the recall fails, the call runs on the host.
-
-exit_group(2) is not intercepted, although it can leave orphans.  An intercepted call can fail with EINTR, and glibc's
-_exit then crashes.
 """
 
 from __future__ import annotations
@@ -24,7 +21,7 @@ _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER, _TIOCSCTTY = 0x21, 1, 36, 0x540E
 PR_SET_NAME: Final = 15
 _F_SETLK, _F_SETLKW = 6, 7
-_CLONE_FS_OR_FILES, _CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x600, 0x1000, 0x10000, 435
+_CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x1000, 0x10000, 435
 _SOCK_DGRAM, _SOCK_RAW, _SOCK_TYPE = 2, 3, 0xF
 _O_NEW: Final = os.O_CREAT | os.O_EXCL
 
@@ -92,7 +89,6 @@ _CHANGED: Final[dict[str, Rule]] = {
     "chroot": _precaution("change its root directory"),
     "pidfd_open": _recall(_PIDFD),
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
-    "unshare": _unless_flagged("unshare", _CLONE_FS_OR_FILES, _precaution("unshare its directory or descriptors")),
     "timer_create": _precaution("create a POSIX timer"),
     "prctl": _except(
         "prctl", {(PR_SET_NAME,): EMULATED, (_PR_SET_CHILD_SUBREAPER,): _precaution("become a subreaper")}

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
 from typing import ClassVar
 
-from migrated.core.compatibility import OWN_CONNECTIONS_REVISION
+from migrated.core.compatibility import ORPHANS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
 from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
@@ -17,6 +17,7 @@ from migrated.probe.socket_state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork
+from migrated.resources.inet.home_interfaces import IOCTL, SOCKET, answer_for_home
 from migrated.resources.inet.messages import (
     Frame,
     IdleSockets,
@@ -36,7 +37,7 @@ from omprotocol.reason import Reason
 
 class GuestInet(GuestSide):
     handles: ClassVar[tuple[type[Message], ...]] = (Frame, PortReply, SocketInputReady)
-    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN)
+    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN, SOCKET, IOCTL)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -70,6 +71,8 @@ class GuestInet(GuestSide):
                 self.guest.relays.shared_input.told((message.local, message.remote), awaited)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if call.number in (SOCKET, IOCTL):
+            return self.guest.spec.root == "local" and answer_for_home(listener, call, self.guest.jail.init_pid)
         take = self._ports.take if call.number == BIND else self._ports.take_listen
         return take(listener, call, self.guest.jail.pids())
 
@@ -113,7 +116,7 @@ class GuestInet(GuestSide):
             yield
 
     def _save_for_return(self, departure: Departure) -> None:
-        is_rerouted = self.guest.home_revision >= OWN_CONNECTIONS_REVISION
+        is_rerouted = self.guest.home_revision >= ORPHANS_REVISION
         relayed = {relay.identity for relay in self.guest.relays if relay.spec.listens and is_rerouted}
         has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)
         idle, options = IdleSockets(calls=self._network.count_unaccepted() + has_pending), SocketOptions()

@@ -8,7 +8,7 @@ import socket
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
-from migrated.core.compatibility import OWN_CONNECTIONS_REVISION
+from migrated.core.compatibility import ORPHANS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.images.external_unix import SocketSettings, socket_settings
@@ -278,7 +278,7 @@ class GuestUnix(GuestSide):
             self._has_unread_descriptors(departure.pids) or self._passed.is_any_shared(departure.pids)
         ):
             raise Stays(SHARES_PASSED_FILE)
-        may_reroute = departure.states is not None and self.guest.home_revision >= OWN_CONNECTIONS_REVISION
+        may_reroute = departure.states is not None and self.guest.home_revision >= ORPHANS_REVISION
         if may_reroute and self._namespace.listeners.reroute_own_connections(departure.pids):
             raise Stays(Why.OWN_CONNECTION_REROUTED())
         yield

@@ -4,11 +4,13 @@ It begins when it has read a line.  Its output is the same wherever it has begun
 """
 
 import ctypes
+import fcntl
 import mmap
 import os
 import select
 import signal
 import socket
+import struct
 import sys
 import tempfile
 import threading
@@ -22,10 +24,14 @@ def say(*words: object) -> None:
     os.write(1, " ".join(map(str, words)).encode() + b"\n")
 
 
+def is_away() -> bool:
+    with open("/proc/thread-self/status") as status:
+        return "Seccomp:\t2" in status.read()
+
+
 def need_home() -> None:
     assert libc.inotify_init() >= 0, os.strerror(ctypes.get_errno())
-    with open("/proc/thread-self/status") as status:
-        say("away" if "Seccomp:\t2" in status.read() else "home")
+    say("away" if is_away() else "home")
 
 
 def fork(name: str, work) -> int:
@@ -212,6 +218,38 @@ def removed_on_overlay() -> None:
         os.rmdir(os.getcwd())
         need_home()
         say(os.pread(file.fileno(), 9, 0), os.listdir(), os.listdir(".."))
+
+
+def traced_child() -> None:
+    def work() -> None:
+        assert libc.ptrace(0, 0, 0, 0) == 0  # PTRACE_TRACEME
+        need_home()
+
+    os.waitpid(fork("child", work), 0)
+
+
+def thread_apart() -> None:
+    thread = threading.Thread(target=lambda: (libc.unshare(0x200), need_home()))  # CLONE_FS
+    thread.start()
+    thread.join()
+
+
+def lasting_orphan() -> None:
+    without_local_guest()
+    while is_away():
+        time.sleep(0.05)
+    need_home()
+
+
+def interfaces() -> None:
+    """A System V object keeps a moved job from being restored in place."""
+    queue = libc.msgget(0, 0o600)
+    with socket.socket() as sock:
+        listed = ctypes.create_string_buffer(4000)
+        size, _ = struct.unpack("iP", fcntl.ioctl(sock, 0x8912, struct.pack("iP", 4000, ctypes.addressof(listed))))
+    say([(name, socket.if_nametoindex(name)) for _, name in socket.if_nameindex()], listed.raw[:size].hex())
+    libc.msgctl(queue, 0, None)
+    say("home")
 
 
 say("ready")

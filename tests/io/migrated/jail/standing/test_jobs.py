@@ -362,7 +362,8 @@ def test_a_job_that_may_not_fork_is_intercepted_at_each_child_but_at_no_thread(s
     start = standing.describe(PYTHON, "-IS", "-uc", source, environment=[b"LC_ALL=C"])
     job = standing.start(start, may_fork=False).go()
     assert job.output() == "thread\n"
-    verdicts = [decide(childless_entry_for(call.number)[1], call.words, ()) for call in job.calls]
+    calls = [call for call in job.calls if childless_entry_for(call.number)[0] != "exit"]  # the thread's end
+    verdicts = [decide(childless_entry_for(call.number)[1], call.words, ()) for call in calls]
     assert verdicts == [Recall(Cause.PRECAUTION, "start a child process")] * 2
 
 
