@@ -25,7 +25,9 @@ from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, RanAway, Run
 from migrated.catch.tracing import PtraceStop, Traced
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
+from migrated.linux.procfs import pending_for_process
 from migrated.linux.syscalls import pidfd_getfd
 from omprotocol.reason import Reason
 
@@ -187,8 +189,10 @@ class HeldProcess:
             await self._end_witness(traced, registers)
             waiting.put_back(traced, registers)
             traced.set_mask(self._blocked)
+        newer = pending_for_process(self.pid)
         for signo in filter(None, (*self._passed_on, stop.arriving)):  # no body has got them
-            self._send(signo)
+            if not is_superseded(signo, newer):
+                self._send(signo)
         traced.detach()
 
     async def _end_witness(self, traced: Traced, registers: Registers) -> None:
@@ -260,7 +264,8 @@ class HeldProcess:
         stop = await self._halt(traced)
         traced.set_registers(waiting.calling(traced.registers()))
         traced.set_mask(ALL_SIGNALS)
-        traced.detach(stop.arriving)  # which is queued again
+        # Queued again, a stop signal would discard a SIGCONT that has come since.
+        traced.detach(self._take_signal(traced, stop.arriving) if stop.arriving else 0)
 
     def came_home(self, reason: Reason) -> None:
         """After `detach`: the job runs at home again.  `reason`: why it was recalled; NO_REASON if on request."""

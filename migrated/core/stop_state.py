@@ -2,7 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 _SIGCONT, _SIGSTOP, _SIGTSTP = 18, 19, 20  # as on x86-64
+STOPS = frozenset({19, 20, 21, 22})
+"""SIGSTOP, SIGTSTP, SIGTTIN and SIGTTOU. A SIGCONT discards them while they are pending."""
+
+
+def is_superseded(signo: int, pending: Collection[int]) -> bool:
+    """Whether a signal that is to be queued again must be dropped, because of the newer ones that are `pending`.
+
+    A stop signal discards a pending SIGCONT, and the reverse.  The older of the two would then win.
+    """
+    return _SIGCONT in pending if signo in STOPS else signo == _SIGCONT and not STOPS.isdisjoint(pending)
 
 
 class StopState:

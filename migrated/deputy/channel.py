@@ -24,6 +24,7 @@ from omprotocol.timeouts import scaled
 
 _SYS_PIDFD_GETFD = 438
 _SIGNAL_BYTES = 128
+_PING_MAX = (1 << 31) - 1
 _PONG_BYTES = 8
 _SIGNO_MAX = 64
 _OP_EXIT, _OP_DIE, _OP_STOP, _OP_PING = 1, 2, 3, 4
@@ -72,7 +73,8 @@ class DeputyChannel:
     def __init__(self, sock: socket.socket, pid: int) -> None:
         self._socket = sock
         self.pid = pid
-        self._pongs = 0
+        self._last_ping = self._last_pong = 0
+        self._deferred_stop = 0
         self._buffered: list[ForwardedSignal] = []
         self.malformed = 0
         self.ended = False
@@ -131,11 +133,16 @@ class DeputyChannel:
                 self.ended = True
                 break
             if len(message) == _PONG_BYTES and message[:4] == struct.pack("=i", _OP_PING):
-                self._pongs += 1
+                self._last_pong = int.from_bytes(message[4:], "little")
             elif (forwarded := parse_signal(message)) is not None:
                 found.append(forwarded)
             else:
                 self.malformed += 1
+        if self.ended or _has_sigcont(found):
+            self._deferred_stop = 0
+        elif self._deferred_stop and self._last_pong == self._last_ping:
+            with contextlib.suppress(OSError):  # it has just been killed
+                self.stop(self._deferred_stop)
         return found
 
     def exit(self, code: int) -> None:
@@ -149,8 +156,20 @@ class DeputyChannel:
         self._send_command(_OP_DIE, _checked(signo), f"{core_directory}\0".encode() if core_directory else b"")
 
     def stop(self, signo: int) -> None:
-        """Make the deputy stop by the default action of `signo`, so that its parent is notified."""
-        self._send_command(_OP_STOP, _checked(signo))
+        """Make the deputy stop by the default action of `signo`, so that its parent is notified.
+
+        A SIGCONT that `receive` has not returned yet cancels the stop.  The deputy knows only of one since the last
+        ping, so while a ping is unanswered, the command is kept here.
+        """
+        self._deferred_stop = 0
+        if _has_sigcont(self._buffered):
+            return
+        if self._last_pong == self._last_ping:
+            self._send_command(_OP_STOP, _checked(signo))
+            return
+        self._deferred_stop = _checked(signo)
+        with contextlib.suppress(BlockingIOError):  # it has enough pings to answer
+            self._send_ping()  # another reader of the channel may have taken the last answer
 
     def hand_over(self, fd: int) -> None:
         """Send a copy of the descriptor `fd` into the channel, for an injected recvmsg in the deputy to receive."""
@@ -161,10 +180,9 @@ class DeputyChannel:
 
         Signals that arrive meanwhile are buffered for `receive`.
         """
-        before = self._pongs
-        self._send_command(_OP_PING, 0)
+        self._send_ping()
         deadline = time.monotonic() + timeout_s
-        while self._pongs == before:
+        while self._last_pong != self._last_ping:
             left = deadline - time.monotonic()
             if left <= 0 or not readable([self._socket], left):
                 return False
@@ -195,6 +213,11 @@ class DeputyChannel:
         """Close this end; the deputy keeps its own."""
         self._socket.close()
 
+    def _send_ping(self) -> None:
+        number = self._last_ping % _PING_MAX + 1
+        self._send_command(_OP_PING, number)
+        self._last_ping = number
+
     def _send_command(self, operation: int, argument: int, more: bytes = b"") -> None:
         self._socket.send(struct.pack("=ii", operation, argument) + more, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
@@ -222,6 +245,10 @@ def take_from_all(channels: list[DeputyChannel], signo: int) -> bool:
     for channel in channels:
         channel.drop(signo)
     return True
+
+
+def _has_sigcont(signals: list[ForwardedSignal]) -> bool:
+    return any(one.signo == signal.SIGCONT for one in signals)
 
 
 def _checked(signo: int) -> int:

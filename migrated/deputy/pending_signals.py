@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-STOPS = frozenset({19, 20, 21, 22})
-"""SIGSTOP, SIGTSTP, SIGTTIN and SIGTTOU on x86-64. A SIGCONT discards them while they are pending."""
+from migrated.core.stop_state import STOPS
+
 _SI_TIMER, _SI_KERNEL = -2, 0x80
 _ITIMER_SIGNALS = frozenset({14, 26, 27})  # SIGALRM, SIGVTALRM, SIGPROF on x86-64
 

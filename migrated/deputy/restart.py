@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from migrated.catch.description import ProgramStart
+from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.channel import unread_signals
 from migrated.deputy.create import Deputy
@@ -44,8 +45,10 @@ def restart_program(
         tracee.call(Call.RT_SIGACTION, signal.SIGCHLD, deputy.stack, 0, 8)
         tracee.call(Call.EXECVE, *_write_call(tracee, program))
         tracee.set_mask(program.blocked_signals)
+        newer = set(map(signal_number, tracee.pending(shared=True)))
         for signo in (*signals, *unread):
-            os.kill(deputy.pid, signo)
+            if not is_superseded(signo, newer):
+                os.kill(deputy.pid, signo)
     except OSError:
         os.kill(deputy.pid, signal.SIGKILL)
         raise

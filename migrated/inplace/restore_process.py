@@ -23,6 +23,7 @@ from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.file_locks import FLOCK, POSIX
 from migrated.core.page_runs import Run
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.deputy.blob import CODE
 from migrated.deputy.channel import unread_signals
@@ -32,6 +33,7 @@ from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
 from migrated.deputy.lock_competitors import competitors_stopped
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
+from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.dfsa_files import follow_upgrades, replaced_file, upgrade_reasons
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
@@ -461,13 +463,15 @@ class InPlaceRestore:
     def _queue_signals(self, main: Tracee, late: list[bytes]) -> None:
         own = int(read_status(self.pid).get("NSpid", str(self.pid)).split()[-1])
         scratch = self._deputy.stack
+        newer = set(map(signal_number, main.pending(shared=True)))
         for info in (*self._state.pending, *late):
-            main.write(scratch, info)
-            main.call(Call.RT_SIGQUEUEINFO, own, struct.unpack_from("i", info)[0], scratch)
+            if not is_superseded(signal_number(info), newer):
+                main.write(scratch, info)
+                main.call(Call.RT_SIGQUEUEINFO, own, signal_number(info), scratch)
         threads = {tracee.tid: tracee for tracee in self._tracees}
         for thread in self._state.threads:
             for info in thread.pending:
                 main.write(scratch, info)
-                signo = struct.unpack_from("i", info)[0]
+                signo = signal_number(info)
                 # The kernel accepts a siginfo with SI_TKILL only from the receiving thread itself.
                 threads[thread.tid].call(Call.RT_TGSIGQUEUEINFO, own, thread.tid, signo, scratch)

@@ -14,8 +14,8 @@ import struct
 from collections.abc import Iterator, Sequence
 
 from migrated.core.errors import CaptureFailed, ProcessGone
+from migrated.core.stop_state import STOPS
 from migrated.core.x86 import Call
-from migrated.deputy.pending_signals import STOPS
 from migrated.images.processes import signal_number
 from migrated.inplace.confinement import read_confinement
 from migrated.inplace.replace_exe import read_program

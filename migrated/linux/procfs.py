@@ -66,6 +66,12 @@ def status_field(task: TaskPath, name: str) -> str:
     return _field(read_proc(task, "status"), name)
 
 
+def pending_for_process(task: TaskPath) -> set[int]:
+    """The signals that are pending for the process as a whole."""
+    pending = int(status_field(task, "ShdPnd"), 16)
+    return {bit + 1 for bit in range(pending.bit_length()) if pending >> bit & 1}
+
+
 def innermost_id(task: TaskPath) -> int:
     """The id that a thread has in its own PID namespace."""
     return int(status_field(task, "NSpid").split()[-1])

@@ -7,7 +7,7 @@ import signal
 from typing import Final
 
 from migrated.core.reasons.losing import WhyLost
-from migrated.deputy.pending_signals import STOPS
+from migrated.core.stop_state import STOPS
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import (
     Broken,

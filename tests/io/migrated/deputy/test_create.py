@@ -217,6 +217,24 @@ def test_a_deputy_stops_and_continues(originals: list[Original]) -> None:
     channel.close()
 
 
+@pytest.mark.parametrize("is_continued", [True, False])
+def test_a_stop_behind_an_unanswered_ping_yields_to_sigcont(originals: list[Original], is_continued: bool) -> None:
+    original = Original()
+    originals.append(original)
+    _, channel = original.make_deputy()
+    freezer = Freezer.create(original.pid, f"{run_name()}-{original.pid}-slow")
+    freezer.freeze(20.0)  # as if it got no processor
+    assert not channel.ping(0.01)
+    channel.stop(signal.SIGTSTP)
+    os.kill(original.pid, signal.SIGCONT if is_continued else signal.SIGWINCH)
+    freezer.release()
+    if is_continued:
+        assert [channel.ping(20.0), channel.ping(20.0)] == [True, True]
+    else:
+        _wait_until(lambda: not channel.receive() and original.status("State").startswith("T"))
+    channel.close()
+
+
 @pytest.mark.parametrize("thaw", [False, True])
 @pytest.mark.parametrize("step", ["prepare", "pages", "channel", "rseq", "ready"])
 def test_a_process_that_cannot_become_a_deputy_continues_unharmed(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from migrated.core.stop_state import StopState
+from migrated.core.stop_state import StopState, is_superseded
 
 
 def test_the_deputy_stops_with_its_body() -> None:
@@ -40,3 +40,9 @@ def test_the_deputy_continues_with_a_body_that_stopped_after_it() -> None:
     assert not halt.body(stopped=True)
     assert not halt.body(stopped=False)
     assert halt.seen(stopped=True) == signal.SIGCONT
+
+
+def test_an_older_signal_does_not_undo_a_newer_one() -> None:
+    stop, go, other = signal.SIGTSTP, signal.SIGCONT, signal.SIGUSR1
+    superseded = [(old, new) for old in (stop, go, other) for new in (stop, go, other) if is_superseded(old, {new})]
+    assert superseded == [(stop, go), (go, stop)]
