@@ -40,7 +40,7 @@ from migrated.mfs.server.undo.control import UndoControl
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.mount_watch import MountWatch
 from migrated.placer.recovery import JobRecovery
-from migrated.registry.placer_table import PLACER_SIDES
+from migrated.registry.table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost, connect
 from migrated.wire.messages import BadMessage, Failed, LeaseGranted, LeaseRequest, Message, Prepare
