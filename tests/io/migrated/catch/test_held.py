@@ -14,17 +14,15 @@ from pathlib import Path
 import pytest
 
 from migrated.catch.description import JobOwner
-from migrated.catch.exec_events import ExecEvents, markable
 from migrated.catch.held import HeldProcess
 from migrated.catch.messages import Caught, FromPlacer, RanAway, RunsAtHome, WasPlaced
-from migrated.catch.stop_at_exec import StoppingExec
 from migrated.catch.waiting import find_waiting, is_before_start, release_waiting
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.deputy.create import make_deputy
-from migrated.linux.poll import until_readable
 from migrated.probe.status import state_of
 from migrated.ptrace.freezer import Freezer
 from omprotocol.reason import NO_REASON
+from tests.support.catching import MarkedProgram
 
 pytestmark = pytest.mark.root
 
@@ -76,9 +74,7 @@ def shell(run_label: str):
 async def caught(
     shell: Path, *command: str, before: str = "", as_user: str = "", wait_s: float = 20
 ) -> AsyncIterator[Catch]:
-    events, file = ExecEvents(), markable(str(shell))
-    assert file is not None
-    events.mark([], [file])
+    marked = MarkedProgram(shell)
     source = PARENT.format(
         before=before, as_user=as_user, cpus=os.sched_getaffinity(0), command=command or (str(shell), "-c", "echo ran")
     )
@@ -90,35 +86,14 @@ async def caught(
         cwd=shell.parent,
         stderr=subprocess.STDOUT,
     ) as parent:
-        try:
-            await until_readable(events.fd)
-            (event,) = events.read()
-            with _on_one_processor(event.tid):
-                stopping = StoppingExec(events, event)
-        finally:
-            os.close(events.fd)
-        deadline_ns, reports = await stopping.make_wait(wait_s, lambda: None), list[FromPlacer]()
-        held = HeldProcess(Caught(event.tid, 2, deadline_ns), reports.append)
+        pid, deadline_ns = await marked.catch(wait_s)
+        reports = list[FromPlacer]()
+        held = HeldProcess(Caught(pid, 2, deadline_ns), reports.append)
         try:
             yield Catch(held, deadline_ns, parent, reports)
         finally:
             await held.end(signal.SIGKILL, 0)
             await asyncio.to_thread(parent.wait)
-
-
-@contextlib.contextmanager
-def _on_one_processor(pid: int):
-    """Win the race with the exec every time, however busy the machine is."""
-    cpus = os.sched_getaffinity(0)
-    for one in (0, pid):
-        os.sched_setaffinity(one, {min(cpus)})
-    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
-    try:
-        yield
-    finally:
-        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
-        for one in (0, pid):
-            os.sched_setaffinity(one, cpus)
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -1,0 +1,67 @@
+"""A placed job from its start to its end or return, with a real placer and standing shim."""
+
+from __future__ import annotations
+
+import fcntl
+import signal
+
+import pytest
+
+from migrated.catch.messages import RanAway, RunsAtHome, WasPlaced
+from migrated.core.commit_states import State
+from migrated.core.reasons.placing import NotPlaced
+from migrated.deputy.process_lock import is_free
+from migrated.home.journal import Journal
+from omprotocol.paths import Paths
+from tests.support.placer_rig import PlacerRig, placer_rig, until
+
+pytestmark = [pytest.mark.root, pytest.mark.fuse]
+
+
+def journal_of(rig: PlacerRig) -> Journal:
+    return Journal(Paths(state_dir=rig.state_dir).journal_dir)
+
+
+async def test_a_short_job_needs_neither_a_journal_record_nor_a_lock() -> None:
+    async with placer_rig() as rig:
+        job = await rig.place("read word; echo $$ $word > made; cat made; exit 3")
+        assert await job.finish(b"said\n") == (3, b"%d said\n" % job.pid)
+        await until(lambda: list(map(type, job.reports)) == [WasPlaced, RanAway])
+        assert not journal_of(rig).directory.exists()
+        assert not (rig.run_dir / "away").exists()
+
+
+async def test_a_job_that_the_host_refuses_runs_at_home() -> None:
+    async with placer_rig() as rig:
+        fcntl.flock(rig.gate, fcntl.LOCK_UN)
+        job = await rig.place("echo once >> log; cat log")
+        assert await job.finish() == (0, b"once\n")
+        await until(lambda: job.reports)
+        (report,) = job.reports
+        assert isinstance(report, RunsAtHome)
+        assert (report.reason["code"], report.has_run_away) == (NotPlaced.START_HOST_FULL.code, False)
+
+
+async def test_a_job_is_journaled_and_locked_while_it_has_the_usual_deputy() -> None:
+    async with placer_rig() as rig:
+        job, journal = await rig.place("echo ready; read word; echo $word"), journal_of(rig)
+        assert await job.line() == b"ready\n"
+        job.process.send_signal(signal.SIGCONT)  # job control needs the usual deputy
+        await until(lambda: (record := journal.read(job.pid)) and record.deputy)
+        assert [(record.state, record.node) for record in journal.records()] == [(State.AWAY, 2)]
+        assert not is_free(rig.run_dir / "away" / str(job.pid))
+        assert (await job.bring_home()).target == 1
+        await until(lambda: not journal.records() and is_free(rig.run_dir / "away" / str(job.pid)))
+        assert not job.is_placed
+        assert await job.finish(b"home\n") == (0, b"home\n")
+
+
+async def test_a_recall_needs_neither_a_daemon_nor_a_writable_journal() -> None:
+    async with placer_rig() as rig:
+        journal_of(rig).directory.touch()
+        job = await rig.place("mkfifo fifo; exec 3<> fifo; echo through >&3; read word <&3; echo $word")
+        assert await job.finish() == (0, b"through\n")
+        await until(lambda: len(job.reports) == 2)
+        assert isinstance(report := job.reports[1], RunsAtHome)
+        assert report.has_run_away
+        assert "FIFO" in str(report.reason["text"])
