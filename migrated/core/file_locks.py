@@ -17,6 +17,8 @@ OFD_GETLK, OFD_SETLK = 36, 37
 """F_OFD_GETLK and F_OFD_SETLK, which the fcntl module has no names for."""
 TO_THE_END: Final = (1 << 63) - 1
 """The last byte of a lock that extends to the end of the file, however the file grows."""
+FLOCK_QUERY: Final = 0x7F6F_4D6F_7366_6C6B
+"""A file server answers F_OFD_GETLK for the byte at this offset with WRITE if that open file holds an flock(2) lock."""
 POSIX, FLOCK, OPEN_FILE = "POSIX", "FLOCK", "OFDLCK"
 """Lock kinds as named in /proc/PID/fdinfo: POSIX record locks, flock(2), and open file description locks."""
 _STRUCT: Final = struct.Struct("=hh4xqqi4x")

@@ -88,6 +88,7 @@ def _descriptor_of(
     owners = [pid, *opened] if held.kind == FLOCK else [pid]
     for owner in owners:
         files = [one for one in opened.get(owner, ()) if (one.inode == inode if one.inode else one.path == path)]
+        files = [one for one in files if not (held.kind == FLOCK and one.has_no_flock)]
         if held.kind == FLOCK and len({one.description for one in files}) > 1:
             return None
         wanted = os.O_RDONLY if held.type == READ else os.O_WRONLY

@@ -19,6 +19,8 @@ class DumpedFile(NamedTuple):
     flags: int
     inode: int = 0
     position: int = 0
+    has_no_flock: bool = False
+    """True only if that is known."""
 
 
 def regular_files(images: Mapping[str, bytes]) -> dict[int, DumpedFile]:

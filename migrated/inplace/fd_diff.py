@@ -41,6 +41,8 @@ class DescriptorPlan(msgspec.Struct):
     reasons: list[Reason]
     events: list[OpenFile] = msgspec.field(default_factory=list)
     marks: list[int] = msgspec.field(default_factory=list)
+    locked: set[str] = msgspec.field(default_factory=set)
+    """The files on which the deputy holds a record lock, which closing any descriptor of them would release."""
 
     @property
     def replaced(self) -> set[int]:

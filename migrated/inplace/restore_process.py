@@ -181,7 +181,9 @@ class InPlaceRestore:
         self._locked_at_home = {
             one.link: one.fd for one in by_access if one.link in paths and one.fd not in plan.replaced
         }
-        return [WhyNotBack.REOPENED_LOCKED_FILE()] if any(one.link in paths for one in plan.opens) else []
+        plan.locked = paths
+        is_replaced = any(one.link in paths and one.fd in plan.replaced for one in home)
+        return [WhyNotBack.REOPENED_LOCKED_FILE()] if is_replaced else []
 
     def _plan_vdso(self) -> list[Reason]:
         state, present = self._state, self._present_mappings()

@@ -11,9 +11,9 @@ import errno
 import fcntl
 import os
 import struct
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from migrated.core.x86 import Call
+from migrated.core.x86 import WORD, Call
 from migrated.inplace.fd_diff import SEEKABLE_KINDS, DescriptorPlan
 from migrated.probe.maps import read_status
 from migrated.probe.status import read_comm
@@ -70,9 +70,12 @@ def restore_process_state(
             reopen(entry)
             continue
         try:
-            _open(main, entry, scratch)
+            with (
+                _as_next_descriptor(main, entry.fd, scratch) if entry.link in plan.locked else contextlib.nullcontext()
+            ):
+                _open(main, entry, scratch)
         except InjectedCallFailed as error:
-            if error.errno not in _REFUSED or not reopen(entry):
+            if error.errno not in _REFUSED or entry.link in plan.locked or not reopen(entry):
                 raise
     for source, target in plan.twins:
         main.call(Call.DUP3, source, target, flags[target])
@@ -142,6 +145,19 @@ def _copy(main: Tracee, plan: DescriptorPlan, flags: Mapping[int, int]) -> None:
         main.call(Call.DUP3, spares.get(source, source), target, flags[target])
     for spare in spares.values():
         main.call(Call.CLOSE, spare)
+
+
+@contextlib.contextmanager
+def _as_next_descriptor(main: Tracee, number: int, scratch: int) -> Iterator[None]:
+    """Make `number` the lowest free descriptor, so that a file gets it without a temporary one."""
+    used = set(map(int, os.listdir(f"/proc/{main.tid}/fd")))
+    with contextlib.ExitStack() as fillers:
+        for free in sorted(set(range(number)) - used):
+            main.call(Call.SIGNALFD4, WORD, scratch, 8, 0)  # any new descriptor will do
+            fillers.callback(main.call, Call.CLOSE, free)
+        if number in used:
+            main.call(Call.CLOSE, number)
+        yield
 
 
 def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:

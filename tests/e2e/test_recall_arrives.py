@@ -26,6 +26,7 @@ STATES = [
     "main_thread_ends",
     "unread_connections",
     "workers",
+    "locked_twice",
     "traced_child",
     "thread_apart",
     slow("lasting_orphan"),

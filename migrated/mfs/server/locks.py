@@ -28,6 +28,7 @@ import msgspec
 
 from migrated.core.file_locks import (
     FLOCK,
+    FLOCK_QUERY,
     NONE,
     POSIX,
     TO_THE_END,
@@ -132,7 +133,11 @@ class Locks:
 
     def test(self, unique: int, file: ServedFile, lock: LockIn) -> None:
         """Test whether a lock could be acquired. `take` returns the reply."""
-        self._begin(_Request(unique, file, lock, tests=True))
+        if lock.start == lock.end == FLOCK_QUERY:
+            held = NONE if self._flocks.descriptor_of(file) is None else WRITE
+            self._results.append(LockResult(unique, 0, LOCK_OUT.pack(lock.start, lock.end, held, 0), 0))
+        else:
+            self._begin(_Request(unique, file, lock, tests=True))
 
     def interrupt(self, unique: int) -> None:
         """Cancel a blocking request that the host's kernel has interrupted."""

@@ -24,9 +24,9 @@ Read = Callable[[int, int], bytes]
 MAY_BLOCK: Final = frozenset({2, 46, 72, 257, 307})
 """open, sendmsg, fcntl, openat and sendmmsg, for which translate.c can tell whether EINTR is possible at home."""
 _LEFT_ALONE: Final = re.compile(
-    r"ioctl|connect|sem(timed)?op|msg(snd|rcv)|mq_timed.*|io_.*(getevents|enter)|futex.*|clone3?|.*(tkill|tgkill)"
+    r"ioctl|connect|sem(timed)?op|msg(snd|rcv)|mq_timed.*|io_.*(getevents|enter)|futex.*|clone3?|exit|.*(tkill|tgkill)"
 )
-"""Calls that can fail with EINTR at home too, that return on another stack, or by which abort(3) ends a process."""
+"""Calls that can fail with EINTR at home too, that change or may lack a stack, or by which abort(3) ends a process."""
 NEVER_INTERRUPTED: Final = frozenset(
     number
     for number, (name, rule) in TABLE.items()

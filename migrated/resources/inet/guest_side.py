@@ -72,7 +72,8 @@ class GuestInet(GuestSide):
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number in (SOCKET, IOCTL):
-            return self.guest.spec.root == "local" and answer_for_home(listener, call, self.guest.jail.init_pid)
+            is_at_home = self.guest.spec.home == self.guest.spec.node
+            return is_at_home and answer_for_home(listener, call, self.guest.jail.init_pid)
         take = self._ports.take if call.number == BIND else self._ports.take_listen
         return take(listener, call, self.guest.jail.pids())
 

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from migrated.resources.interface.resource import Resource
 from migrated.resources.interface.standing_site import per_job
+from migrated.resources.locks.guest_side import GuestLocks
 from migrated.resources.locks.home_side import (
     HomeFileLocks,
 )
-from migrated.resources.locks.local_guest import LocalGuestLocks
 from migrated.resources.locks.placed_side import PlacedLocks
 from migrated.resources.locks.placer_side import PlacerLocks
 
-LOCKS = Resource("locks", home=HomeFileLocks, guest=LocalGuestLocks, placer=[PlacerLocks], placed=per_job(PlacedLocks))
+LOCKS = Resource("locks", home=HomeFileLocks, guest=GuestLocks, placer=[PlacerLocks], placed=per_job(PlacedLocks))

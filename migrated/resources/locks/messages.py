@@ -26,3 +26,10 @@ class Lockers(Section):
 
     carriers = (Captured,)
     lockers: list[int] = []
+
+
+class WithoutFlock(Section):
+    """PID and number of descriptors that are known to hold no flock(2) lock."""
+
+    carriers = (Captured,)
+    without_flock: list[tuple[int, int]] = []

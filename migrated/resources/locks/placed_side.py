@@ -17,6 +17,7 @@ from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.locks.flock_holders import add_unlocked
 from migrated.resources.locks.messages import InheritedInodes, Lockers
 
 _LOCKERS_MAX: Final = 1024
@@ -48,4 +49,5 @@ class PlacedLocks(GuestSide):
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         departure.answer.add(Lockers(sorted(self._lockers)))
+        add_unlocked(self.guest, departure)
         yield

@@ -9,6 +9,7 @@ from migrated.images.open_files import DumpedFile
 from migrated.inplace.shared_descriptions import with_first_holder
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from migrated.resources.locks.messages import WithoutFlock
 
 
 class ReturningLocks(ReturnSide):
@@ -34,9 +35,12 @@ class ReturningLocks(ReturnSide):
 
 def captured_files(back: Return) -> dict[int, list[DumpedFile]]:
     """The regular files that each returning process has open."""
+    unlocked = set(back.captured.section(WithoutFlock).without_flock)
     return {
         state.pid: [
-            DumpedFile(one.fd, one.link, one.twin, one.flags, one.inode) for one in state.files if one.kind == "file"
+            DumpedFile(one.fd, one.link, one.twin, one.flags, one.inode, has_no_flock=(state.pid, one.fd) in unlocked)
+            for one in state.files
+            if one.kind == "file"
         ]
         for state in back.states
     }

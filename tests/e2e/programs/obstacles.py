@@ -3,6 +3,7 @@
 It begins when it has read a line.  Its output is the same wherever it has begun.
 """
 
+import contextlib
 import ctypes
 import fcntl
 import mmap
@@ -220,6 +221,27 @@ def removed_on_overlay() -> None:
         say(os.pread(file.fileno(), 9, 0), os.listdir(), os.listdir(".."))
 
 
+def locked_twice() -> None:
+    """Each locked file is open twice.  The record lock is from before the move."""
+
+    def is_free(lock, name: str) -> bool:
+        def attempt() -> None:
+            with open(name, "w") as file, contextlib.suppress(BlockingIOError):
+                lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                os._exit(1)
+
+        return bool(os.waitpid(fork("rival", attempt), 0)[1])
+
+    without_local_guest()
+    with tempfile.NamedTemporaryFile() as first, open(first.name) as second, open(EARLY.name) as again:
+        fcntl.flock(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.close(0)
+        need_home()
+        say(WAS_PLACED or not is_free(fcntl.lockf, again.name), is_free(fcntl.flock, first.name))
+        fcntl.flock(second, fcntl.LOCK_UN)
+        say(is_free(fcntl.flock, first.name))
+
+
 def traced_child() -> None:
     def work() -> None:
         assert libc.ptrace(0, 0, 0, 0) == 0  # PTRACE_TRACEME
@@ -252,6 +274,10 @@ def interfaces() -> None:
     say("home")
 
 
+if sys.argv[1] == "locked_twice":
+    EARLY, WAS_PLACED = tempfile.NamedTemporaryFile(), is_away()
+    if not WAS_PLACED:  # it would be recalled
+        fcntl.lockf(EARLY, fcntl.LOCK_EX)
 say("ready")
 sys.stdin.readline()
 globals()[sys.argv[1]]()

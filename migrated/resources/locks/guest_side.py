@@ -1,27 +1,33 @@
-"""Hands the record locks that a body took while away to its copy, which is about to start as a local guest."""
+"""Locks in the guest shim: hands those taken while away to a local guest, and says which files of a body hold one."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 
 from migrated.deputy.lock_competitors import competitors_stopped
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
+from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
+from migrated.resources.locks.flock_holders import add_unlocked
 from migrated.resources.locks.messages import LocksAtHome
 
 
-class LocalGuestLocks(GuestSide):
+class GuestLocks(GuestSide):
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         if arrival.prepare.section(LocksAtHome).record_locks:
             if self.guest.spec.root != "local":  # only then is the sender a shim of this node
                 raise ValueError("only a local guest can take over locks")
             arrival.needs.adjusting = True
+
+    @contextlib.asynccontextmanager
+    async def saving(self, departure: Departure) -> AsyncIterator[None]:
+        add_unlocked(self.guest, departure)
+        yield
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         section = arrival.prepare.section(LocksAtHome)

@@ -1,0 +1,38 @@
+"""Finds out through which of its open files a captured tree holds an flock(2) lock.
+
+The host's kernel does not know that, and the file server does not know the descriptors.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+from collections import defaultdict
+
+from migrated.core.compatibility import ORPHANS_REVISION
+from migrated.core.file_locks import FLOCK_QUERY, NONE, OFD_GETLK, READ, from_kernel, to_kernel
+from migrated.linux.syscalls import copy_descriptor
+from migrated.resources.interface.guest_side import Departure, Guest
+from migrated.resources.locks.messages import WithoutFlock
+
+
+def add_unlocked(guest: Guest, departure: Departure) -> None:
+    """Ask the file server about each file that is open more than once, and add the result to the answer."""
+    if departure.states is None or guest.spec.root != "mfs" or guest.home_revision < ORPHANS_REVISION:
+        return
+    files = [(pid, file) for pid, state in departure.states.items() for file in state.files if file.kind == "file"]
+    descriptions: dict[int, set[tuple[int, int]]] = defaultdict(set)
+    for pid, file in files:
+        descriptions[file.inode].add(file.shared or (pid, file.twin))
+    unlocked = [
+        (pid, file.fd) for pid, file in files if len(descriptions[file.inode]) > 1 and _is_unlocked(pid, file.fd)
+    ]
+    departure.answer.add(WithoutFlock([(departure.states[pid].pid, fd) for pid, fd in unlocked]))
+
+
+def _is_unlocked(pid: int, number: int) -> bool:
+    with contextlib.suppress(OSError), contextlib.ExitStack() as opened:  # then it stays unknown
+        opened.callback(os.close, fd := copy_descriptor(pid, number))
+        return from_kernel(fcntl.fcntl(fd, OFD_GETLK, to_kernel(READ, FLOCK_QUERY, FLOCK_QUERY)))[0] == NONE
+    return False
