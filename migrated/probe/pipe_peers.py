@@ -10,6 +10,7 @@ import os
 
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
+from migrated.probe.other_holders import descriptors_elsewhere
 from migrated.probe.tree import PIPES, Survey
 
 OtherEnds = list[tuple[int, int]]
@@ -19,7 +20,8 @@ OtherEnds = list[tuple[int, int]]
 def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
     """Find the outside holders of each relayed pipe, FIFO or unix socket that the tree reads from.
 
-    Returns the PID and open flags of their descriptors, by `Descriptor.key`.
+    Returns the PID and open flags of their descriptors, by `Descriptor.key`.  A child that the running tree has forked
+    since `found` is not outside.
     """
     read = [
         entry
@@ -29,13 +31,8 @@ def flags_elsewhere(found: Survey) -> dict[str, OtherEnds]:
     keys = {entry.target: entry for entry in read}
     tree_pids = {one.facts.pid for one in found.all_processes}
     flags: dict[str, OtherEnds] = {entry.key: [] for entry in read}
-    for name in os.listdir("/proc") if keys else ():
-        if not name.isdigit() or int(name) in tree_pids:
-            continue
-        with contextlib.suppress(OSError):  # gone meanwhile, or a kernel thread
-            for number in os.listdir(f"/proc/{name}/fd"):
-                with contextlib.suppress(OSError):
-                    entry = keys.get(os.readlink(f"/proc/{name}/fd/{number}"))
-                    if entry is not None and stat_cached(f"/proc/{name}/fd/{number}").st_ino == entry.inode:
-                        flags[entry.key].append((int(name), open_flags(int(name), number)))
+    for link, (pid, number) in descriptors_elsewhere(tree_pids, set(keys)) if keys else ():
+        with contextlib.suppress(OSError):  # closed meanwhile
+            if stat_cached(f"/proc/{pid}/fd/{number}").st_ino == keys[link].inode:
+                flags[keys[link].key].append((pid, open_flags(pid, number)))
     return flags
