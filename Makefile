@@ -1,13 +1,14 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup lint check test test-slow browser demo conformance real corpus faults soak fuzz vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup lint check test test-slow browser demo conformance real corpus faults soak stress fuzz vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
 DESTDIR ?=
 PYTEST_ARGS ?=
 WORKERS ?= 3
+MOVES ?= 2000
 MARKED ?= not slow
 # A worker takes whole files, in the order of their names: the long tests of e2e/ start first.
 SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
@@ -57,6 +58,9 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 
 soak: setup ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
 	$(BIN)/python -m tests.soak $(ARGS)
+
+stress: setup ## programs that make calls and take signals without pause, moved MOVES times; 15 minutes (root)
+	OPENMOSIX_STRESS_MOVES=$(MOVES) $(BIN)/pytest -s -o timeout=0 tests/e2e/test_restless_programs.py $(PYTEST_ARGS)
 
 fuzz: setup ## atheris on the parsers, five minutes of CPU time each; ARGS="--seconds N --only NAME" (installs)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --only-binary :all: atheris==3.0.0
