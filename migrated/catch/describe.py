@@ -23,7 +23,7 @@ from migrated.linux.libc import libc
 from migrated.linux.procfs import cgroup_paths, status_fields
 from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import Descriptor, read_descriptors
-from migrated.probe.job_limits import limit_reasons, limits_of
+from migrated.probe.job_limits import has_own_limits, limits_of
 from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
 from migrated.probe.status import ProcessVanished, children_of_thread, confining_label, read_rlimits, stat_fields
 
@@ -194,8 +194,8 @@ def _limits(pid: int) -> JobLimits:
         limits = limits_of(pid)
         _limits_by_group.clear()
         _limits_by_group[groups] = now, limits
-    if limits.deliberate != JobLimits() and limit_reasons([pid], pid):
-        raise StaysHome(NotPlaced.START_LIMITED(what="it together with other processes"))
+    if limits.deliberate != JobLimits() and has_own_limits(pid):  # the jobs of a standing jail share their limits
+        raise StaysHome(NotPlaced.START_LIMITED(what="it apart from its user's other jobs"))
     return limits
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Collection, Iterator
 
 from migrated.core.reasons.staying import Why
@@ -18,11 +19,23 @@ from migrated.probe.status import ProcessVanished, parent_of
 from omprotocol.reason import Reason
 
 _UNLIMITED_BYTES = 1 << 62  # version 1 shows no limit as a number near 2**63
+_OF_A_USER = re.compile(r"/user(-\d+)?\.slice$|/user@\d+\.service$")
 
 
 def limits_of(pid: int) -> JobLimits:
     """The cgroup limits of process `pid`.  Raises ProcessVanished."""
     return _limits(_groups(pid), groups_of())
+
+
+def has_own_limits(pid: int) -> bool:
+    """Whether a group limits the process that does not hold all jobs of its user.  Raises ProcessVanished."""
+    groups, own = _groups(pid), groups_of()
+    memory, cpu, tasks = (
+        [path for path in _path(groups, own, name) if not _OF_A_USER.search(path)] for name in ("memory", "cpu", "pids")
+    )
+    most_tasks = _least(*(_number(path, "pids.max") for path in tasks))
+    limits = [*map(_memory, memory), *map(_cpu, cpu), JobLimits(tasks=most_tasks).deliberate.tasks]
+    return any(limit is not None for limit in limits)
 
 
 def limit_reasons(pids: Collection[int], head: int) -> list[Reason]:
