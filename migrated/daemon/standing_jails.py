@@ -175,7 +175,8 @@ class StandingJails:
     def _update_gates(self) -> None:
         has_room = bool(self._jails) and sum(len(listed_jobs(directory)) for directory in self._jails) < self._room()
         for directory, shim in self._jails.items():
-            if not has_room or self._veto({"uid": shim.owner.uid}) is not None:
+            is_stranger = shim.has_other_account and not self._node.profile.accepts_other_accounts
+            if not has_room or is_stranger or self._veto({"uid": shim.owner.uid}) is not None:
                 self._close_gate(directory)
             elif directory not in self._gates:
                 with contextlib.suppress(OSError):  # the gate stays closed, and the next update tries again

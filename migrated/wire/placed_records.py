@@ -34,7 +34,10 @@ _STATE, _START_TICKS = 0, 19
 
 
 class ShimRecord(msgspec.Struct, frozen=True):
-    """The shim that a directory belongs to.  `home` is the node whose jobs it serves."""
+    """The shim that a directory belongs to.  `home` is the node whose jobs it serves.
+
+    `has_other_account`: the owner's uid belongs to another account on this host.
+    """
 
     owner: JobOwner
     home: int
@@ -42,6 +45,7 @@ class ShimRecord(msgspec.Struct, frozen=True):
     shim_start_ticks: int
     version: int = _VERSION
     home_id: str = ""
+    has_other_account: bool = False
 
     @property
     def is_alive(self) -> bool:
@@ -61,13 +65,16 @@ class JailUsage(NamedTuple):
 
 
 class _JobList:
-    def __init__(self, directory: Path, owner: JobOwner, home: int, home_id: str = "") -> None:
+    def __init__(
+        self, directory: Path, owner: JobOwner, home: int, home_id: str = "", *, has_other_account: bool = False
+    ) -> None:
         self.directory = directory
         self._names: dict[int, str] = {}
         shutil.rmtree(directory / "jobs", ignore_errors=True)  # of a shim that was killed
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         (directory / "jobs").mkdir()
-        record = ShimRecord(owner, home, os.getpid(), int(stat_fields(os.getpid())[_START_TICKS]), home_id=home_id)
+        start_ticks = int(stat_fields(os.getpid())[_START_TICKS])
+        record = ShimRecord(owner, home, os.getpid(), start_ticks, _VERSION, home_id, has_other_account)
         (draft := directory / f".{_RECORD}").write_bytes(msgspec.json.encode(record))
         draft.rename(directory / _RECORD)
 
@@ -106,8 +113,17 @@ class PlacerRecords(_JobList):
 class StandingRecords(_JobList):
     """A standing shim's directory, in which it may keep other files.  The daemon removes it.  Raises OSError."""
 
-    def __init__(self, run_dir: Path, migration_id: str, owner: JobOwner, home: int, home_id: str = "") -> None:
-        super().__init__(run_dir / STANDING / migration_id, owner, home, home_id)
+    def __init__(
+        self,
+        run_dir: Path,
+        migration_id: str,
+        owner: JobOwner,
+        home: int,
+        home_id: str = "",
+        *,
+        has_other_account: bool = False,
+    ) -> None:
+        super().__init__(run_dir / STANDING / migration_id, owner, home, home_id, has_other_account=has_other_account)
         self._gate = f"{self.directory}/{GATE}"
         self._usage = JailUsage()
         self._usage_fd = os.open(self.directory / "usage", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)

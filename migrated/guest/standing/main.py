@@ -32,7 +32,14 @@ def main() -> int:
     set_title("standing", f"for user {standing.owner.uid} of node {standing.home}")
     set_up_shim()
     run_dir, spec = Path(standing.run_dir), _guest_spec(standing)
-    records = StandingRecords(run_dir, standing.migration_id, standing.owner, standing.home, standing.home_id)
+    records = StandingRecords(
+        run_dir,
+        standing.migration_id,
+        standing.owner,
+        standing.home,
+        standing.home_id,
+        has_other_account=standing.has_other_account,
+    )
     listeners = open_ports(spec)
     server_context(spec.identity)  # cached before the fork, so that the child inherits it
     root, order = fork_fuse_proxy(spec, listeners.files, JobNumbers(mounted_here(run_dir)))
