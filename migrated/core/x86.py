@@ -150,4 +150,5 @@ class Call(IntEnum):
     SIGNALFD4 = 289
     RT_TGSIGQUEUEINFO = 297
     PRLIMIT64 = 302
+    KCMP = 312
     RSEQ = 334

@@ -17,6 +17,7 @@ from migrated.core import precopy_policy
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
+from migrated.core.reasons.staying import Why
 from migrated.criu.dump import local_helper
 from migrated.home.become_deputies import become_deputies, begin_serving
 from migrated.home.bodies.criu_bodies import FromOriginal
@@ -39,6 +40,7 @@ from migrated.probe.thread_activity import until_asleep
 from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.landlock import is_confined, may_be_confined
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import Move
@@ -48,6 +50,7 @@ from migrated.wire.memory_messages import MemoryLayout
 from migrated.wire.offer import Reservation
 from migrated.wire.requests import Destination, MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 SILENCE_TIMEOUT_S = scaled(10.0)
@@ -221,10 +224,13 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
         raise NotNow(home.pid)
     home.survey = _movable(home.pid, found)
-    if reasons := flag_reasons((one.facts.pid for one in found.all_processes), precopy.areas):
+    pids = [one.facts.pid for one in found.all_processes]
+    if reasons := flag_reasons(pids, precopy.areas):
         raise CannotMove(home.pid, reasons)
     if has_amx():
-        _refuse_amx(home.pid, [one.facts.pid for one in found.all_processes], freezer)
+        _refuse_if(is_permitted, USES_AMX, pids, freezer)
+    if may_be_confined(pids):
+        _refuse_if(is_confined, Why.LANDLOCK(), pids, freezer)
     home.tree_locks.hold(one.facts.pid for one in home.survey.members)
     home.descendants = Descendants.take(home.survey, home.tree_locks)
     home.record.members = home.descendants.start_ticks
@@ -240,12 +246,13 @@ def _movable(pid: int, found: Survey) -> Survey:
     return found
 
 
-def _refuse_amx(pid: int, tree_pids: list[int], freezer: Freezer) -> None:
-    uses_amx = is_permitted(tree_pids, freezer)
+def _refuse_if(asks: Callable[[list[int], Freezer], bool], why: Reason, tree_pids: list[int], freezer: Freezer) -> None:
+    """Raise CannotMove if the frozen tree has a state that only an injected call can reveal."""
+    has_state = asks(tree_pids, freezer)
     freezer.freeze(FREEZE_TIMEOUT_S)
     until_asleep(tree_pids)
-    if uses_amx:
-        raise CannotMove(pid, [USES_AMX])
+    if has_state:
+        raise CannotMove(tree_pids[0], [why])
 
 
 async def _after_commit(home: HomeState, session: HostSession, freezer: Freezer, failure: BaseException) -> None:

@@ -40,6 +40,7 @@ class Why(Catalog):
         "rt_sched",
     )
     SECCOMP = "seccomp filter", _START_THERE
+    LANDLOCK = "confined by Landlock", _START_THERE
     SECURITY_LABEL = "confined by a security module ({label})", _START_THERE
     NAMESPACE = "in another {namespaces} namespace", _START_THERE
     CHANGED_ROOT = "changed root directory", _START_THERE
