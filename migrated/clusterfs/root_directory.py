@@ -14,7 +14,7 @@ from typing import Final
 from migrated.clusterfs.magic_links import NAMES
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, ATTR_HEAD, ENTRY_HEAD, OPEN_OUT, READ_IN, STATFS_OUT, Header
-from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
+from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus, statx_out
 
 _INNER_ID: Final = ROOT_ID + 1
 _LINKS: Final = {name: _INNER_ID + 1 + index for index, name in enumerate(NAMES)}
@@ -41,6 +41,8 @@ class RootDirectory:
         match header.opcode:
             case Opcode.GETATTR:
                 return ATTR_HEAD.pack(_CACHE_S, 0) + _attributes(header.nodeid)
+            case Opcode.STATX:
+                return statx_out(ATTR_HEAD.pack(_CACHE_S, 0) + _attributes(header.nodeid))
             case Opcode.READLINK:
                 return _target(header.nodeid)
             case Opcode.OPENDIR:

@@ -15,6 +15,7 @@ from typing import Final
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode
 from migrated.mfs.protocol.fuse_structs import (
     ATTR,
+    ATTR_HEAD,
     BATCH_FORGET_IN,
     CREATE_IN,
     DIRENT_HEAD,
@@ -70,6 +71,9 @@ _NO_ENTRY: Final = bytes(ENTRY_BYTES)
 _INODE: Final = struct.Struct("=Qqq")
 _NAME: Final = struct.Struct("=QII")
 _EXPIRE_ONLY: Final = 1
+STATX_BTIME, _STATX_BASIC_STATS = 0x800, 0x7FF
+_STATX_OUT: Final = struct.Struct("=16x II8xIIIH2x QQQ8x QI4xqI4xQI4xQI4x II120x")
+"""struct fuse_statx_out, after the part that it shares with AttrHead."""
 
 
 def message_length(data: Buffer, offset: int = 0) -> int:
@@ -92,6 +96,16 @@ def reply(unique: int, body: Buffer = b"") -> bytes:
 def error_reply(unique: int, error: int) -> bytes:
     """A whole reply that makes the caller's system call fail with `error` (positive errno)."""
     return REPLY_HEADER.pack(REPLY_HEADER_BYTES, -error, unique)
+
+
+def statx_out(attr_out: bytes, birth: tuple[int, int] | None = None) -> bytes:
+    """The body of a reply to STATX, from that of a reply to GETATTR.  `birth`: seconds and nanoseconds, if known."""
+    one, mask = ATTR.unpack(attr_out, ATTR_HEAD.size), _STATX_BASIC_STATS | (STATX_BTIME if birth else 0)
+    return attr_out[: ATTR_HEAD.size] + _STATX_OUT.pack(
+        *(mask, one.blksize, one.nlink, one.uid, one.gid, one.mode, one.ino, one.size, one.blocks),
+        *(one.atime, one.atimensec, *(birth or (0, 0)), one.ctime, one.ctimensec, one.mtime, one.mtimensec),
+        *(one.rdev >> 8 & 0xFFF, one.rdev & 0xFF | one.rdev >> 12 & 0xFFF00),
+    )
 
 
 def notification(code: int, body: Buffer = b"") -> bytes:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import struct
 from typing import Final
 
 from migrated.core.devices import split_atime
 from migrated.linux import fs_syscalls
+from migrated.linux.syscalls import raw_statx
 from migrated.mfs.protocol.empty_xattrs import ACL_PREFIX, SELINUX, lacks
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, Opcode, SetattrValid
 from migrated.mfs.protocol.fuse_structs import (
@@ -22,7 +24,7 @@ from migrated.mfs.protocol.fuse_structs import (
     SetattrIn,
     WireError,
 )
-from migrated.mfs.protocol.fuse_wire import name_at
+from migrated.mfs.protocol.fuse_wire import STATX_BTIME, name_at, statx_out
 from migrated.mfs.server.lookup_prefetch import PREFETCH_BUDGET
 from migrated.mfs.server.session import FuseOperation, ServerSession
 
@@ -32,6 +34,9 @@ _KEEP: Final = (0, fs_syscalls.UTIME_OMIT)
 _NOW: Final = (0, fs_syscalls.UTIME_NOW)
 _SIGN: Final = 1 << 63
 _V: Final = SetattrValid
+_STATX_BYTES: Final = 256
+_BIRTH: Final = struct.Struct("=I76xqI")
+"""The mask and the time of birth in struct statx."""
 
 
 def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
@@ -46,6 +51,15 @@ def getattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         if node.kind == stat.S_IFDIR:
             session.directory_prefetch_budget = PREFETCH_BUDGET
     return answer
+
+
+def statx(session: ServerSession, header: Header, body: memoryview) -> bytes:
+    """GETATTR with the time of birth.  Linux 6.6 and later send it for a statx(2) that asks for that time."""
+    args = GETATTR_IN.unpack(body)  # both requests begin with these fields
+    file = session.files.get(args.fh) if args.flags & GETATTR_FH else None
+    found = raw_statx((file or session.nodes.get(header.nodeid)).fd, 0, STATX_BTIME, _STATX_BYTES)
+    mask, seconds, nanoseconds = _BIRTH.unpack_from(found)
+    return statx_out(getattr_(session, header, body), (seconds, nanoseconds) if mask & STATX_BTIME else None)
 
 
 def setattr_(session: ServerSession, header: Header, body: memoryview) -> bytes:
@@ -163,6 +177,7 @@ def removexattr(session: ServerSession, header: Header, body: memoryview) -> byt
 
 OPERATIONS: Final[dict[int, FuseOperation]] = {
     Opcode.GETATTR: getattr_,
+    Opcode.STATX: statx,
     Opcode.SETATTR: setattr_,
     Opcode.STATFS: statfs,
     Opcode.GETXATTR: getxattr,
