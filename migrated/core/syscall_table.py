@@ -18,6 +18,8 @@ FOREIGN: Final = -1
 """Stands for the number of any call of another architecture, which on x86-64 is i386."""
 SEMAPHORE_PID: Final = MARKER_PID + 1
 """With getsid(2) of this PID, a guest asks for a call on a semaphore at home."""
+PRIVILEGED_PID: Final = MARKER_PID + 2
+"""With getsid(2) of this PID, a guest asks to come home because its new program would gain privileges there."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
 
@@ -64,7 +66,15 @@ _PTRACE: Final = ByArgument(
     },
     _in_tree(1),
 )
-_GETSID: Final = ByArgument(0, {(MARKER_PID,): Recall(Cause.COMMAND), (SEMAPHORE_PID,): EMULATED}, _self_or_tree(0))
+_GETSID: Final = ByArgument(
+    0,
+    {
+        (MARKER_PID,): Recall(Cause.COMMAND),
+        (SEMAPHORE_PID,): EMULATED,
+        (PRIVILEGED_PID,): Recall(Cause.SYSTEM_CALL, "start a program that gains privileges"),
+    },
+    _self_or_tree(0),
+)
 _SCHED_RESET_ON_FORK = 0x4000_0000
 _SCHEDULER: Final = ByArgument(
     1,

@@ -1,0 +1,72 @@
+"""Has a program that gains privileges at home started again there.  A jail's mounts are nosuid, so it gains none here.
+
+The execve(2) itself cannot be held, since a child of vfork(2) or posix_spawn(3) cannot move before it.  The new program
+is stopped instead when it has been loaded, before any of its own code has run.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import struct
+from typing import Final
+
+from migrated.core.syscall_table import PRIVILEGED_PID
+from migrated.core.x86 import WORD
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import status_fields
+from migrated.probe.maps import Mapping
+from migrated.probe.status import stat_fields
+from migrated.ptrace.tracee import Tracee
+
+_START_STACK: Final = 25
+_SET_GROUP_ID: Final = stat.S_ISGID | stat.S_IXGRP
+_FAILURE: Final = b"openMosix: a program that needs its privileges could not be started on its home node.\n"
+_CODE: Final = bytes.fromhex(
+    f"b87c000000 bf{struct.pack('=I', PRIVILEGED_PID).hex()} 0f05"  # getsid(PRIVILEGED_PID)
+    "83f8fd 750a"  # unless that has failed with ESRCH, as it does at home, skip the next line
+    "4889df b83b000000 0f05"  # execve(rbx, rsi, rdx)
+    f"bf02000000 4889ee ba{len(_FAILURE):02x}000000 b801000000 0f05"  # write(2, rbp, its length)
+    "bf7e000000 b8e7000000 0f05"  # exit_group(126)
+)
+
+
+def gains_privileges(pid: int) -> bool:
+    """Whether the process runs a program whose set-ID bits or capabilities would have counted.  Raises OSError."""
+    program = stat_cached(path := f"/proc/{pid}/exe")
+    sets_user, sets_group = program.st_mode & stat.S_ISUID, program.st_mode & _SET_GROUP_ID == _SET_GROUP_ID
+    has_capabilities = _has_capabilities(path)
+    if not (sets_user or sets_group or has_capabilities):
+        return False
+    status = status_fields(pid)
+    uid, gid = (int(status[name].split()[1]) for name in ("Uid", "Gid"))
+    gains = (
+        (sets_user and uid != program.st_uid) or (sets_group and gid != program.st_gid) or (has_capabilities and uid)
+    )
+    return bool(gains) and status["NoNewPrivs"] == "0"
+
+
+def start_again_at_home(tracee: Tracee, mappings: list[Mapping]) -> None:
+    """Make a stopped process ask for a recall, and then repeat its execve(2).  Raises OSError, ProcessGone.
+
+    The code overwrites the loader's, which the process no longer needs.  The arguments are still on its stack.
+    """
+    registers, path = tracee.registers(), os.readlink(b"/proc/%d/exe" % tracee.tid)
+    start = next(one.start for one in mappings if one.start <= registers.rip < one.end)
+    stack = int(stat_fields(tracee.tid)[_START_STACK])
+    (count,) = struct.unpack("=Q", tracee.read(stack, 8))
+    tracee.write(start, _CODE + _FAILURE + path + b"\0")
+    registers.rip, registers.orig_rax = start, WORD
+    registers.rbp, registers.rbx = start + len(_CODE), start + len(_CODE + _FAILURE)
+    registers.rsi, registers.rdx = stack + 8, stack + 8 * (count + 2)
+    tracee.set_registers(registers)
+
+
+def _has_capabilities(path: str) -> bool:
+    try:
+        return bool(os.getxattr(path, "security.capability"))
+    except OSError as error:
+        if error.errno not in (errno.ENODATA, errno.EOPNOTSUPP):
+            raise
+        return False

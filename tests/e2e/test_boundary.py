@@ -1,0 +1,130 @@
+"""A job sees the machine and has the rights and limits of its home, whether it was placed or moved."""
+
+import contextlib
+import os
+import shutil
+import struct
+
+import pytest
+
+from omlab.process import PIPE
+from omprotocol.errors import MosixError
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
+from tests.e2e.test_job_limits import scope  # noqa: F401
+from tests.support.clusters import ask as request
+from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
+from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+ANSWERS = 'echo ready; while read line; do eval "$line" 2>&1 | xargs; done'
+WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
+NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
+
+
+@pytest.fixture(scope="module")
+def lab(run_label):
+    with own_cluster(2, f"{run_label}-boundary", start_daemon=False, real_time=True) as cluster:
+        configure(cluster.nodes[1], PLACING)
+        configure(cluster.nodes[2], "[migration]\naccept_other_accounts = true\n")
+        start_daemons(*cluster.nodes.values())
+        wait_for_map(cluster)
+        stay(*cluster.nodes.values())
+        shutil.copy(PROGRAMS / "recalled.py", cluster.nodes[1].path_of("/tmp"))
+        wait_until_placing(cluster.nodes[1])
+        yield cluster
+
+
+@pytest.fixture
+def home(lab):
+    return lab.nodes[1]
+
+
+@contextlib.contextmanager
+def shell_away(home, way):
+    """A shell on node 2 that answers each command with one line."""
+    if way == "placed":
+        wait_until_placing(home)
+    with start(home, *["mosrun", "-2"] * (way == "placed"), "sh", "-c", ANSWERS, user="om") as shell:
+        if way == "moved":
+            migrate(home, shell, 2)
+        assert (is_placed(home, shell.pid), ask(shell, WHERE)) == (way == "placed", "away")
+        yield shell
+
+
+@pytest.fixture(params=["placed", "moved"])
+def shell(home, request):
+    with shell_away(home, request.param) as started:
+        yield started
+
+
+def at_home(home, command):
+    return home.run(["sh", "-c", f"cd /tmp; {{ {command}; }} 2>&1 | xargs"], user="om").stdout.strip()
+
+
+def test_a_file_has_its_time_of_birth(home, shell):
+    os.utime(home.path_of("/tmp/recalled.py"), (-1000, -2000))
+    command = "stat -c '%w %x %y %z %d %i %s %a %h %u' /tmp/recalled.py /usr/bin/tac"
+    assert ask(shell, command) == at_home(home, command)
+    assert ask(shell, "stat -c %F/%w /mfs") == "directory/-"
+    assert ask(shell, WHERE) == "away"
+
+
+@pytest.mark.parametrize(
+    ("way", "mode", "gained"),
+    [("placed", 0o2755, "Gid: [0-9]* 0"), ("moved", 0o4755, "Uid: [0-9]* 0"), ("placed", 0o755, "CapEff: 0*2000")],
+)
+def test_a_program_that_gains_privileges_runs_at_home(home, way, mode, gained):
+    program = home.path_of(f"/privileged-{mode:o}")
+    shutil.copy("/usr/bin/grep", program)
+    program.chmod(mode)
+    if mode == 0o755:
+        os.setxattr(program, "security.capability", NET_RAW)
+    command = f"/{program.name} -ahoc -e '{gained.replace(' ', '.')}' /proc/self/status"
+    with shell_away(home, way) as shell:
+        assert (ask(shell, f"setpriv --no-new-privs /{program.name} -c x /dev/null"), ask(shell, WHERE)) == (
+            "0",
+            "away",
+        )
+        assert ask(shell, command) == at_home(home, command) == "1"
+
+
+def test_only_landlock_keeps_a_process_with_no_new_privs_at_home(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        assert ask(process, "libc.prctl(38, 1, 0, 0, 0)") == "0"
+        migrate(home, process, 2)
+        migrate(home, process, "home")
+        confine = "libc.syscall(446, rules := libc.syscall(444, struct.pack('Q', 1 << 11), 8, 0), 0), os.close(rules)"
+        assert ask(process, confine) == "(0, None)"
+        maps = home.path_of(f"/proc/{process.pid}/maps")
+        before = maps.read_text()
+        with pytest.raises(MosixError, match="confined by Landlock"):
+            migrate(home, process, 2)
+        assert (maps.read_text(), ask(process, "1 + 1")) == (before, "2")
+
+
+def test_a_job_with_limits_of_its_own_does_not_share_a_standing_jail(home, scope):  # noqa: F811
+    wait_until_placing(home)
+    with home.popen([*scope, "mosrun", "-2", "sh", "-c", ANSWERS], stdin=PIPE, stdout=PIPE) as shell:
+        assert read_line(shell) == "ready"
+        assert not is_placed(home, shell.pid)
+        assert "apart from its user's other jobs" in home.run(["mosctl", "decisions"]).stdout
+
+
+def test_a_standing_jail_of_another_account_closes_when_the_setting_is_switched_off(lab, home):
+    host = lab.nodes[2]
+    for node, name in ((home, "alice"), (host, "bob")):
+        with node.path_of("/etc/passwd").open("a") as passwd:
+            passwd.write(f"{name}:x:4242:4242::/tmp:/bin/sh\n")
+
+    def is_taken():
+        with start(home, "mosrun", "-2", "sh", "-c", ANSWERS, user="alice") as shell:
+            return is_placed(home, shell.pid)
+
+    home.wait_for(is_taken, "a placed job")
+    with start(home, "mosrun", "-2", "sh", "-c", ANSWERS, user="alice"):  # keeps the jail
+        configure(host)
+        assert request(host, "reload")["changed"]
+        host.wait_for_daemon()
+        wait_for_map(lab)
+        wait_until_placing(home)
+        assert not is_taken()
