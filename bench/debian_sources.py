@@ -52,9 +52,13 @@ class DebianSources:
 
 
 def _source_list() -> str:
-    """The machine's Debian suites, each with its sources."""
-    query = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE)", "Origin: Debian", "Component: main"]
-    suites = sorted(set(subprocess.run(query, check=True, capture_output=True, text=True).stdout.splitlines()))
-    if not suites:
+    """Sources come from the release itself.  Build dependencies must match what is installed, security updates too."""
+    sources, binaries = _suites("Label: Debian"), _suites("Origin: Debian")
+    if not sources:
         raise SystemExit("apt knows no Debian mirror; run `apt-get update` first")
-    return "".join(f"{kind} {suite} main\n" for suite in suites for kind in ("deb", "deb-src"))
+    return "".join([f"deb-src {min(sources, key=len)} main\n", *(f"deb {suite} main\n" for suite in binaries)])
+
+
+def _suites(field: str) -> list[str]:
+    query = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(RELEASE)", field, "Component: main"]
+    return sorted(set(subprocess.run(query, check=True, capture_output=True, text=True).stdout.splitlines()))

@@ -92,7 +92,7 @@ class Corpus:
             result.failure = f"could not be run: {error}"
         return result
 
-    def _compare(self, entry: Entry, inputs: Path | None, run: runs.Run, unmoved: runs.Run) -> tuple[str, runs.Run]:
+    def _compare(self, entry: Entry, inputs: list[Path], run: runs.Run, unmoved: runs.Run) -> tuple[str, runs.Run]:
         """The failure, if any, and the unmoved run that shows it.
 
         A difference counts once two unmoved runs agree.  The stored one is outdated if a tool has been upgraded since.
@@ -107,18 +107,18 @@ class Corpus:
                 return f"DIFFERS: {run.difference(unmoved)}", unmoved
         return "the unmoved run is not reproducible" if run.difference(unmoved) else "", unmoved
 
-    def _install(self, entry: Entry) -> Path | None:
+    def _install(self, entry: Entry) -> list[Path]:
+        """Install what the entry needs, and return its input files."""
         install(list(entry.packages))
-        if entry.source is None:
-            return None
-        self._sources.install_build_dependencies(entry.source)
-        return self._sources.fetch(entry.source)
+        for source in entry.sources:
+            self._sources.install_build_dependencies(source)
+        return [file for source in entry.sources for file in self._sources.fetch(source).iterdir()]
 
     def _stored_unmoved(self, entry: Entry) -> runs.Run | None:
         path = self._directory / "unmoved" / entry.name / "run.json"
         return msgspec.json.decode(path.read_bytes(), type=runs.Run) if path.exists() else None
 
-    def _unmoved(self, entry: Entry, inputs: Path | None) -> runs.Run:
+    def _unmoved(self, entry: Entry, inputs: list[Path]) -> runs.Run:
         kept = self._directory / "unmoved" / entry.name
         with runs.nodes(1, self._lab) as cluster:
             run = runs.run(cluster.nodes[1], entry, inputs, self._deadline_s)
@@ -128,7 +128,7 @@ class Corpus:
         (kept / "run.json").write_bytes(msgspec.json.encode(run))
         return run
 
-    def _trial(self, entry: Entry, inputs: Path | None) -> Trial:
+    def _trial(self, entry: Entry, inputs: list[Path]) -> Trial:
         kept = self.directory_of(entry)
         kept.mkdir(parents=True)
         with trial_cluster(self._lab, None if self._seed is None else f"{self._seed} {entry.name}") as lab:

@@ -7,6 +7,9 @@ from pathlib import Path
 
 JOBS = 6
 """Jobs at a time: two for each node's processor."""
+_BUILD = f"HARNESS_OPTIONS=j{JOBS} NODE_PATH=/usr/share/nodejs dpkg-buildpackage --build=binary --no-sign -j{JOBS}"
+"""The variables make Perl's tests run in parallel, and let a Node that is not Debian's find Debian's modules."""
+_BUILD_PACKAGES = ("build-essential", "fakeroot")
 _BATCHES = Path(__file__).with_name("batches")
 
 
@@ -14,7 +17,7 @@ _BATCHES = Path(__file__).with_name("batches")
 class Entry:
     """A bash script that starts in a directory with its inputs, and leaves its results in `out/`.
 
-    `source` names the source package whose files are the inputs.  `packages` must be installed, besides its build
+    The inputs are the files of the source packages in `sources`.  `packages` must be installed, besides their build
     dependencies.
     """
 
@@ -22,24 +25,27 @@ class Entry:
     covers: str
     script: str
     packages: tuple[str, ...] = ()
-    source: str | None = None
+    sources: tuple[str, ...] = ()
 
 
-def _package(name: str, covers: str, *, linker: str | None = None, variables: str = "") -> Entry:
+def _package(name: str, covers: str, *, linker: str | None = None) -> Entry:
     """`dpkg-buildpackage` runs the package's tests too, and fails if they do."""
-    if linker:
-        covers, variables = f"{covers}, {linker}", f"{variables} DEB_LDFLAGS_APPEND=-fuse-ld={linker}"
-    build = f"{variables} dpkg-buildpackage --build=binary --no-sign --jobs={JOBS}"
-    script = f"dpkg-source --extract ./*.dsc tree; (cd tree; {build}); mv ./*.deb out"
+    covers, flags = (f"{covers}, {linker}", f"DEB_LDFLAGS_APPEND=-fuse-ld={linker}") if linker else (covers, "")
+    script = f"dpkg-source --extract ./*.dsc tree; (cd tree; {flags} {_BUILD}); mv ./*.deb out"
     linkers = () if linker in (None, "gold") else (linker,)  # gold comes with binutils
-    return Entry(name, covers, script, ("build-essential", "fakeroot", *linkers), source=name)
+    return Entry(name, covers, script, (*_BUILD_PACKAGES, *linkers), (name,))
+
+
+def _side_by_side(name: str, *sources: str) -> Entry:
+    """Builds that have no parallel work of their own.  Together they crowd home, and give the balancer a reason."""
+    each = f'dpkg-source --extract "$0"_*.dsc "$0" && cd "$0" && {_BUILD}'
+    script = f"echo {' '.join(sources)} | xargs -P{JOBS} -n1 sh -c '{each}'; mv ./*.deb out"
+    return Entry(name, f"{len(sources)} packages at once", script, _BUILD_PACKAGES, sources)
 
 
 def _batch(name: str, covers: str, *packages: str) -> Entry:
     return Entry(name, covers, (_BATCHES / f"{name}.sh").read_text(), packages)
 
-
-_NODE_MODULES = "NODE_PATH=/usr/share/nodejs"  # for a Node that is not Debian's
 
 ENTRIES = (
     _package("hello", "C, autotools"),
@@ -70,8 +76,9 @@ ENTRIES = (
     _package("ruby-levenshtein", "Ruby, C"),
     _package("cppo", "OCaml, dune"),
     _package("camlzip", "OCaml, C, make"),
-    _package("node-rc", "Node", variables=_NODE_MODULES),
-    _package("node-oauth-sign", "Node", variables=_NODE_MODULES),
+    _package("node-rc", "Node"),
+    _package("node-oauth-sign", "Node"),
+    _side_by_side("together", "junit", "python-iniconfig", "libtry-tiny-perl", "ruby-levenshtein", "cppo", "node-rc"),
     _batch("xargs", "xargs over Python and Perl scripts", "python3", "perl"),
     _batch("parallel", "GNU parallel over shell scripts", "parallel", "xz-utils"),
     _batch("pytest", "pytest -n", "python3-pytest-xdist"),

@@ -62,7 +62,7 @@ def _wait(process: NodeProcess, is_running: Callable[[], bool]) -> None:
         has_ended(process, 1.0)
 
 
-def run(home: Node, entry: Entry, inputs: Path | None, deadline_s: float, accompany: Companion = _wait) -> Run:
+def run(home: Node, entry: Entry, inputs: list[Path], deadline_s: float, accompany: Companion = _wait) -> Run:
     """Run the entry with a copy of `inputs`.  Blocks until it has ended or the deadline has passed."""
     _prepare(home, inputs)
     timed = f'TIMEFORMAT="%U %S"; {{ time bash -eo pipefail -c "$0" 2>&1; }} 2>{_TIMES}'
@@ -93,9 +93,9 @@ def _results(home: Node) -> Path:
     return home.path_of(f"{_DIRECTORY}/out")
 
 
-def _prepare(home: Node, inputs: Path | None) -> None:
+def _prepare(home: Node, inputs: list[Path]) -> None:
     home.run(["sh", "-c", f"rm -rf {_DIRECTORY} {_LOG} && mkdir -p {_DIRECTORY}/out"], user=ORDINARY_USER)
-    if inputs is not None:
-        for file in inputs.iterdir():
-            shutil.copyfile(file, home.path_of(f"{_DIRECTORY}/{file.name}"))
+    for file in inputs:
+        shutil.copyfile(file, home.path_of(f"{_DIRECTORY}/{file.name}"))
+    if inputs:
         subprocess.run(["cp", "-a", *filter(os.path.exists, _DATABASES), home.path_of("/var/lib")], check=True)

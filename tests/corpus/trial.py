@@ -50,7 +50,7 @@ class TrialCluster:
         self.cluster, self.home, self._stress = cluster, cluster.nodes[1], stress
         self._starts: set[tuple[float, int, str, str]] = set()
 
-    def run(self, entry: Entry, inputs: Path | None, deadline_s: float) -> Trial:
+    def run(self, entry: Entry, inputs: list[Path], deadline_s: float) -> Trial:
         """Run the entry.  The counts include those of earlier runs on this cluster.  Blocks."""
         run = runs.run(self.home, entry, inputs, deadline_s, self._accompany)
         time.sleep(2 * SAMPLE_S)  # until the hosts have counted the last jobs
