@@ -42,6 +42,8 @@ def recover(pid: str, as_json: bool) -> int:
         print(f"Node {report['origin']} answers; process {report['pid']} has come home, and repeats nothing.")
     else:
         print(f"Process {report['pid']} goes on at home, and repeats {repeated_s:.0f} s of work.")
+        for notice in report.get("notices", ()):
+            print(printable(notice))
     return EXIT_OK
 
 

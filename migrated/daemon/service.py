@@ -7,7 +7,9 @@ daemon's event loop.  See docs/dev/requests.md.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -28,6 +30,7 @@ from migrated.home.requests.retries import Retries, RetryRule
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.linux.spawn import Shims
 from migrated.memory.check import quick_page_table_reasons
+from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from migrated.probe.status import ProcessStatus, descendants, read_facts
 from migrated.registry.table import RESOURCES
 from migrated.survey.check import survey
@@ -50,6 +53,7 @@ from omprotocol.portable import is_portable_process
 from omprotocol.reason import Reason
 
 _NEW_SHIM = RetryRule(ShimExited, times=1)
+_EXPIRY_INTERVAL_S = 3600.0
 
 
 class MigrationService:
@@ -83,6 +87,7 @@ class MigrationService:
                 group.create_task(self._homes.run(), name="home shims")
                 group.create_task(self._hosting.run(), name="guests")
                 group.create_task(self._jails.run(), name="standing jails")
+                group.create_task(_expire_set_aside_files(self._node.paths.state_dir), name="files set aside")
                 for kind in self._kinds:
                     group.create_task(kind.run(), name=type(kind).__name__)
         finally:
@@ -283,3 +288,9 @@ class MigrationService:
     def outcome(self, migration_id: str) -> str:
         """Return the outcome of a migration to this node.  "running" and "pending" are not final."""
         return self._hosting.outcome(migration_id)
+
+
+async def _expire_set_aside_files(state_dir: Path) -> None:
+    while True:
+        await asyncio.to_thread(SetAsideStore(state_dir).expire, time.time())
+        await asyncio.sleep(_EXPIRY_INTERVAL_S)

@@ -199,9 +199,13 @@ class DeputyChannel:
             return state_of(self.pid) != "T" and self.ping(_FETCH_TIMEOUT_S) and self.ping(_FETCH_TIMEOUT_S)
         return False
 
+    def pending(self) -> set[int]:
+        """Call `fetch`, and return the numbers of the buffered signals."""
+        return {buffered.signo for buffered in self._buffered} if self.fetch() else set()
+
     def has(self, signo: int) -> bool:
-        """Call `fetch`, and return whether `signo` is among the buffered signals."""
-        return self.fetch() and any(buffered.signo == signo for buffered in self._buffered)
+        """Whether `signo` is `pending`."""
+        return signo in self.pending()
 
     def drop(self, signo: int) -> None:
         """Remove the first buffered signal with this number, if any."""

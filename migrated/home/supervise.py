@@ -17,6 +17,7 @@ from typing import Any
 
 from migrated.core.commit_states import State
 from migrated.core.recall import Cause
+from migrated.core.recovery.ending_signals import fatal_signal
 from migrated.deputy.core_dump import core_directory
 from migrated.home.descendants import is_ours
 from migrated.home.dispatch import HomeDispatcher
@@ -324,6 +325,10 @@ class Supervisor:
             session.file_server.kill()
         self._home.close_resources()
         self._home.descendants.kill()
+        if (signo := fatal_signal(self._home.points.why_none)) != signal.SIGKILL and self._home.channel is not None:
+            with contextlib.suppress(OSError):  # it has been killed
+                self._home.channel.die(signo)
+            await self._wait_for_original(is_killed=False)
         await self._wait_for_original(is_killed=True)
         self.ended.set()
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from migrated.core.lease import renew_after_s
 from migrated.core.reasons.losing import WhyLost
+from migrated.core.recovery.ending_signals import Disposition, may_end
 from migrated.core.recovery.held_output import HeldOutput
 from migrated.core.recovery.terms import RecoveryTerms, has_opted_out
 from migrated.home.recovery.traffic import Treatment, treatment_from_body, treatment_to_body
@@ -39,10 +40,9 @@ from omprotocol.reason import NO_REASON, Reason
 _ASLEEP_S, _AWAKE_S = 0.1, 0.05
 """A job waits for an answer if it stays asleep this long; a request for a file is shorter.  It has been awake if the
 host has taken this long to find it asleep again."""
-_ENDING_SIGNALS: Final = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
 _IGNORED_SIGNALS: Final = frozenset({signal.SIGCHLD, signal.SIGURG, signal.SIGWINCH})
 _ENDED: Final = WhyLost.VOID_EFFECT(what="its end")
-_SIGNALLED: Final = WhyLost.VOID_EFFECT(what="it has got a signal")
+_SIGNALLED: Final = WhyLost.VOID_SIGNAL()
 _Deliver = Callable[[Message], object]
 
 
@@ -72,6 +72,17 @@ class ExecPoint:
         if not self._why_void and (why := self._undo.why_void(self._job)):
             self.void(why)
         return self._why_void
+
+    @property
+    def ending_signal(self) -> int:
+        """One of `signals` that would end the restarted program; 0 if there is none."""
+        return next((signo for signo in sorted(self.signals) if may_end(signo, self._disposition(signo))), 0)
+
+    def _disposition(self, signo: int) -> Disposition:
+        program = self._home.placement.order.program
+        if program.ignored_signals >> signo - 1 & 1:
+            return Disposition.IGNORED
+        return Disposition.HANDLED if program.blocked_signals >> signo - 1 & 1 else Disposition.DEFAULT
 
     def void(self, why: Reason) -> None:
         """Call this before an effect that cannot be taken back.  Passes the held output on.  Not while sealed."""
@@ -165,7 +176,7 @@ class ExecPoint:
             self.void(treatment if isinstance(treatment, Reason) else WhyLost.VOID_INPUT())
 
     def _signal(self, signo: int) -> None:
-        if signo in _ENDING_SIGNALS or self._sealed is not None:
+        if may_end(signo, Disposition.HANDLED) or self._sealed is not None:
             self.signals.add(signo)
             self._signalled_s = now()
         elif signo not in _IGNORED_SIGNALS:

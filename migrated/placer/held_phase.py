@@ -16,6 +16,7 @@ import struct
 from typing import Final
 
 from migrated.catch.held import HeldProcess
+from migrated.core.recovery.ending_signals import fatal_signal
 from migrated.deputy.channel import ForwardedSignal
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
@@ -239,7 +240,7 @@ class HeldSupervisor:
         announce_loss(home, dispatcher.recovery.why_lost, dispatcher.why_lost)
         await self._output_written(_LAST_OUTPUT_S)
         home.close_resources()
-        await self._held.end(signal.SIGKILL, 0.0)
+        await self._held.end(fatal_signal(dispatcher.recovery.why_lost), 0.0)
 
     async def _output_written(self, timeout_s: float | None) -> None:
         """Wait for slow readers of the output, unless the process is killed meanwhile."""

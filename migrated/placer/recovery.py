@@ -18,13 +18,20 @@ from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.outlook import LossOutlook
-from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, RecoveryTerms
+from migrated.core.recovery.terms import TOLD_AFTER_S, UNPROTECTED_S, YOUNG_S, RecoveryTerms
 from migrated.deputy.create import Deputy
 from migrated.deputy.restart import restart_program
-from migrated.home.recovery.notices import announce_recovery, announce_wait
+from migrated.home.recovery.notices import (
+    announce_recovery,
+    announce_rollback,
+    announce_wait,
+    home_pids,
+    line_for_common_logs,
+)
 from migrated.home.state import HostSession
 from migrated.home.supervise import Supervisor
 from migrated.linux.clock import now
+from migrated.linux.poll import readable
 from migrated.mfs.server.undo.control import UndoControl, UndoFailed
 from migrated.placer.exec_point import ExecPoint
 from migrated.placer.job_state import JobState
@@ -51,6 +58,9 @@ class JobRecovery:
         self._deciding = asyncio.Lock()
         self._why_failed = NO_REASON
         self._is_overdue = False
+        self._checked_after_s = self._told_after_s = 0.0
+        """The last sign of life before the outage in which that was done."""
+        self._notices: list[str] = []
 
     @property
     def why_lost(self) -> Reason:
@@ -97,6 +107,7 @@ class JobRecovery:
         if not self.point.is_taken or home.state is not State.HOME:
             return None
         report = MoveReport(home.pid, home.record.node, home.spec.node, fed=bool(home.lingering))
+        report.repeated_s, report.notices = round(self._worked_s, 1), self._notices
         report.frozen_ms = report.total_ms = (now() - began_s) * 1e3
         return report
 
@@ -105,18 +116,36 @@ class JobRecovery:
         lease = self._home.lease
         is_young = self.is_wanted or lease.answered_at_s - self.point.taken_s <= YOUNG_S
         is_due = now() - lease.answered_at_s > self._terms.patience_s(certain_after_s(lease.lease_s), is_young=is_young)
-        if is_due and not self._is_overdue and self._tasks is not None:
+        if self._tasks is None:
+            return
+        if is_due and not self._is_overdue:
             self._is_overdue = True
             self._tasks.create_task(self._recover_or_wait(), name="recovery")
+        elif now() - lease.answered_at_s >= TOLD_AFTER_S and self._checked_after_s != lease.answered_at_s:
+            self._checked_after_s = lease.answered_at_s
+            self._tasks.create_task(self._check_ahead(), name="check of a recovery")
 
     async def _recover_or_wait(self) -> None:
-        if not await self.take_back() and self._terms.is_on:
-            announce_wait(self._home, self.why_lost)
+        if not await self.take_back():
+            self._tell(self.why_lost)
+
+    async def _check_ahead(self) -> None:
+        async with self._deciding:
+            if not self.point.is_taken:
+                job = self._home.placement.order.job
+                if why := self.why_lost or await self._undo.why_no_rollback(job, home_pids(self._home)):
+                    self._tell(why)
+
+    def _tell(self, why: Reason) -> None:
+        """Once in each outage."""
+        if self._told_after_s != self._home.lease.answered_at_s and not self._link.is_closed:
+            self._told_after_s = self._home.lease.answered_at_s
+            announce_wait(self._home, why)
 
     async def take_back(self) -> bool:
         """The host is lost: fence the job and undo its changes, if its point is valid.  Returns whether that is done.
 
-        If not, the job may still go on, unless its files are half undone.  Idempotent.
+        If not, the job may still go on, unless a signal has ended it.  Idempotent.
         """
         async with self._deciding:
             if not self.why_lost and not self.point.is_taken:
@@ -129,14 +158,26 @@ class JobRecovery:
             self.point.void(why)
             return
         with self.point.sealed():
+            home = self._home
             try:
-                self._why_failed = await self._undo.roll_back(self._home.placement.order.job) or NO_REASON
-                if self._why_failed:
-                    return
+                undone = self._why_signalled() or await self._undo.roll_back(
+                    home.placement.order.job, home_pids(home), self._why_signalled, line_for_common_logs(home)
+                )
             except UndoFailed as error:
-                self._why_failed = _failure(error)
-            self.point.take()
+                self._why_failed, undone = _failure(error), error.undone
+            if not isinstance(undone, Reason):
+                self.point.take()
+                self._link.close()
+                self._notices = announce_rollback(home, undone)
+                return
+            self._why_failed = undone
+        if WhyLost.RECOVERY_ENDED_BY_SIGNAL.is_among([undone]):
             self._link.close()
+
+    def _why_signalled(self) -> Reason | None:
+        """A job that a signal ends after its rollback would not write its files again."""
+        signo = signal.SIGKILL if readable([self._home.pidfd], 0) else self.point.ending_signal
+        return WhyLost.RECOVERY_ENDED_BY_SIGNAL(signo=int(signo)) if signo else None
 
     async def restart(self) -> bool:
         """With the usual deputy, once the link is lost: start the program at home.  False if the job is to die."""

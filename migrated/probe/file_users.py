@@ -84,12 +84,12 @@ def opened_by(pid: int, inode: int) -> dict[FileKey, str]:
 def has_other_user(file: FileKey, own: Collection[int], *, only_writers: bool) -> bool:
     """Whether a process has the file open, or mapped shared, that is neither in `own` nor a descendant of one."""
     access = stat.S_IWUSR if only_writers else _ANY_ACCESS
-    return any(_uses(pid, file, access) and not descends_from(pid, own) for pid in _all_pids())
+    return any(_uses(pid, file, access) and not descends_from(pid, own) for pid in all_pids())
 
 
 def holders_of(files: Collection[FileKey]) -> set[int]:
     """The processes that have a descriptor of one of the files."""
-    return {pid for pid in _all_pids() if not open_files(pid).keys().isdisjoint(files)}
+    return {pid for pid in all_pids() if not open_files(pid).keys().isdisjoint(files)}
 
 
 def descends_from(pid: int, ancestors: Collection[int]) -> bool:
@@ -100,7 +100,8 @@ def descends_from(pid: int, ancestors: Collection[int]) -> bool:
     return pid in ancestors
 
 
-def _all_pids() -> list[int]:
+def all_pids() -> list[int]:
+    """The processes of this node."""
     return [int(name) for name in os.listdir("/proc") if name.isdigit()]
 
 

@@ -106,7 +106,7 @@ class MoveReport(msgspec.Struct):
     `members`: the descendants that moved too, PID -> start time in ticks.  `terminal`: the path of the process's
     terminal, after a return home.  `rounds`, `transfer_ms`: the pre-copy, during which the process ran.
     `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.  `repeated_s`: after a
-    recovery, the work that the process repeats.
+    recovery, the work that the process repeats.  `notices`: what its user has to know of its files then.
     """
 
     pid: int
@@ -123,6 +123,7 @@ class MoveReport(msgspec.Struct):
     transfer_ms: float = 0.0
     stop_and_copy: str = ""
     repeated_s: float | None = None
+    notices: list[str] = []
 
 
 class ShimStatus(msgspec.Struct):

@@ -146,7 +146,7 @@ def test_a_jobserver_gets_its_token_back(lab: PlacedLab) -> None:
 
 
 def test_a_host_that_was_cut_off_keeps_only_the_job_without_a_point(lab: PlacedLab) -> None:
-    script = f"echo 1 >> log; {SLEEP}; echo 2 >> log"
+    script = f"echo 1 > log; {SLEEP}; echo 2 >> log"
     with placed(lab, script) as recovered, placed(lab, script) as waiting:
         assert waiting.files() == {"log": "1\n"}  # which voids its point
         waiting.until_explained("another process has used a file")
@@ -158,6 +158,24 @@ def test_a_host_that_was_cut_off_keeps_only_the_job_without_a_point(lab: PlacedL
             assert job.finish() == (0, b"")
             assert job.files() == {"log": "1\n2\n"}
     lab.host.wait_for(lambda: not processes_named(lab.host, Path(SHELL).name), "the end of the old body")
+
+
+def test_a_line_in_a_common_log_is_repeated_with_a_notice(lab: PlacedLab) -> None:
+    with placed(lab, f"echo start >> log; {SLEEP}") as job:
+        with (job.directory / "log").open("a") as log:
+            log.write("other\n")
+        end_standing_jail(lab)
+        job.until_recovered()
+        assert job.finish() == (0, b"")
+        notice = f"openMosix: node 2 is lost; process {job.process.pid} repeats its last lines here."
+        assert job.files() == {"log": f"start\nother\n{notice}\nstart\n"}
+
+
+def test_a_signal_ends_a_job_on_a_lost_host_and_its_files_stay(lab: PlacedLab) -> None:
+    with placed(lab, f"echo done > result; {SLEEP}") as job, cut_off(lab):
+        job.process.send_signal(signal.SIGTERM)
+        assert job.process.wait(60) == -signal.SIGTERM
+        assert job.files() == {"result": "done\n"}
 
 
 def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab) -> None:

@@ -9,15 +9,17 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from omlab.process import PIPE, TERMINAL
+from omlab.process import PIPE, TERMINAL, NodeProcess
 from tests.support.clusters import ask
 from tests.support.fault_lab import PYTHON, FaultLab, held
-from tests.support.recovery_lab import FREQUENT, Chain, crash_guests, losses, outlook, recovery_lab
+from tests.support.recovery_lab import FREQUENT, Chain, crash_guests, losses, outlook, recovery_lab, reported_losses
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -204,6 +206,90 @@ def test_a_job_is_not_recovered_with_a_file_that_has_been_replaced(lab: FaultLab
     assert "it opened /tmp/kept (deleted)" in home.log()
 
 
+PACK = """
+import os, sys, time
+print(flush=True); input()
+open('out/result', 'w').write(open('in/text').read()); os.unlink('in/text')
+while not os.path.exists('go'): time.sleep(0.05)
+"""
+
+
+@contextlib.contextmanager
+def packing(lab: FaultLab, name: str) -> Iterator[tuple[NodeProcess, Path]]:
+    """A job that is away, and has replaced the only copy of a text by its result."""
+    home, where = lab.home, f"/tmp/{name}"
+    home.run(["sh", "-ec", f"mkdir -p {where}/in {where}/out; echo only > {where}/in/text"], user="om")
+    with home.popen([PYTHON, "-c", PACK], user="om", directory=where, stdin=PIPE, stdout=PIPE) as process:
+        process.stdout.read(1)
+        ask(home, "migrate", pid=process.pid, to=2)
+        process.stdin.write(b"\n")
+        home.wait_for(lambda: not home.path_of(f"{where}/in/text").exists(), "its work")
+        yield process, home.path_of(where)
+
+
+@contextlib.contextmanager
+def silent_host(lab: FaultLab) -> Iterator[None]:
+    lab.host.link("down")
+    try:
+        yield
+    finally:
+        lab.host.link("up")
+    lab.wait_for_map()
+
+
+def test_the_user_finds_what_a_recovery_has_taken_away(rare: FaultLab) -> None:
+    with packing(rare, "kept-files") as (process, directory):
+        with silent_host(rare):
+            said = rare.home.run(["mosctl", "recover", str(process.pid)], user="om").stdout
+        (place,) = re.findall(r"is kept in (\S+) for 7 days", said)
+        assert rare.home.run(["cat", f"{place}/tmp/kept-files/out/result"], user="om").stdout == "only\n"
+        (directory / "go").touch()
+        assert process.wait() == 0
+        assert (directory / "out/result").read_text() == "only\n"
+
+
+def test_a_job_whose_directory_is_gone_keeps_its_results(rare: FaultLab) -> None:
+    with packing(rare, "emptied") as (process, directory):
+        (directory / "in").rmdir()
+        crash_guests(rare.host)
+        assert process.wait() == -signal.SIGKILL
+        assert (directory / "out/result").read_text() == "only\n"
+    assert "has been changed, moved or removed" in reported_losses(rare.home)[process.pid]
+
+
+@pytest.mark.parametrize(("signo", "is_late"), [(signal.SIGTERM, True), slow(signal.SIGINT, False)])
+def test_a_signal_ends_a_job_on_a_lost_host_and_its_files_stay(rare: FaultLab, signo: int, is_late: bool) -> None:
+    """Python handles SIGINT.  A late signal arrives when the recovery has begun."""
+    with packing(rare, f"signalled-{signo}") as (process, directory), silent_host(rare):
+        if not is_late:
+            process.send_signal(signo)
+        with held(rare.home, "home-recovering") as reached:
+            recovery = rare.home.popen(["mosctl", "recover", str(process.pid)], stderr=PIPE)
+            reached()
+            if is_late:
+                process.send_signal(signo)
+        with recovery:
+            assert b"cannot be recovered" in recovery.communicate()[1]
+        if is_late:
+            rare.home.run(["mosctl", "recover", str(process.pid)], check=False)
+        assert process.wait() == -signo
+        assert (directory / "out/result").read_text() == "only\n"
+
+
+def test_the_user_of_a_waiting_job_is_told_on_the_controlling_terminal(lab: FaultLab) -> None:
+    script = "import socket, time; kept = socket.socketpair(); open('/tmp/waits', 'w'); time.sleep(600)"
+    shell = ["sh", "-c", '"$@" < /dev/null > /dev/null 2>&1 & echo "job $!."; wait $!', "sh", PYTHON, "-c", script]
+    with lab.home.popen(shell, user="om", stdin=TERMINAL, stdout=TERMINAL, stderr=TERMINAL) as process:
+        pid = int(re.findall(rb"\d+", _read_until(process.terminal, b"."))[0])
+        lab.home.wait_for(lab.home.path_of("/tmp/waits").exists, "its start")
+        ask(lab.home, "migrate", pid=pid, to=2)
+        with silent_host(lab):
+            notice = _read_until(process.terminal, b"kill -9 %d" % pid)
+            assert re.search(rb"cannot be recovered: .*socket.* if the node returns within 23 h 59 min", notice)
+            lab.home.run(["kill", "-9", str(pid)], user="om")
+            assert process.wait() == 128 + signal.SIGKILL
+
+
 def test_an_attempt_at_a_point_does_not_show_in_a_fifo(lab: FaultLab) -> None:
     script = """
 import os, select
@@ -243,8 +329,9 @@ def test_a_full_disk_means_no_point_and_no_harm(lab: FaultLab) -> None:
         lab.home.run(["umount", "--lazy", state])
 
 
-def _read_until(terminal: int | None, wanted: bytes) -> None:
+def _read_until(terminal: int | None, wanted: bytes) -> bytes:
     assert terminal is not None
     seen = b""
     while wanted not in seen:
         seen += os.read(terminal, 4096)
+    return seen

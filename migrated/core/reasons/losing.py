@@ -28,10 +28,13 @@ class WhyLost(Catalog):
     VOID_SOCKET = "it has used a socket"
     VOID_STOP = "it has been stopped or continued"
     VOID_CHILD = "one of its processes has ended"
+    VOID_SIGNAL = "it has got a signal that could end it after a recovery"
     VOID_MOVE = "it has been asked to move"
     VOID_EFFECT = "it has done something that cannot be taken back ({what})"
 
     # The recovery cannot begin, or has failed.
     RECOVERY_BEGUN = "its recovery has begun"
     RECOVERY_NO_MEMORY = "home has too little free memory for it"
+    RECOVERY_SIGNALLED = "a signal has just arrived for it"
+    RECOVERY_ENDED_BY_SIGNAL = "it has been sent signal {signo}, so its files stay as they are"
     RECOVERY_FAILED = "its recovery has failed: {why}"

@@ -13,6 +13,10 @@ YOUNG_S: Final = 10.0
 """A placed job that has run no longer than this is cheaper to repeat than to wait for."""
 UNPROTECTED_S: Final = 60.0
 """The age from which a placed job without a valid point is worth a recall and a move."""
+TOLD_AFTER_S: Final = 30.0
+"""The silence after which the user of a job that cannot be recovered is told so."""
+SET_ASIDE_DAYS, SET_ASIDE_BYTES_MAX = 7, 8 << 30
+"""How long the files that a rollback takes away are kept, and how much room those of one user may take."""
 
 
 class RecoveryTerms(msgspec.Struct, frozen=True):

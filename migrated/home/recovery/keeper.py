@@ -10,10 +10,12 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Final
 
-from migrated.core.lease import certain_after_s
+from migrated.core.lease import certain_after_s, renew_after_s
+from migrated.core.reasons.losing import WhyLost
+from migrated.core.recovery.terms import TOLD_AFTER_S
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.recovery.host_points import HostPoints
-from migrated.home.recovery.notices import announce_wait
+from migrated.home.recovery.notices import announce_wait, home_pids
 from migrated.home.recovery.obstacles import reason_of
 from migrated.home.state import HomeState
 from migrated.linux.clock import now
@@ -23,6 +25,7 @@ from migrated.wire.requests import MoveReport, RecoverRequest
 from omprotocol import control
 from omprotocol.errors import MosixError
 from omprotocol.paths import Paths
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -49,7 +52,7 @@ class PointKeeper:
         self._points = HostPoints(home, home.session, dispatcher)
         self._waiting_since_s = math.inf
         self._retry_s = 0.0
-        self._has_told = False
+        self._has_checked = self._has_told = False
 
     async def run(self) -> None:
         """Serve until cancelled.  The body is then running, or stopped by its lease only, and is not tracked."""
@@ -57,10 +60,15 @@ class PointKeeper:
         try:
             while home.is_away and not self.dispatcher.has_body_ended:
                 home.points.wanted.clear()
-                if self._is_host_lost():
+                silent_s = self._silent_s()
+                if self._is_host_lost(silent_s):
                     await self._ask_for_recovery()
-                elif self._is_in_touch and home.points.is_due():
-                    await self._take_point()
+                elif silent_s >= TOLD_AFTER_S:
+                    await self._check_ahead()
+                elif self._is_in_touch:
+                    self._void_if_signal_survived()
+                    if home.points.is_due():
+                        await self._take_point()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(_HOLDING_POLL_S if home.points.is_holding else _POLL_S):
                         await home.points.wanted.wait()
@@ -71,16 +79,40 @@ class PointKeeper:
     def _is_in_touch(self) -> bool:
         return self._link.is_connected and not (self._home.is_waiting or self.dispatcher.lost.is_set())
 
-    def _is_host_lost(self) -> bool:
+    def _silent_s(self) -> float:
         """Silence counts from when it is noticed: after home has been suspended, the host has yet to be heard."""
         home = self._home
         if not home.is_waiting:
-            self._waiting_since_s, self._has_told = math.inf, False
+            self._waiting_since_s, self._has_checked, self._has_told = math.inf, False, False
         else:
             self._waiting_since_s = min(self._waiting_since_s, now())
-        silent_s = now() - self._waiting_since_s + home.spec.lease_s
+        return now() - self._waiting_since_s + home.spec.lease_s
+
+    def _is_host_lost(self, silent_s: float) -> bool:
+        home = self._home
         patience_s = home.points.terms.patience_s(certain_after_s(home.spec.lease_s))
         return self.dispatcher.lost.is_set() or silent_s >= patience_s or home.lease.certainly_gone(now())
+
+    def _void_if_signal_survived(self) -> None:
+        """A recovery would take it for a signal that ends the job.  A new point no longer has it in its log."""
+        home = self._home
+        signals = () if (point := home.points.point) is None else point.ending_signals(home.deputies)
+        if any(home.lease.answered_at_s > one.sent_s + renew_after_s(home.spec.lease_s) for one in signals):
+            home.points.void(WhyLost.VOID_SIGNAL())
+
+    async def _check_ahead(self) -> None:
+        """Find out before the recovery is due whether it would be refused."""
+        home = self._home
+        if not self._has_checked and home.points.point is not None and home.session and home.session.undo:
+            self._has_checked = True
+            await home.session.undo.why_no_rollback(pids=home_pids(home))  # a lasting reason voids the point
+        if why := home.points.why_none:
+            self._tell(why)
+
+    def _tell(self, why: Reason) -> None:
+        if not (self._has_told or self.dispatcher.lost.is_set()):
+            self._has_told = True
+            announce_wait(self._home, why)
 
     async def _take_point(self) -> None:
         home, began_s = self._home, now()
@@ -122,9 +154,7 @@ class PointKeeper:
         """A request that is carried out cancels this task."""
         home = self._home
         if why := home.points.why_none:
-            if not (self._has_told or self.dispatcher.lost.is_set()):
-                self._has_told = True
-                announce_wait(home, why)
+            self._tell(why)
         elif now() >= self._retry_s:
             self._retry_s = now() + _RETRY_S
             try:  # by way of the daemon, so that it knows where the job is
@@ -134,6 +164,8 @@ class PointKeeper:
                 _log.info("recovery.not_by_daemon", extra={"pid": home.pid, "why": error.message})
                 if error.code in _WITHOUT_DAEMON:
                     await send_request(home.work_dir, RecoverRequest(), MoveReport)
+                elif WhyLost.RECOVERY_NO_MEMORY.is_among(error.causes):
+                    self._tell(WhyLost.RECOVERY_NO_MEMORY())
 
 
 async def _cancel(task: asyncio.Task[None]) -> None:

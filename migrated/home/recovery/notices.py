@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import logging
 
+from migrated.core.recovery.terms import SET_ASIDE_DAYS
+from migrated.home.recovery.terminal import has_terminal, show
 from migrated.home.state import HomeState
+from migrated.linux.clock import now
+from migrated.mfs.server.undo.control import Undone
 from migrated.wire.loss_records import LossRecord, report_loss
+from omprotocol.durations import rough_duration
 from omprotocol.reason import Reason, as_utf8
 
 _log = logging.getLogger(__name__)
@@ -16,26 +21,53 @@ def announce_recovery(home: HomeState, repeated_s: float) -> None:
     node = home.record.node
     _log.warning("process.recovered", extra={"pid": home.pid, "node": node, "repeated_s": round(repeated_s, 1)})
     report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=True))
-    _show(home, f"node {node} is lost. Process {home.pid} goes on at home, and repeats {repeated_s:.0f} s of work.")
+    show(home, f"node {node} is lost. Process {home.pid} goes on at home, and repeats {repeated_s:.0f} s of work.")
+
+
+def announce_rollback(home: HomeState, undone: Undone) -> list[str]:
+    """The job's files have been set back, or some of them.  Returns the sentences that its user is shown."""
+    notices = []
+    if undone.directory is not None:
+        notices.append(
+            f"What process {home.pid} had written since its recovery point is kept in {undone.directory}"
+            f" for {SET_ASIDE_DAYS} days."
+        )
+    for path in map(as_utf8, undone.common_logs):
+        _log.warning("recovery.lines_repeated", extra={"pid": home.pid, "path": path})
+        notices.append(f"Process {home.pid} will repeat its last lines in {path}, since other processes use that file.")
+    for notice in notices:
+        show(home, notice)
+    return notices
+
+
+def line_for_common_logs(home: HomeState) -> bytes:
+    """A job without a terminal has no other place in which its user would learn that lines are repeated."""
+    if has_terminal(home):
+        return b""
+    return f"openMosix: node {home.record.node} is lost; process {home.pid} repeats its last lines here.\n".encode()
 
 
 def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") -> None:
     """The job is about to be killed.  `why` it cannot be recovered; `how` home knows that the body is gone."""
     node = home.record.node
-    _log.error("process.lost", extra={"pid": home.pid, "node": node, "why": how, "not_recovered": as_utf8(why)})
+    facts = {"pid": home.pid, "node": node, "uid": home.record.uid, "why": how, "not_recovered": as_utf8(why)}
+    _log.error("process.lost", extra=facts)
     report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=False))
-    _show(home, f"process {home.pid} was lost with node {node}, and is killed: {why}.")
+    show(home, f"process {home.pid} was lost with node {node}, and is killed: {why}.")
 
 
 def announce_wait(home: HomeState, why: Reason) -> None:
-    """The job would be recovered by now, were it not for `why`."""
-    node = home.record.node
+    """The job's host is silent, and `why` keeps it from being recovered."""
+    node, pids = home.record.node, " ".join(map(str, home_pids(home)))
     _log.warning("process.not_recoverable", extra={"pid": home.pid, "node": node, "why": as_utf8(why)})
-    _show(home, f"process {home.pid} waits for node {node}, which is silent. It cannot be recovered: {why}.")
+    show(
+        home,
+        f"process {home.pid} ({home.tree.facts.comm}) waits for node {node}, which is silent. It cannot be recovered:"
+        f" {why}. It goes on if the node returns within {rough_duration(home.lease.kept_for_s(now()))}."
+        f" To end it now and keep its files: kill -9 {pids}",
+    )
 
 
-def _show(home: HomeState, text: str) -> None:
-    """Write to the job's terminal, if it has one.  Its pipes and files must get nothing that it has not written."""
-    if (terminal := home.relays.terminal) is not None and terminal.sink is not None:
-        printable = "".join(character if character.isprintable() else "?" for character in text)
-        terminal.sink.give(f"\r\nopenMosix: {printable}\r\n".encode())
+def home_pids(home: HomeState) -> list[int]:
+    """The processes that stand for the job at home, its root first."""
+    return [home.pid, *home.descendants.members]

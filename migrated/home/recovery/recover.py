@@ -1,6 +1,7 @@
 """Recovers a job at home: fences its body, undoes its changes to files, and completes the return that a point began.
 
-Until the files are undone, a failure leaves the job waiting for its host.  After that, the job is lost.
+Until the files are undone, a failure leaves the job waiting for its host.  After that, the job is lost, and its user
+finds what the rollback has taken away in the directory that a notice names.
 """
 
 from __future__ import annotations
@@ -9,19 +10,22 @@ import asyncio
 import contextlib
 import logging
 import time
+from functools import partial
 
 from migrated.core.commit_states import State
 from migrated.core.lease import certain_after_s
 from migrated.core.reasons.losing import WhyLost
 from migrated.home.migrate_back import deliver_output, planned_return
 from migrated.home.outcome_query import ask_node
-from migrated.home.recovery.notices import announce_recovery
+from migrated.home.recovery.notices import announce_recovery, announce_rollback, home_pids, line_for_common_logs
 from migrated.home.recovery.obstacles import NoPoint, as_return, check_restore, reason_of
 from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_session import close_session
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
+from migrated.linux.poll import readable
+from migrated.mfs.server.undo.control import UndoFailed, Undone
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.return_side import Return
 from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
@@ -52,13 +56,14 @@ async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
     home.relays.pause_input()
     try:
         with home.points.sealed():
-            point = await _take_point(home, session)
+            point, undone = await _take_point(home, session)
             close_session(home, session)
     except BaseException:
         home.settle(State.AWAY)
         if not session.link.is_closed:
             home.resume()
         raise
+    notices = announce_rollback(home, undone)
     try:
         with contextlib.closing(point):
             await progress(MoveProgress("fence"))
@@ -73,15 +78,17 @@ async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
     announce_recovery(home, repeated_s)
     report = MoveReport(home.pid, session.node, home.spec.node, fed=back.needs_shim, repeated_s=repeated_s)
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
-    report.terminal = home.job_control.device
+    report.terminal, report.notices = home.job_control.device, notices
     return report
 
 
-async def _take_point(home: HomeState, session: HostSession) -> RecoveryPoint:
+async def _take_point(home: HomeState, session: HostSession) -> tuple[RecoveryPoint, Undone]:
     """Check that the job can be recovered, and undo its changes to files.  Raises NotRecovered."""
     await home.at("home-recovering")
     if (point := home.points.point) is None or point.tree is None or session.undo is None:
         raise NotRecovered(home, home.points.why_none, is_lost=False)
+    if session.undo.has_changes():
+        _refuse_if_signalled(home, session, point)
     try:  # these two may pass, so the point stays valid
         await deliver_output(home)
         if point.tree.pages.size_bytes > available_bytes():
@@ -96,22 +103,46 @@ async def _take_point(home: HomeState, session: HostSession) -> RecoveryPoint:
     except (MosixError, OSError) as error:
         home.points.void(reason_of(error))
         raise NotRecovered(home, reason_of(error), is_lost=False) from error
-    return await _roll_back(home, session)
+    return await _roll_back(home, session, point)
 
 
-async def _roll_back(home: HomeState, session: HostSession) -> RecoveryPoint:
+def _refuse_if_signalled(home: HomeState, session: HostSession, point: RecoveryPoint) -> None:
+    """A job that a signal ends after its rollback would not write its files again.  Raises NotRecovered."""
+    signals = point.ending_signals(home.deputies)
+    if signo := next((one.signo for one in signals if one.pid == home.pid), 0):
+        home.points.leave(why := WhyLost.RECOVERY_ENDED_BY_SIGNAL(signo=signo))
+        close_session(home, session)
+        raise NotRecovered(home, why, is_lost=True)
+    if signals:
+        home.points.void(why := WhyLost.VOID_SIGNAL())
+        raise NotRecovered(home, why, is_lost=False)
+
+
+def _why_not_now(home: HomeState, point: RecoveryPoint) -> Reason | None:
+    """Signals wait in the deputies meanwhile.  The supervisor forwards them, and the next attempt finds them logged."""
+    channels = [home.channel, *(one.channel for one in home.descendants.members.values())]
+    is_signalled = any(point.is_ended_by(one.pid, one.pending()) for one in channels if one is not None)
+    return WhyLost.RECOVERY_SIGNALLED() if is_signalled or readable([home.pidfd], 0) else home.points.why_none
+
+
+async def _roll_back(home: HomeState, session: HostSession, point: RecoveryPoint) -> tuple[RecoveryPoint, Undone]:
     assert session.undo is not None
+    why_not_now = partial(_why_not_now, home, point) if session.undo.has_changes() else lambda: None
     try:
-        why = await session.undo.roll_back()
-    except MosixError as error:  # the files may be half undone
+        undone = await session.undo.roll_back(
+            pids=home_pids(home), why_not_now=why_not_now, line=line_for_common_logs(home)
+        )
+    except UndoFailed as error:  # some files may have been set back
         home.points.take().close()
         home.points.leave(_failure(error))
         close_session(home, session)
+        announce_rollback(home, error.undone)
         raise NotRecovered(home, _failure(error), is_lost=True) from error
-    if why is not None:
-        home.points.void(why)
-        raise NotRecovered(home, why, is_lost=False)
-    return home.points.take()
+    if isinstance(undone, Reason):
+        if undone.code != WhyLost.RECOVERY_SIGNALLED.code:
+            home.points.void(undone)
+        raise NotRecovered(home, undone, is_lost=False)
+    return home.points.take(), undone
 
 
 async def _until_stopped(home: HomeState, session: HostSession) -> None:

@@ -26,12 +26,12 @@ from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.protocol.fuse_init import HAS_COPIES, KNOWS_STANDING, ask_for_tags, offer_extensions
+from migrated.mfs.protocol.fuse_init import HAS_COPIES, KNOWS_STANDING, REPORTS_OPENS, ask_for_tags, offer_extensions
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply, store_pages
 from migrated.mfs.protocol.invalidation_order import ECHO
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
 from migrated.mfs.protocol.new_files import NewFiles
-from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache
+from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache, open_report
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Counts
@@ -184,6 +184,8 @@ class ProxyConnection:
         if self._copies is not None and opcode in _ENDS_COPY:
             self._copies.forget(node_id)
         if answer := self._local_reply(opcode, unique, node_id, request, now):
+            if opcode == Opcode.OPEN and self._jobs is not None:
+                self._queue_late(open_report(node_id, self._jobs.job_of(request)), now)
             self._write(answer)
             return True
         if self.silent_s() is None:
@@ -198,7 +200,8 @@ class ProxyConnection:
             self._new_files.forwarded(opcode, unique, node_id, request)
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
-            offer_extensions(request[HEADER_BYTES:], KNOWS_STANDING | (0 if self._copies is None else HAS_COPIES))
+            copies = 0 if self._copies is None else HAS_COPIES
+            offer_extensions(request[HEADER_BYTES:], KNOWS_STANDING | REPORTS_OPENS | copies)
         elif opcode == Opcode.FORGET:
             self._open_leases.end(node_id)
         elif opcode == Opcode.OPEN and self._open_leases.has_unused():
@@ -240,6 +243,13 @@ class ProxyConnection:
         self._out_end = write_behind.append(self._out, start, start + len(write))
         if not self._delay(self._out_end - start, now):
             self.more_soon = write_behind.more_soon and self._out_end - self._out_start < MAX_MERGED_BYTES
+
+    def _queue_late(self, message: bytes, now: float) -> None:
+        self.room()[: len(message)] = message
+        self._out_end += len(message)
+        if self._write_behind:
+            self._write_behind.sent()
+        self._delay(len(message), now)
 
     def _delay(self, count: int, now: float) -> bool:
         """Let the `count` bytes that were queued last be late, if that is allowed. Returns whether it is."""

@@ -57,17 +57,18 @@ class JobNumbers:
         body = request[HEADER_BYTES:]
         if opcode == Opcode.WRITE:
             if (handle := bytes(body[:8])) != self._last_write[0]:  # jobs share no files that are open for writing
-                self._last_write = handle, self._job_of(request)
+                self._last_write = handle, self.job_of(request)
             job = self._last_write[1]
         elif opcode == Opcode.LOOKUP:
-            job = self._job_of(request) if body == self._mount_name else _UNKNOWN
+            job = self.job_of(request) if body == self._mount_name else _UNKNOWN
         elif opcode in _ALSO_NUMBERED or changes_something(opcode, body):
-            job = self._job_of(request)
+            job = self.job_of(request)
         else:
             return
         _THREAD.pack_into(request, _THREAD_AT, job)
 
-    def _job_of(self, request: memoryview) -> int:
+    def job_of(self, request: memoryview) -> int:
+        """In the proxy, before the request is answered: the number of its job; 0 if it is not known."""
         if not self._shims_proc_fd[0]:
             return _UNKNOWN
         try:

@@ -15,7 +15,7 @@ _TAGS_AT: Final = 63
 """The last of the request's reserved bytes.  A proxy sets it if its guest shim understands the tags of core/devices."""
 _EXTENSIONS_AT: Final = 62
 """The reserved byte before it, in which a proxy sets these bits."""
-KNOWS_STANDING, HAS_COPIES = 1, 2
+KNOWS_STANDING, HAS_COPIES, REPORTS_OPENS = 1, 2, 4
 
 
 class InitIn(NamedTuple):
@@ -102,7 +102,7 @@ def asks_for_tags(body: Buffer) -> bool:
 
 
 def offer_extensions(body: memoryview, extensions: int) -> None:
-    """In the proxy: add to the kernel's offer that it can serve a standing connection, or read the host's files."""
+    """In the proxy: add to the kernel's offer the extensions that it knows."""
     if len(body) > _EXTENSIONS_AT:
         body[_EXTENSIONS_AT] = extensions
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 
+from migrated.mfs.protocol.file_origin import FileOrigin
+
 Key = tuple[int, int]
 
 
@@ -16,7 +18,7 @@ class Inode:
 
     __slots__ = (
         "fd", "handles", "has_open_lease", "id", "is_inherited", "is_read_cached", "is_uncached", "key", "kind",
-        "listed", "name", "pages", "parent", "refs", "sent", "told", "used", "used_fd",
+        "listed", "name", "origin", "pages", "parent", "refs", "sent", "told", "used", "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
@@ -33,6 +35,7 @@ class Inode:
         self.listed = (0, 0.0)  # ctime at the kernel's last listing, and when that listing expires
         self.sent = (0, 0)  # mtime and size of the contents last pushed to the kernel's cache
         self.used_fd = -1  # the descriptor of one of the guest's open handles
+        self.origin: FileOrigin | None = None  # at the last open, if the server keeps undo logs
         # Only on a standing connection:
         self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached
         self.pages = (0, 0.0)  # ctime at the last open, and from when an open keeps the kernel's cached pages

@@ -6,6 +6,9 @@ attributes. The proxy releases home's handle after the last derived one.
 
 A lease can also come with a lookup, before any open. It then carries the file's contents, which the proxy stores in the
 page cache at the first open.
+
+The undo log must know what each job has read. So the proxy reports each open that it answers, as a FORGET of no lookups
+that travels with the next request. An older server ignores that.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from typing import Final
 
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import OPEN_IN, OPEN_OUT, RELEASE_IN
+from migrated.mfs.protocol.fuse_structs import FORGET_IN, OPEN_IN, OPEN_OUT, RELEASE_IN
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, notification, reply, request
 
 OPEN_LEASE: Final = NO_XATTRS << 8
@@ -48,6 +51,16 @@ def leased_handle(handle: int) -> int:
 def grant_ahead(node_id: int, handle: int, how: int, contents: bytes) -> bytes:
     """The lease message for a file that the kernel is looking up for the first time. `contents` is not empty."""
     return notification(OPEN_LEASE, _LEASE.pack(node_id, handle, how) + contents)
+
+
+def open_report(node_id: int, job: int) -> bytes:
+    """The message that `job` has opened this file under its lease. It is as long as an OPEN request."""
+    return request(Opcode.FORGET, NO_ANSWER, node_id, FORGET_IN.pack(0), pid=job)
+
+
+def is_open_report(forget_body: memoryview) -> bool:
+    """Whether a FORGET is an `open_report`."""
+    return not FORGET_IN.unpack(forget_body).value
 
 
 class _Lease:

@@ -17,6 +17,7 @@ from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
     KNOWS_STANDING,
+    REPORTS_OPENS,
     InitChoice,
     agree,
     asks_for_tags,
@@ -45,6 +46,7 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
 )
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE
+from migrated.mfs.protocol.open_leases import is_open_report
 from migrated.mfs.protocol.write_behind import LATE_WRITES, done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
@@ -154,6 +156,8 @@ class ServedConnection:
                 watch.order.echoed(header.unique)
             return
         if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
+            if undo is not None and is_open_report(body):
+                undo.opened_under_lease(header.pid, header.nodeid)
             ops_names.forget(session, header, body)
             return
         changes = opcode == Opcode.WRITE or (header.uid != REPLAY_UID and changes_something(opcode, body))
@@ -306,6 +310,8 @@ class ServedConnection:
             if not offered_extensions(body) & KNOWS_STANDING:
                 raise OSError(errno.EPROTO, "the host's proxy cannot serve a standing connection")
             self.session.after_reply += notification(LATE_WRITES)
+        if self.session.standing_opens is not None and self._undo is not None:
+            self.session.standing_opens.may_lease = bool(offered_extensions(body) & REPORTS_OPENS)
         for feature, flag in _OPTIONAL.items():
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)

@@ -94,6 +94,4 @@ def prefetch_end(session: ServerSession, node_id: int, handle: int, offset: int)
 def prefetch_target(session: ServerSession, link: Inode) -> None:
     """Prefetch the target of a symbolic link, which never changes."""
     with contextlib.suppress(OSError):  # the kernel's own request will get the error
-        session.ahead += prefetch_message(
-            link.id, LINK_TARGET, 0, os.readlink(b"", dir_fd=session.nodes.get(link.id).fd), TOUCHED_S
-        )
+        session.ahead += prefetch_message(link.id, LINK_TARGET, 0, session.read_link(link.id), TOUCHED_S)

@@ -14,6 +14,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol import open_leases
+from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import (
     FMODE_EXEC,
     FSYNC_FDATASYNC,
@@ -80,6 +81,8 @@ def _add_file(session: ServerSession, fd: int, node: Inode) -> tuple[int, Served
     """Give an open file its handle. Takes ownership of `fd`."""
     try:
         handle = session.new_handle()
+        if session.notes_origins:
+            node.origin = FileOrigin.of(fd)
     except OSError:
         os.close(fd)
         raise

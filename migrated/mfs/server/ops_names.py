@@ -86,7 +86,7 @@ def batch_forget(session: ServerSession, header: Header, body: memoryview) -> by
 
 
 def readlink(session: ServerSession, header: Header, body: memoryview) -> bytes:
-    return os.readlink(b"", dir_fd=session.nodes.get(header.nodeid).fd)
+    return session.read_link(header.nodeid)
 
 
 def symlink(session: ServerSession, header: Header, body: memoryview) -> bytes:

@@ -20,6 +20,7 @@ from migrated.core.devices import mix_in_device, tag_atime
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
+from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
@@ -162,6 +163,9 @@ class ServerSession:
         self.common: dict[tuple[int, int], SharedDescription] = {}
         self.uncached_names: set[tuple[int, int]] = set()
         """The directories that the kernel must look up at each use (see undo/recorder)."""
+        self.notes_origins = False
+        """For the undo logs: whether each open sets `Inode.origin`, and each `read_link` adds to `links_read`."""
+        self.links_read: list[FileOrigin] = []
         self.kernel_directory: Inode | None = None
         self.kernel_files: list[Inode] = []
         self.files: dict[int, ServedFile] = {}
@@ -253,6 +257,13 @@ class ServerSession:
         handle = self._next_handle
         self._next_handle += 1
         return handle
+
+    def read_link(self, node_id: int) -> bytes:
+        """The target of a symbolic link. Raises OSError."""
+        fd = self.nodes.get(node_id).fd
+        if self.notes_origins and (origin := FileOrigin.of(fd)) is not None:
+            self.links_read.append(origin)
+        return os.readlink(b"", dir_fd=fd)
 
     def create_as(self, header: Header, umask: int) -> None:
         """Make new files use the requester's owner and umask, as far as this process is permitted to."""

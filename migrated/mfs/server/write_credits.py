@@ -16,10 +16,10 @@ ROOM_BYTES: Final = 1 << 30
 """Free space required for a credit: more than can be filled in twice the credit's lifetime."""
 
 
-def has_room(fd: int) -> bool:
-    """Whether the disk of this file has ROOM_BYTES free, and its user can have no quota there. Raises OSError."""
+def has_room(fd: int, more_bytes: int = 0) -> bool:
+    """Whether this file's disk has ROOM_BYTES and `more_bytes` free, and no quota for its user. Raises OSError."""
     disk = os.fstatvfs(fd)
-    return disk.f_bavail * disk.f_frsize >= ROOM_BYTES and not fs_syscalls.may_have_quotas(fd)
+    return disk.f_bavail * disk.f_frsize >= ROOM_BYTES + more_bytes and not fs_syscalls.may_have_quotas(fd)
 
 
 class Credits:

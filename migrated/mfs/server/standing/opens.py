@@ -35,6 +35,8 @@ class StandingOpens:
         self._leases = leases
         self._began_ns = time.time_ns()
         self._opens_ahead = 0
+        self.may_lease = True
+        """False if the undo logs would not learn of the opens under a lease."""
 
     def expect_more_reads(self) -> None:
         """The guest has opened an unchanging file for reading."""
@@ -68,7 +70,8 @@ class StandingOpens:
         One on a network file system does not: an open checks it for changes, and an open file cannot be deleted there.
         """
         return (
-            is_leasable(flags)
+            self.may_lease
+            and is_leasable(flags)
             and open_files < MAX_OPEN_FILES
             and fs_syscalls.file_system_type(fd) in LOCAL_FILE_SYSTEMS
             and self._leases.record_open(node, status)

@@ -5,60 +5,92 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
+import logging
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from migrated.core.reasons.undoing import NotUndone
+from migrated.core.recovery.terms import SET_ASIDE_BYTES_MAX
 from migrated.mfs.protocol.cluster_paths import cluster_paths
+from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.undo.job_table import UndoJobTable
+from migrated.mfs.server.undo.other_users import used_by_others
+from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
+_log = logging.getLogger(__name__)
 SOLE_JOB: Final = 1
 """The job of a server that is not a standing one."""
-PACKET_BYTES: Final = 8192
-_TIMEOUT_S: Final = scaled(60.0)
+PACKET_BYTES: Final = 192 << 10
+"""Room for the keys of all files of a log."""
+_TIMEOUT_S, _PREPARE_TIMEOUT_S = scaled(60.0), scaled(300.0)
 
 
 class UndoAction(enum.Enum):
-    """What the shim can ask of the server."""
+    """What the shim can ask of the server.  A rollback is CHECK, PREPARE, CHECK and COMMIT; only COMMIT shows."""
 
     MARK = "mark"
-    ROLL_BACK = "roll-back"
+    CHECK = "check"
+    PREPARE = "prepare"
+    """Comes with the directory for what is set aside."""
+    COMMIT = "commit"
+    ABORT = "abort"
 
 
 class UndoOrder(msgspec.Struct, frozen=True):
-    """From the shim."""
+    """From the shim.  `used`: files that other processes use.  `line`: what COMMIT appends to common logs."""
 
     serial: int
     action: UndoAction
     job: int
+    used: list[Key] = []
+    line: bytes = b""
 
 
-class UndoAnswer(msgspec.Struct, frozen=True):
-    """From the server.  `error`: why a rollback has stopped halfway."""
+class UndoAnswer(msgspec.Struct):
+    """From the server, which has `pid` and `uid`.  `error`: why a COMMIT has stopped halfway.
+
+    CHECK lists the `changed` files, and among them the `replaced` ones.  COMMIT names some of the `common_logs`.
+    """
 
     serial: int
+    pid: int
+    uid: int
     error: str = ""
+    changed: list[Key] = []
+    replaced: list[Key] = []
+    common_logs: list[bytes] = []
+
+
+class Undone(NamedTuple):
+    """What a user has to know of a rollback.
+
+    `directory` has the files that it has taken away, if any.  `common_logs` keep lines that the job will write again.
+    """
+
+    directory: Path | None = None
+    common_logs: tuple[str, ...] = ()
 
 
 class UndoFailed(MosixError):
-    """The job's files are in an unknown state, and the server may refuse its changes."""
+    """The server has not finished an order, and may refuse the job's changes.  `undone`: what it has set aside."""
 
     def __init__(self, why: str) -> None:
         super().__init__("undo-failed", f"The job's changes to files could not be taken back: {why}.")
+        self.undone = Undone()
 
 
 class UndoControl:
     """Create it before forking the server, which needs the descriptors in `for_server`, and then call `forked`.
 
-    `mount_point`: where this node has /mfs, if anywhere.  Old contents go into a nameless file in `state_dir`.
+    `mount_point`: where this node has /mfs, if anywhere.
     """
 
     def __init__(self, state_dir: Path, mount_point: str | None) -> None:
@@ -69,21 +101,16 @@ class UndoControl:
         self._channel.setblocking(False)
         self._asking = asyncio.Lock()
         self._serial = 0
-        self.store_fd = -1
-        with contextlib.suppress(OSError):  # a job that overwrites a file then loses its point
-            self.store_fd = os.open(state_dir, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        self._store = SetAsideStore(state_dir)
 
     @property
     def for_server(self) -> set[int]:
         """The descriptors that the server needs."""
-        return {self.servers_end.fileno(), self.store_fd} - {-1}
+        return {self.servers_end.fileno()} - {-1}
 
     def forked(self) -> None:
         """Close our copies of them.  Idempotent."""
         self.servers_end.close()
-        if self.store_fd >= 0:
-            os.close(self.store_fd)
-            self.store_fd = -1
 
     def close(self) -> None:
         """Close all descriptors."""
@@ -116,33 +143,117 @@ class UndoControl:
         if await self._ask(UndoAction.MARK, job) is None:
             raise UndoFailed(NotUndone.UNDO_SERVER_ENDED.sentence)
 
-    async def roll_back(self, job: int = SOLE_JOB) -> Reason | None:
+    def has_changes(self, job: int = SOLE_JOB) -> bool:
+        """Whether the job may have changed a file since its point."""
+        return self.table.has_changes(job)
+
+    async def why_no_rollback(self, job: int = SOLE_JOB, pids: Sequence[int] = ()) -> Reason | None:
+        """Check all that a rollback needs, except for room.  `pids`: the job's processes at home, its root first."""
+        try:
+            checked = await self._check(job, pids)
+        except UndoFailed:
+            return NotUndone.UNDO_INTERRUPTED()
+        return checked if isinstance(checked, Reason) else None
+
+    async def roll_back(
+        self,
+        job: int = SOLE_JOB,
+        pids: Sequence[int] = (),
+        why_not_now: Callable[[], Reason | None] = lambda: None,
+        line: bytes = b"",
+    ) -> Undone | Reason:
         """Restore the files as they were at the job's point, and have all its further changes refused.
 
-        Returns the reason if that is not possible; nothing has happened then.  Raises UndoFailed.
+        Returns the reason if that is not possible, or if `why_not_now` gives one at the last moment; no file has been
+        touched then.  `line` is appended to each common log.  Raises UndoFailed.
         """
-        answer = await self._ask(UndoAction.ROLL_BACK, job)
-        if answer is None and self.table.has_changes(job):
-            return self.why_void(job) or NotUndone.UNDO_SERVER_ENDED()
+        async with contextlib.AsyncExitStack() as unless_committed:
+            try:
+                directory = await self._prepare(job, pids, unless_committed) if self.has_changes(job) else None
+            except UndoFailed:
+                return NotUndone.UNDO_INTERRUPTED()
+            except OSError:  # the directory cannot be made
+                return NotUndone.UNDO_NO_ROOM()
+            if isinstance(directory, Reason):
+                return directory
+            if why := why_not_now():
+                return why
+            refused = unless_committed.pop_all()
+        try:
+            answer = await self._commit(job, line)
+        except UndoFailed as error:
+            error.undone = Undone(directory)
+            raise
+        if why := self.why_void(job):
+            await refused.aclose()
+            return why
+        return Undone(directory, () if answer is None else tuple(map(os.fsdecode, answer.common_logs)))
+
+    async def _check(self, job: int, pids: Sequence[int]) -> int | Reason:
+        """Returns the user of the job if it can be rolled back."""
+        if not self.has_changes(job):
+            return self.why_void(job) or 0
+        answer = await self._ask(UndoAction.CHECK, job)
+        if answer is not None and answer.changed:
+            used = await asyncio.to_thread(used_by_others, set(answer.changed), set(answer.replaced), pids, answer.pid)
+            answer = await self._ask(UndoAction.CHECK, job, used=list(used))
+        return self.why_void(job) or (NotUndone.UNDO_SERVER_ENDED() if answer is None else answer.uid)
+
+    async def _prepare(self, job: int, pids: Sequence[int], cleanup: contextlib.AsyncExitStack) -> Path | Reason | None:
+        """Returns the directory of what has been set aside, if anything.  Raises UndoFailed, OSError."""
+        if isinstance(uid := await self._check(job, pids), Reason):
+            return uid
+        directory = self._store.add(pids[0] if pids else job, uid)
+        cleanup.push_async_callback(asyncio.to_thread, self._store.remove, directory)
+        cleanup.callback(self._abort, job)
+        fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            await self._ask(UndoAction.PREPARE, job, fds=[fd])
+        finally:
+            os.close(fd)
+        is_empty = not any(directory.iterdir())
+        if not is_empty and await asyncio.to_thread(self._store.used_bytes, uid) > SET_ASIDE_BYTES_MAX:
+            return NotUndone.UNDO_NO_ROOM()
+        if isinstance(why := await self._check(job, pids), Reason):  # a copy may have taken minutes
+            return why
+        if is_empty:
+            directory.rmdir()
+            return None
+        _log.warning("recovery.files_set_aside", extra={"pid": pids[0] if pids else job, "path": str(directory)})
+        return directory
+
+    def _abort(self, job: int) -> None:
+        with contextlib.suppress(OSError):  # the server has ended, and its copies with it
+            self._channel.send(msgspec.msgpack.encode(UndoOrder(0, UndoAction.ABORT, job)))
+
+    async def _commit(self, job: int, line: bytes) -> UndoAnswer | None:
+        """A job that has changed nothing needs no server."""
+        answer = await self._ask(UndoAction.COMMIT, job, line=line)
+        if answer is None and self.has_changes(job) and not self.why_void(job):
+            raise UndoFailed(NotUndone.UNDO_SERVER_ENDED.sentence)
         if answer is not None and answer.error:
             raise UndoFailed(answer.error)
-        return self.why_void(job)
+        return answer
 
-    async def _ask(self, action: UndoAction, job: int) -> UndoAnswer | None:
-        """None if the server has ended."""
+    async def _ask(
+        self, action: UndoAction, job: int, *, used: Sequence[Key] = (), line: bytes = b"", fds: Sequence[int] = ()
+    ) -> UndoAnswer | None:
+        """None if the server has ended.  Raises UndoFailed."""
         loop = asyncio.get_running_loop()
+        timeout_s = _PREPARE_TIMEOUT_S if action is UndoAction.PREPARE else _TIMEOUT_S
         async with self._asking:
             if self._channel.fileno() < 0:
                 return None
             self._serial += 1
+            order = msgspec.msgpack.encode(UndoOrder(self._serial, action, job, list(used), line))
             try:
-                async with asyncio.timeout(_TIMEOUT_S):
-                    await loop.sock_sendall(self._channel, msgspec.json.encode(UndoOrder(self._serial, action, job)))
+                async with asyncio.timeout(timeout_s):
+                    socket.send_fds(self._channel, [order], fds)
                     while packet := await loop.sock_recv(self._channel, PACKET_BYTES):
-                        if (answer := msgspec.json.decode(packet, type=UndoAnswer)).serial == self._serial:
+                        if (answer := msgspec.msgpack.decode(packet, type=UndoAnswer)).serial == self._serial:
                             return answer
-            except TimeoutError:
-                raise UndoFailed(f"its file server has not answered within {_TIMEOUT_S:g} s") from None
+            except (TimeoutError, BlockingIOError):
+                raise UndoFailed(f"its file server has not answered within {timeout_s:g} s") from None
             except ConnectionError:
                 pass  # the same as the end of the stream
         return None

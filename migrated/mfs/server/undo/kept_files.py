@@ -1,4 +1,4 @@
-"""The files and directories that the undo logs of one server keep open, and which job has changed which file."""
+"""The files and directories that the undo logs of one server keep open, and which jobs have changed which file."""
 
 from __future__ import annotations
 
@@ -13,34 +13,36 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
 from migrated.mfs.server.undo.changed_file import ChangedFile
-from migrated.mfs.server.undo.saved_blocks import BlockStore
 from migrated.mfs.server.undo.use_watch import UseMark, UseWatch
 
 DESCRIPTORS_MAX: Final = 4096
 
 
 class KeptFiles:
-    """A file belongs to at most one job.  The working directory must be /proc/self/fd."""
+    """The working directory must be /proc/self/fd."""
 
-    def __init__(self, store: BlockStore) -> None:
-        self.store = store
+    def __init__(self) -> None:
         self.descriptors = 0
-        self.job_of: dict[Key, int] = {}
         self._most = min(DESCRIPTORS_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
         self._watch = UseWatch()
-        self._by_mark: dict[UseMark, int] = {}
-        self._used: set[int | None] = set()
+        self._by_job: dict[Key, dict[int, ChangedFile]] = {}
+        self._marks: dict[Key, UseMark] = {}
+        self._marked: dict[UseMark, Key] = {}
+        self._spoiled: set[int] = set()
+
+    def __contains__(self, key: Key) -> bool:
+        return key in self._by_job
 
     def open(self, path: bytes, directory_fd: int | None = None) -> int:
         """An O_PATH descriptor of a name in a directory, or else of a link in /proc.  Raises CannotUndo, OSError."""
-        if self.descriptors >= self._most:
-            raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
-        fd = os.open(path, os.O_PATH | os.O_CLOEXEC | (directory_fd is not None) * os.O_NOFOLLOW, dir_fd=directory_fd)
-        self.descriptors += 1
-        return fd
+        return self._open(path, os.O_PATH | (directory_fd is not None) * os.O_NOFOLLOW, directory_fd)
+
+    def create(self, directory_fd: int) -> int:
+        """A new file without a name, open for writing.  Raises CannotUndo, OSError."""
+        return self._open(b"%d" % directory_fd, os.O_TMPFILE | os.O_WRONLY, None)
 
     def close(self, fd: int) -> None:
-        """Close a result of `open`."""
+        """Close a result of `open` or `create`."""
         os.close(fd)
         self.descriptors -= 1
 
@@ -48,40 +50,60 @@ class KeptFiles:
         """Watch the file of `fd`, a result of `open`, for `job`.  Raises CannotUndo or OSError, with `fd` closed."""
         try:
             file = ChangedFile(fd, os.stat(fd), is_new=is_new)
-            if (other := self.job_of.get(file.key)) is not None:
-                self._used.add(other)
-                raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
+            self.note_use(file.key, job)
             if not is_new:  # the directory of a new one has been checked
                 check_local(fd)
-            if stat.S_ISREG(file.before.st_mode):
-                file.mark = self._watch.add(fd)
-                self._by_mark[file.mark] = job
+            if stat.S_ISREG(file.before.st_mode) and file.key not in self._marks:
+                self._marks[file.key] = mark = self._watch.add(fd)
+                self._marked[mark] = file.key
         except BaseException:
             self.close(fd)
             raise
-        self.job_of[file.key] = job
+        file.is_used = file.key in self._by_job
+        self._by_job.setdefault(file.key, {})[job] = file
         return file
 
-    def drop(self, file: ChangedFile) -> None:
-        """Undo `take`, and free the file's saved blocks.  Call `poll` first if its job goes on."""
-        if file.mark is not None:
-            self._watch.remove(file.fd, file.mark)
-            self._by_mark.pop(file.mark, None)
-        del self.job_of[file.key]
+    def drop(self, job: int, file: ChangedFile) -> None:
+        """Undo `take`.  Call `poll` first if the job goes on."""
+        del self._by_job[file.key][job]
+        if not self._by_job[file.key]:
+            del self._by_job[file.key]
+            if (mark := self._marks.pop(file.key, None)) is not None:
+                self._watch.remove(file.fd, mark)
+                self._marked.pop(mark, None)
         self.close(file.fd)
-        for block in file.blocks.values():
-            self.store.drop(block)
+        if file.old_contents is not None:
+            self.close(file.old_contents)
+
+    def note_use(self, key: Key, by_job: int | None = None, *, is_writer: bool = False) -> None:
+        """A job of this server, or else another process, uses the file."""
+        for job, file in self._by_job.get(key, {}).items():
+            if job != by_job:
+                file.is_used = True
+                file.has_other_writer |= is_writer
+                if file.is_spoiled:
+                    self._spoiled.add(job)
 
     def poll(self) -> None:
         """Find out which files other processes have used."""
         for mark in self._watch.used():
-            if mark is None or mark in self._by_mark:
-                self._used.add(None if mark is None else self._by_mark[mark])
+            if mark is None:
+                for key in self._by_job:
+                    self.note_use(key)
+            elif mark in self._marked:
+                self.note_use(self._marked[mark])
 
-    def take_used(self) -> Iterator[int | None]:
-        """The jobs whose files were found to be used by others, once.  None stands for any job."""
-        while self._used:
-            yield self._used.pop()
+    def take_spoiled(self) -> Iterator[int]:
+        """The jobs that have lost their point because others have used their files, once."""
+        while self._spoiled:
+            yield self._spoiled.pop()
+
+    def _open(self, path: bytes, flags: int, directory_fd: int | None) -> int:
+        if self.descriptors >= self._most:
+            raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
+        fd = os.open(path, flags | os.O_CLOEXEC, 0o600, dir_fd=directory_fd)
+        self.descriptors += 1
+        return fd
 
 
 def check_local(fd: int) -> None:

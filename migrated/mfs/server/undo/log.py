@@ -1,8 +1,8 @@
-"""What one job has done to files since its recovery point, and the rollback.
+"""What one job has read and changed since its recovery point.
 
-A name that the job has *added* is simply removed again, so a temporary file leaves nothing in the log.  What it has
-done to the names that existed before is a list of steps, which are reversed afterwards.  The two orders are independent
-because no old name may move into a new directory, and no old directory may be renamed or removed.
+For each name that the job has touched, the log has the file that it led to at the point, and the one that it leads to
+now.  A temporary file therefore leaves nothing in the log.  No old directory may be renamed or removed, so that the
+names can be set back one by one, in any order.
 
 The methods that announce a change raise CannotUndo or OSError, and otherwise return what to call once it is made.  The
 working directory must be /proc/self/fd.
@@ -18,80 +18,94 @@ from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
-from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.file_origin import FileOrigin, path_of
 from migrated.mfs.protocol.inode import Inode, Key
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.undo.changed_file import ChangedFile
+from migrated.mfs.server.undo.copies import copy_bytes
+from migrated.mfs.server.undo.inputs import Inputs
 from migrated.mfs.server.undo.kept_files import KeptFiles, check_local
-from migrated.mfs.server.undo.saved_blocks import BLOCK_BYTES
 from migrated.mfs.server.write_credits import has_room
 
 ENTRIES_MAX: Final = 4096
-REMOVED_BYTES_MAX: Final = 1 << 30
-_SAVED_AT_ONCE_BYTES, _SAVED_BYTES_PER_S = 4 << 20, 16 << 20
+OLD_BYTES_MAX: Final = 1 << 30
+_COPIED_AT_ONCE_BYTES, _COPIED_BYTES_PER_S, _COPY_BYTES_MAX = 4 << 20, 16 << 20, 256 << 20
 """Copying old contents at this rate takes under 3 % of a job's time."""
-_NO_REPLACE: Final = 1
-_Name = tuple[Key, bytes]
+DirectoryEntry = tuple[Key, bytes]
 """A directory and a name in it."""
 Afterwards = Callable[[], None]
 
 
-class _Step(NamedTuple):
-    """An old name of `file` was renamed to `target`, or removed if that is None."""
+class NameChange(NamedTuple):
+    """What a name led to at the point, and what it leads to now."""
 
-    file: ChangedFile
-    source: _Name
-    target: _Name | None
+    before: ChangedFile | None
+    now: ChangedFile | None
 
 
 class UndoLog:
-    """The log of `job`.  `open_at_point`: the files that must not come back as copies.  `is_open`: for any file now."""
+    """The log of `job`.  `is_open` says whether a file is open on the host now.
+
+    `open_at_point`: the files that must keep their names and inodes; None if the point is the job's exec.
+    """
 
     def __init__(
-        self, job: int, kept: KeptFiles, open_at_point: Container[Key], is_open: Callable[[Key], bool]
+        self, job: int, kept: KeptFiles, open_at_point: Container[Key] | None, is_open: Callable[[Key], bool]
     ) -> None:
         self._job, self._kept, self._open_at_point, self._is_open = job, kept, open_at_point, is_open
-        self._began_s = time.monotonic()
-        self._files: dict[Key, ChangedFile] = {}
-        self._directories: dict[Key, int] = {}
-        self._added: dict[_Name, ChangedFile] = {}
-        self._steps: list[_Step] = []
-        self._after_steps: dict[_Name, ChangedFile | None] = {}
+        self.began_s = time.monotonic()
+        self.inputs = Inputs()
+        self.files: dict[Key, ChangedFile] = {}
+        self.directories: dict[Key, int] = {}
+        self.names: dict[DirectoryEntry, NameChange] = {}
+        self._places: dict[Key, tuple[bytes, int, int, int]] = {}
+        """The path, mode, owner and group of each old directory."""
         self._nameless: set[Key] = set()
         """New files that were open when they lost their last name, or never had one."""
-        self._saved_bytes = self._removed_bytes = 0
-        self._removed_from: dict[int, int] = {}
+        self._copied_bytes = self._old_bytes = 0
+        self._kept_on: dict[int, int] = {}
         """By device, the descriptor of a directory from which contents are kept."""
 
     def close(self) -> None:
         """Free all that the log holds."""
-        for file in self._files.values():
-            self._kept.drop(file)
-        for fd in self._directories.values():
+        for file in self.files.values():
+            self._kept.drop(self._job, file)
+        for fd in self.directories.values():
             self._kept.close(fd)
 
     def is_new(self, key: Key) -> bool:
-        """Whether the job has created this file, so that changes to it need no record."""
-        return (file := self._files.get(key)) is not None and file.is_new
+        """Whether the job has created this file."""
+        return (file := self.files.get(key)) is not None and file.is_new
 
-    def change(self, fd: int, start: int = 0, end: int = 0, *, is_write: bool = True) -> Afterwards | None:
+    def needs_no_record(self, key: Key) -> bool:
+        """Whether a rollback removes this file, whatever further changes the job makes to it."""
+        return (file := self.files.get(key)) is not None and file.is_new and not file.has_only_appended
+
+    def read(self, origin: FileOrigin) -> None:
+        """The job has opened a file for reading, or followed a symbolic link."""
+        if origin.key not in self.files:
+            self.inputs.add(origin)
+
+    def change(self, fd: int, start: int = 0, end: int = 0) -> Afterwards | None:
         """The size, mode or times of the file `fd` are to change, and the bytes from `start` to `end`."""
-        if (file := self._old_file(fd)) is None:
+        if (file := self._file_of(fd)) is None:
             return None
-        file.check_own()
-        file.is_written |= is_write
-        if numbers := file.unsaved(start, end):
-            self._saved_bytes += len(numbers) * BLOCK_BYTES
-            if self._saved_bytes > _SAVED_AT_ONCE_BYTES + _SAVED_BYTES_PER_S * (time.monotonic() - self._began_s):
-                raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
-            file.save(numbers, self._kept.store)
+        file.alter()
+        if not file.is_new:
+            file.check_own()
+            if start < min(end, file.before.st_size) and file.old_contents is None:
+                self._copy_old_contents(file)
         return file.note_change
 
-    def continue_log(self, served: ServedFile) -> Afterwards | None:
-        """The job is to write at the offset that `served` shares with processes at home."""
-        if (file := self._old_file(served.fd)) is None:
+    def append(self, served: ServedFile, data: memoryview, *, is_at_shared_offset: bool) -> Afterwards | None:
+        """The job is to write `data` at the end of a file."""
+        if (file := self._file_of(served.fd)) is None:
             return None
-        file.continue_log(served)
+        if is_at_shared_offset:
+            file.continue_log(served)
+        elif not file.is_own:  # we could not truncate it
+            file.is_used = True
+        file.append(data)
         return file.note_change
 
     def add_nameless(self, key: Key) -> None:
@@ -102,30 +116,32 @@ class UndoLog:
     def look_up(self, directory: Inode, name: bytes) -> os.stat_result | None:
         """The status of a name that is about to change; None if it is missing."""
         self._check_size()
-        if directory.key not in self._directories:
-            check_local(directory.fd)
-            self._directories[directory.key] = self._kept.open(b"%d" % directory.fd)
+        if directory.key not in self.directories:
+            self._add_directory(directory.key, b"%d" % directory.fd)
         return self._checked_status((directory.key, name))
 
-    def created(self, directory: Inode, name: bytes, fd: int | None = None) -> None:
-        """After `look_up`: the job has created a file of this name, which it may have open as `fd`."""
+    def created(self, directory: Inode, name: bytes, fd: int | None = None, *, is_log: bool = False) -> None:
+        """After `look_up`: the job has created a file of this name, which it may have open as `fd`.
+
+        `is_log`: it would have appended to an existing file just as well.
+        """
         own = self._kept.open(name, directory.fd) if fd is None else self._kept.open(b"%d" % fd)
-        file = self._added[directory.key, name] = self._take(own, is_new=True)
-        if stat.S_ISREG(file.before.st_mode) and file.before.st_size:  # somebody was faster
-            raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
+        file = self._take(own, is_new=True)
+        file.is_used |= stat.S_ISREG(file.before.st_mode) and file.before.st_size > 0  # another process was faster
+        self._set((directory.key, name), None, file)
+        if not is_log:
+            file.alter()
 
     def link(self, source: Inode, directory: Inode, name: bytes) -> Afterwards:
         """`source` is to get a further name."""
         self.look_up(directory, name)
-        file = self._files.get(source.key) or self._old_file(source.fd)
-        if file is None:
-            file = self._take(self._kept.open(b"%d" % source.fd), is_new=True)
-        elif not file.before.st_nlink and not file.is_new:  # it could not be linked a second time
+        file = self._file_of(source.fd) or self._take(self._kept.open(b"%d" % source.fd), is_new=True)
+        if not file.before.st_nlink and not file.is_new:  # it could not be linked a second time
             raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
-        file.check_unchanged()
+        file.alter()
 
         def linked() -> None:
-            self._added[directory.key, name] = file
+            self._set((directory.key, name), None, file)
             file.note_change()
 
         return linked
@@ -144,141 +160,174 @@ class UndoLog:
             raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)  # if it can be renamed nevertheless
         if replaced is not None and os.path.samestat(status, replaced):
             return None
-        if source not in self._added and (stat.S_ISDIR(status.st_mode) or self.is_new(new_directory.key)):
-            raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
-        file = self._file_at(source, status)
+        file = self._file_leaving(source, status)
         removed = None if replaced is None else self._remove(target, replaced)
 
         def renamed() -> None:
             if removed is not None:
                 removed()
-            if source in self._added:
-                self._added[target] = self._added.pop(source)
-            else:
-                self._steps.append(_Step(file, source, target))
-                self._after_steps |= {source: None, target: file}
+            self._set(source, file, None)
+            self._set(target, None, file)
             file.note_change()
 
         return renamed
 
     def check_room(self) -> None:
         """Raises CannotUndo if the log takes room on a disk that is nearly full."""
-        if self._saved_bytes:
-            self._kept.store.check_room()
-        if not all(map(has_room, self._removed_from.values())):
+        if not all(map(has_room, self._kept_on.values())):
             raise CannotUndo(NotUndone.UNDO_DISK_FULL)
 
-    def verify(self, open_files: Container[ServedFile]) -> None:
-        """Raises CannotUndo or OSError unless the files and names are as the job has left them."""
-        for name in (*self._added, *self._after_steps):
+    def verify(self) -> None:
+        """Raises CannotUndo or OSError unless the changes could be undone now, and the job could then repeat them."""
+        if any(_place_of(self.directories[key]) != place for key, place in self._places.items()):
+            raise CannotUndo(NotUndone.UNDO_DIRECTORY_CHANGED)
+        undone = {name: now for name, (_, now) in self.names.items() if now is None or not now.is_used}
+        for name in undone:
             self._checked_status(name)
-        links = Counter(file.key for file in self._added.values())
-        entries = Counter(directory for directory, _ in self._added)
-        for file in self._files.values():
+        links = Counter(file.key for file in undone.values() if file is not None)
+        entries = Counter(directory for (directory, _), file in undone.items() if file is not None)
+        for file in self.files.values():
             file.check_unchanged()
-            if file.log_file is not None and file.log_file not in open_files:
-                raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
-            if file.is_new and stat.S_ISDIR(file.before.st_mode):
-                is_intact = len(os.listdir(str(file.fd))) == entries[file.key]
-            else:
-                is_intact = not file.is_new or os.stat(file.fd).st_nlink == links[file.key]
-            if not is_intact:
+            if not file.is_used:
+                self._verify_file(file, entries[file.key] if stat.S_ISDIR(file.before.st_mode) else links[file.key])
+            elif file.appended_bytes and not (self._open_at_point is None or file.is_common()):
+                raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)  # a new point is better than lines that come twice
+        self.inputs.verify()
+
+    @staticmethod
+    def _verify_file(file: ChangedFile, known_names: int) -> None:
+        """`known_names`: those that the log has for a regular file, or in a directory."""
+        status = os.stat(file.fd)
+        if file.is_new:
+            if known_names != (len(os.listdir(str(file.fd))) if stat.S_ISDIR(status.st_mode) else status.st_nlink):
                 raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
+        elif file.path and path_of(file.fd) != file.path:
+            raise CannotUndo(NotUndone.UNDO_DIRECTORY_CHANGED)
+        elif status.st_nlink and file.old_contents is None:
+            has_other_names = not file.path or status.st_nlink != file.before.st_nlink
+            if has_other_names and status.st_size != file.before.st_size:  # one call cannot set both back
+                raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
 
-    def roll_back(self) -> None:
-        """After `verify`: undo everything.  Raises OSError, with a part of it undone."""
-        for file in self._files.values():
-            if not file.is_new:
-                file.restore_contents(self._kept.store)
-        self._remove_added()
-        for file, (directory, name), target in reversed(self._steps):
-            fd = self._directories[directory]
-            if target is None:
-                file.restore_name(fd, name)
-            else:
-                fs_syscalls.renameat2(self._directories[target[0]], target[1], fd, name, _NO_REPLACE)
+    def _copy_old_contents(self, file: ChangedFile) -> None:
+        """A rollback puts the copy in the file's place, since writing the old bytes back could stop halfway."""
+        self._check_closed_at_point(file)
+        file.check_can_copy()
+        if os.stat(file.fd).st_nlink != 1 or file.before.st_nlink != 1:
+            raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
+        self._copied_bytes += (size_bytes := file.before.st_size)
+        allowed_bytes = _COPIED_AT_ONCE_BYTES + _COPIED_BYTES_PER_S * (time.monotonic() - self.began_s)
+        if self._copied_bytes > allowed_bytes or size_bytes > _COPY_BYTES_MAX:
+            raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
+        path, entry = os.path.split(path_of(file.fd))
+        status = os.stat(path)
+        if (directory := (status.st_dev, status.st_ino)) not in self.directories:
+            self._add_directory(directory, path)
+        if (found := self._checked_status((directory, entry))) is None or not os.path.samestat(found, file.before):
+            raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
+        self._keep_old_contents(file, directory)
+        file.old_contents = self._kept.create(self.directories[directory])
+        copy_bytes(file.fd, file.old_contents, 0, size_bytes)
+        self._set((directory, entry), file, file)
 
-    def _remove_added(self) -> None:
-        inner: dict[Key, list[_Name]] = {}
-        for name in self._added:
-            inner.setdefault(name[0], []).append(name)
-        parents_first = [name for name in self._added if not self.is_new(name[0])]
-        for name in parents_first:
-            if stat.S_ISDIR((file := self._added[name]).before.st_mode):
-                os.chmod(str(file.fd), stat.S_IRWXU)
-                parents_first.extend(inner.get(file.key, ()))
-        for name in reversed(parents_first):
-            remove = os.rmdir if stat.S_ISDIR(self._added[name].before.st_mode) else os.unlink
-            remove(name[1], dir_fd=self._directories[name[0]])
-
-    def _remove(self, name: _Name, status: os.stat_result) -> Afterwards:
-        file = self._file_at(name, status)
-        if name not in self._added:
-            self._check_can_keep(file, name[0])
+    def _remove(self, name: DirectoryEntry, status: os.stat_result) -> Afterwards:
+        file = self._file_leaving(name, status)
+        if not file.is_new and status.st_nlink == 1 and file.old_contents is None:
+            file.check_can_copy()
+            self._keep_old_contents(file, name[0])
 
         def removed() -> None:
-            if self._added.pop(name, None) is None:
-                self._steps.append(_Step(file, name, None))
-                self._after_steps[name] = None
+            self._set(name, file, None)
             file.note_change()
             if file.is_new and not os.stat(file.fd).st_nlink:
                 self._forget(file)
 
         return removed
 
-    def _check_can_keep(self, file: ChangedFile, directory: Key) -> None:
-        if file.is_new:  # another process has given it this name
+    def _file_leaving(self, name: DirectoryEntry, status: os.stat_result) -> ChangedFile:
+        """The file that is about to lose this name."""
+        if (file := self.files.get((status.st_dev, status.st_ino))) is None:
+            file = self._take(self._kept.open(name[1], self.directories[name[0]]), is_new=False)
+        file.alter()
+        file.check_unchanged()
+        if file.is_new and name not in self.names:  # another process has given it this name
             raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
-        if file.key in self._open_at_point:
+        if not file.is_new and (name not in self.names or self.names[name].before is file):
+            self._check_closed_at_point(file)
+            if not stat.S_ISLNK(status.st_mode):
+                file.check_own()
+        return file
+
+    def _check_closed_at_point(self, file: ChangedFile) -> None:
+        if self._open_at_point is not None and file.key in self._open_at_point:
             raise CannotUndo(NotUndone.UNDO_OPEN_FILE_REMOVED)
-        file.check_can_copy()
-        self._removed_bytes += os.stat(file.fd).st_size
-        if self._removed_bytes > REMOVED_BYTES_MAX:
+
+    def _keep_old_contents(self, file: ChangedFile, directory: Key) -> None:
+        self._old_bytes += os.stat(file.fd).st_size
+        if self._old_bytes > OLD_BYTES_MAX:
             raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
-        self._removed_from[directory[0]] = self._directories[directory]
+        self._kept_on[directory[0]] = self.directories[directory]
         self.check_room()
+
+    def _set(self, name: DirectoryEntry, was: ChangedFile | None, now: ChangedFile | None) -> None:
+        before = self.names.pop(name).before if name in self.names else was
+        if before is not None and now is not before:
+            before.path = b""
+        if before is not None and now is not None:
+            now.alter()
+            if stat.S_ISDIR(now.before.st_mode):  # rename(2) cannot put a file in its place
+                raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
+        if before is not None or now is not None:
+            self.names[name] = NameChange(before, now)
 
     def _forget(self, file: ChangedFile) -> None:
         """A new file has lost its last name."""
         self._kept.poll()
-        self._kept.drop(self._files.pop(file.key))
-        if (fd := self._directories.pop(file.key, None)) is not None:
+        self._kept.drop(self._job, self.files.pop(file.key))
+        if (fd := self.directories.pop(file.key, None)) is not None:
+            self._kept_on = {device: other for device, other in self._kept_on.items() if other != fd}
             self._kept.close(fd)
         elif self._is_open(file.key):
             self._nameless.add(file.key)
 
-    def _checked_status(self, name: _Name) -> os.stat_result | None:
+    def _add_directory(self, key: Key, path: bytes) -> None:
+        self.directories[key] = fd = self._kept.open(path)
+        check_local(fd)
+        if not self.is_new(key):
+            self._places[key] = _place_of(fd)
+
+    def _checked_status(self, name: DirectoryEntry) -> os.stat_result | None:
         try:
-            status = os.stat(name[1], dir_fd=self._directories[name[0]], follow_symlinks=False)
+            status = os.stat(name[1], dir_fd=self.directories[name[0]], follow_symlinks=False)
         except FileNotFoundError:
             status = None
-        if name in self._added or name in self._after_steps:
-            expected = self._added.get(name) or self._after_steps[name]
+        if name in self.names:
+            expected = self.names[name].now
             if (status and (status.st_dev, status.st_ino)) != (expected and expected.key):
                 raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
         return status
 
-    def _file_at(self, name: _Name, status: os.stat_result) -> ChangedFile:
-        if (file := self._files.get((status.st_dev, status.st_ino))) is None:
-            file = self._take(self._kept.open(name[1], self._directories[name[0]]), is_new=False)
-        file.check_unchanged()
-        return file
-
-    def _old_file(self, fd: int) -> ChangedFile | None:
-        """The record of the file `fd`; None if it is new."""
+    def _file_of(self, fd: int) -> ChangedFile | None:
+        """The record of the file `fd`; None if it is new and has no name."""
         status = os.stat(fd)
-        if (file := self._files.get(key := (status.st_dev, status.st_ino))) is None:
+        if (file := self.files.get(key := (status.st_dev, status.st_ino))) is None:
             if key in self._nameless and not status.st_nlink:
                 return None
             file = self._take(self._kept.open(b"%d" % fd), is_new=False)
         file.check_unchanged()
-        return None if file.is_new else file
+        return file
 
     def _take(self, fd: int, *, is_new: bool) -> ChangedFile:
         file = self._kept.take(self._job, fd, is_new=is_new)
-        self._files[file.key] = file
+        self.files[file.key] = file
+        self.inputs.remove(file.key)
         return file
 
     def _check_size(self) -> None:
-        if len(self._added) + len(self._steps) + len(self._nameless) >= ENTRIES_MAX:
+        if len(self.names) + len(self._nameless) >= ENTRIES_MAX:
             raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
+
+
+def _place_of(directory_fd: int) -> tuple[bytes, int, int, int]:
+    """The path of a removed directory ends in " (deleted)"."""
+    status = os.stat(directory_fd)
+    return path_of(directory_fd), status.st_mode, status.st_uid, status.st_gid

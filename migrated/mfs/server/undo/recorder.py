@@ -10,31 +10,43 @@ the name of its mount point, and so every path into it shows as a lookup, before
 from __future__ import annotations
 
 import contextlib
+import errno
+import fcntl
 import logging
 import os
+import socket
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
+from migrated.mfs.protocol.file_origin import FileOrigin, path_of
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import Header
 from migrated.mfs.protocol.inode import Key
+from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.undo.control import PACKET_BYTES, SOLE_JOB, UndoAction, UndoAnswer, UndoControl, UndoOrder
+from migrated.mfs.server.undo.inputs import Inputs
 from migrated.mfs.server.undo.kept_files import KeptFiles
 from migrated.mfs.server.undo.log import Afterwards, UndoLog
 from migrated.mfs.server.undo.requests import MAY_FAIL_HALFWAY, announce, changed_node, last_opened
-from migrated.mfs.server.undo.saved_blocks import BlockStore
+from migrated.mfs.server.undo.rollback import Rollback
 
 _log = logging.getLogger(__name__)
 UNKNOWN_JOB: Final = 0
 _NOTICED: Final = frozenset({Opcode.LOOKUP, Opcode.OPEN, Opcode.SETLK, Opcode.SETLKW, Opcode.RELEASE})
 """The requests that change nothing, and matter nevertheless.  A RELEASE only must not run during an order."""
-_CHECK_S: Final = 1.0
+_OPENS: Final = frozenset({Opcode.OPEN, Opcode.CREATE})
+_CHECK_S, _CHECK_SHARE = 1.0, 0.005
+"""Logs are checked once a second, or less often if that would take more than this part of a processor."""
+_VERIFIED_FROM_S: Final = 5.0
+"""A younger log is verified only for a rollback, so that short jobs cost nothing."""
+_COMMON_LOGS_NAMED: Final = 8
 _Perform = Callable[[Header, memoryview], bool]
 
 
@@ -43,8 +55,11 @@ class UndoRecorder:
 
     def __init__(self, control: UndoControl, session: ServerSession) -> None:
         self._session, self._table, self._channel = session, control.table, control.servers_end
-        self._kept = KeptFiles(BlockStore(control.store_fd))
+        self._kept = KeptFiles()
         self._logs: dict[int, UndoLog] = {}
+        self._prepared: dict[int, Rollback] = {}
+        self._links = Inputs()
+        """The host's kernel caches symbolic links, so each one that it has read counts as an input of all jobs."""
         self._fenced: set[int] = set()
         self._open_at_point: set[Key] = set()
         self._lock = threading.Lock()
@@ -55,6 +70,7 @@ class UndoRecorder:
                 session.uncached_names.add(_key_of(path))
                 self._mount_points.add((_key_of(os.path.dirname(path)), os.path.basename(path) + b"\0"))
         self._is_in_cluster_files = False
+        session.notes_origins = True
         if control.is_in_cluster_files:
             self._enters_cluster_files(SOLE_JOB)
         threading.Thread(target=self._serve_orders, name="undo orders", daemon=True).start()
@@ -75,30 +91,48 @@ class UndoRecorder:
             if self._fenced and opcode != Opcode.RELEASE and self._is_fenced(job, changes=changes):
                 return False
             if session.is_arriving:
-                if perform(header, body) and opcode in (Opcode.OPEN, Opcode.CREATE):
-                    self._open_at_point.add(last_opened(session).node.key)
+                is_done = self._arrive(header, body, perform)
             elif changes:
-                self._change(job, header, body, perform)
+                is_done = self._change(job, header, body, perform)
             else:
                 self._notice(job, header)
-                perform(header, body)
+                is_done = perform(header, body)
+            if is_done and opcode in _OPENS and _is_read(file := last_opened(session)):
+                self._read(job, file.node.origin)
         return True
+
+    def opened_under_lease(self, job: int, node_id: int) -> None:
+        """The proxy has answered an open for reading."""
+        if (node := self._session.nodes.known(node_id)) is not None:
+            with self._lock:
+                self._kept.note_use(node.key, job)
+                self._read(job, node.origin)
 
     def poll(self) -> None:
         """Drop the logs of ended jobs, and now and then look for reasons to void the others.  Call it often."""
-        if self._logs and (self._ends != self._table.ends or time.monotonic() >= self._check_at_s):
+        if self._ends != self._table.ends or time.monotonic() >= self._check_at_s:
             with self._lock:
                 self._check()
 
     def _check(self) -> None:
         self._ends = self._table.ends
         for job in [job for job in self._logs if not self._table.has(job)]:
-            self._logs.pop(job).close()
+            self._drop(job)
         self._void_used()
-        if time.monotonic() >= self._check_at_s:
-            self._check_at_s = time.monotonic() + _CHECK_S
+        if (began_s := time.monotonic()) >= self._check_at_s:
+            began_cpu_s = time.thread_time()
+            self._check_links()
             for job, log in list(self._logs.items()):
                 self._attempt(job, log.check_room)
+                if job in self._logs and self._table.has_changes(job) and began_s > log.began_s + _VERIFIED_FROM_S:
+                    self._attempt(job, log.verify)
+            self._check_at_s = began_s + max(_CHECK_S, (time.thread_time() - began_cpu_s) / _CHECK_SHARE)
+
+    def _check_links(self) -> None:
+        self._take_links()
+        for origin in self._links.take_changed():
+            for log in self._logs.values():
+                log.read(origin)
 
     def _is_entry(self, header: Header, name: memoryview) -> bool:
         """Whether a lookup leads into /mfs."""
@@ -113,7 +147,7 @@ class UndoRecorder:
             self._used_by(job, header.nodeid)
         elif header.opcode == Opcode.LOOKUP:
             self._enters_cluster_files(job)
-        elif header.opcode != Opcode.RELEASE:
+        elif header.opcode in (Opcode.SETLK, Opcode.SETLKW):
             self._void(job, NotUndone.UNDO_LOCK)
 
     def _enters_cluster_files(self, job: int) -> None:
@@ -124,37 +158,61 @@ class UndoRecorder:
 
     def _used_by(self, job: int, node_id: int) -> None:
         """To fanotify, all jobs of this server are one process."""
-        node = self._session.nodes.known(node_id)
-        if node is not None and (other := self._kept.job_of.get(node.key, job)) != job:
-            self._void(other, NotUndone.UNDO_USED_BY_OTHERS)
+        if (node := self._session.nodes.known(node_id)) is not None:
+            self._kept.note_use(node.key, job)
+            self._void_spoiled()
 
-    def _change(self, job: int, header: Header, body: memoryview, perform: _Perform) -> None:
+    def _arrive(self, header: Header, body: memoryview, perform: _Perform) -> bool:
+        """A restore opens the job's files.  It also makes its deleted files anew, and removes them."""
+        is_done = perform(header, body)
+        if is_done and header.opcode in _OPENS:
+            self._open_at_point.add(last_opened(self._session).node.key)
+        elif header.opcode == Opcode.UNLINK and (log := self._logs.get(SOLE_JOB)) is not None:
+            log.inputs.take_changed()
+        return is_done
+
+    def _read(self, job: int, origin: FileOrigin | None) -> None:
+        if origin is not None:
+            for one in self._table.jobs() if job == UNKNOWN_JOB else (job,):
+                if (log := self._log_of(one)) is not None:
+                    log.read(origin)
+
+    def _take_links(self) -> None:
+        while self._session.links_read:
+            if (origin := self._session.links_read.pop()).key not in self._kept:  # otherwise a job has made it
+                self._links.add(origin)
+
+    def _change(self, job: int, header: Header, body: memoryview, perform: _Perform) -> bool:
         afterwards: Afterwards | None = None
         why = None
         if self._ends != self._table.ends:
             self._check()
+        self._abort(job)
+        self._take_links()
         try:
             self._used_by(job, changed_node(header, body))
+            if job == UNKNOWN_JOB:
+                raise CannotUndo(NotUndone.UNDO_UNATTRIBUTED)
             if (log := self._log_of(job)) is not None:
+                self._table.set_changed(job)
                 afterwards = announce(log, self._session, header, body)
         except Exception as error:
             why = _why(error)
         is_done = perform(header, body)
-        if is_done and header.opcode == Opcode.CREATE:  # the file may have existed
-            self._used_by(job, last_opened(self._session).node.id)
         if is_done or header.opcode in MAY_FAIL_HALFWAY:
             if why is not None:
                 self._void(job, why)
             elif afterwards is not None:
                 self._attempt(job, afterwards)
+        if is_done and header.opcode == Opcode.CREATE:  # the file may have existed
+            self._used_by(job, last_opened(self._session).node.id)
+        return is_done
 
     def _log_of(self, job: int) -> UndoLog | None:
-        """None if the job's changes are not logged."""
-        if job == UNKNOWN_JOB:
-            raise CannotUndo(NotUndone.UNDO_UNATTRIBUTED)
+        """None if the job is not logged."""
         if job not in self._logs and self._table.has(job) and self._table.why_void(job) is None:
-            self._table.set_changed(job)
-            self._logs[job] = UndoLog(job, self._kept, self._open_at_point, self._is_open)
+            open_at_point = None if self._session.options.standing else self._open_at_point
+            self._logs[job] = UndoLog(job, self._kept, open_at_point, self._is_open)
         return self._logs.get(job)
 
     def _is_open(self, key: Key) -> bool:
@@ -170,46 +228,119 @@ class UndoRecorder:
         for one in self._table.jobs() if job == UNKNOWN_JOB else [job]:
             if one not in self._fenced:
                 self._table.set_void(one, why)
-            if (log := self._logs.pop(one, None)) is not None:
-                log.close()
+            self._drop(one)
+
+    def _drop(self, job: int) -> None:
+        self._abort(job)
+        if (log := self._logs.pop(job, None)) is not None:
+            log.close()
 
     def _void_used(self) -> None:
         self._kept.poll()
-        for job in self._kept.take_used():
-            self._void(job or UNKNOWN_JOB, NotUndone.UNDO_USED_BY_OTHERS)
+        self._void_spoiled()
+
+    def _void_spoiled(self) -> None:
+        for job in self._kept.take_spoiled():
+            self._void(job, NotUndone.UNDO_USED_BY_OTHERS)
+
+    # The shim's orders.
 
     def _serve_orders(self) -> None:
         with contextlib.suppress(ConnectionError):  # the shim has ended, and so will this process
-            while packet := self._channel.recv(PACKET_BYTES):
-                order, error = msgspec.json.decode(packet, type=UndoOrder), ""
+            while True:
+                packet, fds, _, _ = socket.recv_fds(self._channel, PACKET_BYTES, 1)
+                if not packet:
+                    return
+                order = msgspec.msgpack.decode(packet, type=UndoOrder)
+                answer = UndoAnswer(order.serial, os.getpid(), os.geteuid())
                 with self._lock:
-                    try:
-                        (self._mark if order.action is UndoAction.MARK else self._roll_back)(order.job)
-                    except OSError as failure:
-                        error = failure.strerror or str(failure)
-                self._channel.send(msgspec.json.encode(UndoAnswer(order.serial, error)))
+                    self._obey(order, fds, answer)
+                for fd in fds:
+                    os.close(fd)
+                self._channel.send(msgspec.msgpack.encode(answer))
+
+    def _obey(self, order: UndoOrder, fds: list[int], answer: UndoAnswer) -> None:
+        job = order.job
+        match order.action:
+            case UndoAction.MARK:
+                self._mark(job)
+            case UndoAction.CHECK:
+                for key in order.used:
+                    self._kept.note_use(key, is_writer=True)
+                if (log := self._verified(job)) is not None:
+                    answer.changed = [key for key, file in log.files.items() if not file.is_used]
+                    answer.replaced = [key for key, file in log.files.items() if file.old_contents is not None]
+            case UndoAction.PREPARE:
+                if (log := self._verified(job)) is not None:
+                    self._attempt(job, lambda: self._prepare(job, log, *fds))
+            case UndoAction.COMMIT:
+                self._commit(job, order.line, answer)
+            case UndoAction.ABORT:
+                self._abort(job)
 
     def _mark(self, job: int) -> None:
-        if (log := self._logs.pop(job, None)) is not None:
-            log.close()
+        self._check_links()
+        self._drop(job)
         self._void_used()  # so that no old event counts against the new log
-        self._open_at_point = {file.node.key for file in list(self._session.files.values())}
+        files = list(self._session.files.values())
+        self._open_at_point = {file.node.key for file in files}
         self._table.set_empty(job)
         if self._is_in_cluster_files:
             self._void(job, NotUndone.UNDO_CLUSTER_FILES)
+        for file in files:
+            if file.node.origin is not None and _is_read(file):
+                self._attempt(job, partial(self._read_from_now, job, file))
 
-    def _roll_back(self, job: int) -> None:
-        if (log := self._logs.get(job)) is not None:
-            open_files = set(self._session.files.values())
-            self._attempt(job, lambda: log.verify(open_files))
+    def _read_from_now(self, job: int, file: ServedFile) -> None:
+        self._read(job, FileOrigin.of(file.fd))
+
+    def _verified(self, job: int) -> UndoLog | None:
+        """The job's log, if it has changes that could be undone now."""
+        self._check_links()
         self._void_used()
+        if self._table.has_changes(job) and (log := self._logs.get(job)) is not None:
+            self._attempt(job, log.verify)
+            return self._logs.get(job)
+        return None
+
+    def _prepare(self, job: int, log: UndoLog, directory_fd: int) -> None:
+        self._abort(job)
+        self._prepared[job] = rollback = Rollback(log)
+        rollback.prepare(directory_fd)
+
+    def _abort(self, job: int) -> None:
+        if (rollback := self._prepared.pop(job, None)) is not None:
+            rollback.close()
+
+    def _commit(self, job: int, line: bytes, answer: UndoAnswer) -> None:
+        if self._verified(job) is not None:
+            self._attempt(job, lambda: self._begin_commit(job, line))
         if not self._table.has(job):
-            raise OSError("its changes were not logged")
-        if self._table.why_void(job) is None:
+            answer.error = "its changes were not logged"
+        elif self._table.why_void(job) is None:
             self._fenced.add(job)
-            if (verified := self._logs.pop(job, None)) is not None:
-                with contextlib.closing(verified):
-                    verified.roll_back()
+            try:
+                if (rollback := self._prepared.get(job)) is not None:
+                    rollback.finish()
+                    answer.common_logs = [path_of(file.fd) for file in rollback.common_logs[:_COMMON_LOGS_NAMED]]
+            except OSError as failure:
+                answer.error = failure.strerror or str(failure)
+        self._drop(job)
+
+    def _begin_commit(self, job: int, line: bytes) -> None:
+        """The last steps after which the job can still go on.  A change by the job has dropped what was prepared."""
+        if (rollback := self._prepared.get(job)) is None:
+            raise CannotUndo(NotUndone.UNDO_INTERRUPTED)
+        rollback.link()
+        open_files = set(self._session.files.values())
+        self._kept.poll()
+        rollback.check(open_files)
+        if line:
+            rollback.tell_common_logs(line)
+
+
+def _is_read(file: ServedFile) -> bool:
+    return fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_WRONLY
 
 
 def _key_of(path: bytes) -> Key:
@@ -221,6 +352,8 @@ def _why(error: Exception) -> NotUndone:
     """Whatever goes wrong in a log costs the job its point, and never its server."""
     if isinstance(error, CannotUndo):
         return error.why
+    if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return NotUndone.UNDO_DISK_FULL
     if not isinstance(error, OSError | ValueError | OverflowError):  # the last two: a malformed request
         _log.error("undo.failed", exc_info=error)
     return NotUndone.UNDO_UNREADABLE

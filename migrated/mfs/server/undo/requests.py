@@ -39,7 +39,7 @@ def announce(log: UndoLog, session: ServerSession, header: Header, body: memoryv
     if (of_file := _OF_FILES.get(header.opcode)) is None:
         raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
     node = session.nodes.known(changed_node(header, body))
-    return None if node is not None and log.is_new(node.key) else of_file(log, session, header, body)
+    return None if node is not None and log.needs_no_record(node.key) else of_file(log, session, header, body)
 
 
 def changed_node(header: Header, body: memoryview) -> int:
@@ -54,10 +54,9 @@ def last_opened(session: ServerSession) -> ServedFile:
 
 def _write(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> Afterwards | None:
     args = WRITE_IN.unpack(body)
-    if (file := session.file(args.fh)).continues_log(args.offset):
-        return log.continue_log(file)
-    if args.flags & os.O_APPEND and not args.write_flags & WRITE_CACHE:
-        return log.change(file.fd)
+    is_shared = (file := session.file(args.fh)).continues_log(args.offset)
+    if is_shared or (args.flags & os.O_APPEND and not args.write_flags & WRITE_CACHE):
+        return log.append(file, body[WRITE_IN.size : WRITE_IN.size + args.size], is_at_shared_offset=is_shared)
     return log.change(file.fd, args.offset, args.offset + args.size)
 
 
@@ -66,10 +65,10 @@ def _truncating_open(log: UndoLog, session: ServerSession, header: Header, body:
 
 
 def _setattr(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> Afterwards | None:
-    args, fd = SETATTR_IN.unpack(body), session.nodes.get(header.nodeid).fd
-    if args.valid & (SetattrValid.UID | SetattrValid.GID):
+    args, node = SETATTR_IN.unpack(body), session.nodes.get(header.nodeid)
+    if args.valid & (SetattrValid.UID | SetattrValid.GID) and not log.is_new(node.key):
         raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
-    return log.change(fd, args.size, sys.maxsize) if args.valid & SetattrValid.SIZE else log.change(fd, is_write=False)
+    return log.change(node.fd, args.size, sys.maxsize if args.valid & SetattrValid.SIZE else 0)
 
 
 def _fallocate(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> Afterwards | None:
@@ -84,15 +83,18 @@ def _copy(log: UndoLog, session: ServerSession, header: Header, body: memoryview
     return log.change(file.fd, args.off_out, args.off_out + args.length)
 
 
-def _xattr(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> None:
-    raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
+def _xattr(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> Afterwards | None:
+    if not log.is_new((node := session.nodes.get(header.nodeid)).key):
+        raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
+    return log.change(node.fd)
 
 
 def _create(log: UndoLog, session: ServerSession, header: Header, body: memoryview) -> Afterwards | None:
     directory, (name, _) = session.nodes.get(header.nodeid), checked_name(body, CREATE_IN.size)
+    how = CREATE_IN.unpack(body).flags & (os.O_TRUNC | os.O_EXCL | os.O_APPEND)
     if log.look_up(directory, name) is None:
-        return lambda: log.created(directory, name, last_opened(session).fd)
-    if CREATE_IN.unpack(body).flags & (os.O_TRUNC | os.O_EXCL):  # it has just been created at home
+        return lambda: log.created(directory, name, last_opened(session).fd, is_log=how == os.O_APPEND)
+    if how & ~os.O_APPEND:  # it has just been created at home
         raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
     return None
 
@@ -136,7 +138,7 @@ _OF_FILES: Final[dict[int, _Announce]] = {
     Opcode.SETXATTR: _xattr,
     Opcode.REMOVEXATTR: _xattr,
 }
-"""Requests that change a file.  They need no record if it is new."""
+"""Requests that change a file.  Most need no record if it is new."""
 _OF_NAMES: Final[dict[int, _Announce]] = {
     Opcode.CREATE: _create,
     Opcode.TMPFILE: _tmpfile,

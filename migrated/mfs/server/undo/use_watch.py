@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from migrated.linux import fs_syscalls
 from migrated.linux.libc import libc
 
-_USES: Final = 0x1 | 0x2 | 0x20  # FAN_ACCESS, FAN_MODIFY, FAN_OPEN
+_USES: Final = 0x1 | 0x2 | 0x8 | 0x20  # FAN_ACCESS, FAN_MODIFY, FAN_CLOSE_WRITE (which ends a mapping), FAN_OPEN
 _OVERFLOW: Final = 0x4000
 _FLAGS: Final = 0x1 | 0x2 | 0x200  # FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_FID
 _ADD, _REMOVE = 0x1, 0x2

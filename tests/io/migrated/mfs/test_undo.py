@@ -1,54 +1,41 @@
 """The undo log, behind a real mount: what it takes back, and what voids a point."""
 
 import asyncio
-import contextlib
 import errno
 import fcntl
 import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.undoing import NotUndone
 from migrated.linux import fs_syscalls
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.inherited_paths import inherited_path
-from migrated.mfs.server.locks import Locks
+from migrated.mfs.server.attr_leases import is_settled
 from migrated.mfs.server.session import ServerOptions
-from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo import control
+from migrated.mfs.server.undo.control import UndoControl, Undone
+from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from omprotocol.reason import Reason
-from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, eventually, in_lab, mounted
+from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_lab
 from tests.support.mfs_script import Script, picture
+from tests.support.undo_lab import SET_ASIDE, STATE, contents, logged, mapper, roll_back, sh, undone
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 STANDING = ServerOptions(watch=True, ahead=True, standing=True)
 OLD_FILES = "mkdir d1 mfs; seq 30000 > a; echo b > b; ln b c; ln -s a long; echo e > d1/a; touch -d 2001-01-01 a b d1/a"
 
 
-def sh(script: str, directory: Path = AWAY) -> None:
-    subprocess.run(["sh", "-ec", script], cwd=directory, user=USER, group=USER, extra_groups=[], check=True)
-
-
 def state() -> object:
     """Taking it opens every file, and so voids a point."""
     return picture(HOME), {path: path.lstat().st_mtime_ns for path in HOME.rglob("*") if not path.is_dir()}
-
-
-def roll_back(undo: UndoControl, job: int = 1) -> Reason | None:
-    return asyncio.run(undo.roll_back(job))
-
-
-@contextlib.contextmanager
-def logged(state_dir: Path = NATIVE, **arguments: object) -> Iterator[tuple[Lab, UndoControl]]:
-    with contextlib.closing(UndoControl(state_dir, None)) as undo:
-        undo.begin()
-        with mounted(undo=undo, user=USER, locks=Locks(), **arguments) as lab:
-            undo.forked()
-            yield lab, undo
 
 
 def with_old_files(tmp_path: Path, work: Callable[[], None]) -> None:
@@ -62,10 +49,11 @@ def with_old_files(tmp_path: Path, work: Callable[[], None]) -> None:
 @pytest.mark.parametrize(
     "script",
     [
-        "echo more >> a; echo new > b; truncate -s 5 d1/a; chmod 400 a; touch b",
+        "echo more >> a; echo more >> b; echo new > d1/a; truncate -s 5 d1/a; chmod 400 a; touch b",
         "echo x | dd of=a bs=1 seek=70000 conv=notrunc status=none; truncate -s 9 a; seq 50000 >> a",
-        "echo x >> b; rm a b c long; mkdir a; echo y > a/y; ln -s nothing b",
-        "mv a z; mv b a; mv z b; mv d1/a c; echo x >> c",
+        "echo x >> b; rm a b c long; mkdir z; echo y > z/y; ln -s nothing b",
+        "mv a z; mv b a; mv z b; mv d1/a c; echo x > c",
+        "mkdir new; mv a new; gzip d1/a; gunzip d1/a.gz",
         "echo new > t; mv t a; mkdir -p x/y; cp b x/y/b; mv x/y w; ln b w/link; rm b c; chmod 500 w",
         "for n in 1 2 3; do mkdir t; echo $n > t/t; exec 3>> t/t; rm -r t; echo $n >&3; done; fallocate -p -l 9999 a",
     ],
@@ -106,17 +94,32 @@ def test_random_changes_are_undone_or_left_alone(tmp_path: Path) -> None:
     ("by_job", "at_home", "why"),
     [
         ("echo x > new", "cat new > /dev/null", NotUndone.UNDO_USED_BY_OTHERS),
-        ("echo x >> a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
-        ("echo x >> a", "chmod 600 a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x > a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x >> a", "cat a > /dev/null", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x > a", "chmod 600 a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("head -c 9 /dev/zero >> a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("seq 50000 >> a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
+        (": > new; echo x >> new", "echo y >> new", NotUndone.UNDO_USED_BY_OTHERS),
+        ("mkdir new; echo x >> new/log", "echo y >> new/log", NotUndone.UNDO_USED_BY_OTHERS),
+        ("cp a new", "rm a", NotUndone.UNDO_INPUT_CHANGED),
+        ("cp a new", "echo y >> a", NotUndone.UNDO_INPUT_CHANGED),
+        ("cp long new", "ln -sf b long", NotUndone.UNDO_INPUT_CHANGED),
+        ("cp d1/a new", "mv d1 d2", NotUndone.UNDO_INPUT_CHANGED),
+        ("gzip -c d1/a > new; rm d1/a", "rmdir d1", NotUndone.UNDO_DIRECTORY_CHANGED),
+        ("echo x > d1/new", "mv d1 d2", NotUndone.UNDO_DIRECTORY_CHANGED),
+        ("echo x > d1/new", "chmod 500 d1", NotUndone.UNDO_DIRECTORY_CHANGED),
+        ("echo x >> d1/a", "mv d1 d2", NotUndone.UNDO_DIRECTORY_CHANGED),
+        ("echo x > b", "", NotUndone.UNDO_UNSUPPORTED),
+        ("echo x >> a; mv a z", "", NotUndone.UNDO_UNSUPPORTED),
+        ("rm a; mkdir a", "", NotUndone.UNDO_UNSUPPORTED),
         ("echo x > new", "ln new other", NotUndone.UNDO_USED_BY_OTHERS),
         ("echo x > new", "mv new other", NotUndone.UNDO_USED_BY_OTHERS),
         ("rm a", "echo y > a", NotUndone.UNDO_USED_BY_OTHERS),
         ("mkdir new", "echo y > new/y", NotUndone.UNDO_USED_BY_OTHERS),
         ("mv d1 d2", "", NotUndone.UNDO_UNSUPPORTED),
-        ("mkdir new; mv a new", "", NotUndone.UNDO_UNSUPPORTED),
         ("mkfifo new", "", NotUndone.UNDO_UNSUPPORTED),
         ("flock a true", "", NotUndone.UNDO_LOCK),
-        ("echo x >> roots", "", NotUndone.UNDO_NOT_OWNER),
+        ("echo x > roots", "", NotUndone.UNDO_NOT_OWNER),
         ("rm large", "", NotUndone.UNDO_TOO_LARGE),
         ("echo > large", "", NotUndone.UNDO_TOO_LARGE),
         ("ls > /dev/null; test -d mfs", "", NotUndone.UNDO_CLUSTER_FILES),
@@ -139,10 +142,10 @@ def test_nothing_is_undone(tmp_path: Path, by_job: str, at_home: str, why: NotUn
 
 def test_a_reader_that_had_the_file_open_voids_the_point_soon(tmp_path: Path) -> None:
     def work() -> None:
-        with (HOME / "b").open() as reader, logged(options=ServerOptions(watch=True)) as (_, undo):
-            sh("echo x >> b")
+        with (HOME / "d1/a").open() as reader, logged(options=ServerOptions(watch=True)) as (_, undo):
+            sh("echo x > d1/a")
             assert undo.why_void() is None
-            assert reader.read() == "b\nx\n"
+            assert reader.read() == "x\n"
             eventually(lambda: (AWAY / "a").exists() and undo.why_void() is not None, "the point stays valid")
 
     with_old_files(tmp_path, work)
@@ -150,14 +153,14 @@ def test_a_reader_that_had_the_file_open_voids_the_point_soon(tmp_path: Path) ->
 
 def test_a_mark_begins_anew_and_a_rollback_is_a_fence(tmp_path: Path) -> None:
     async def go(undo: UndoControl) -> None:
-        sh("mkfifo fifo; echo x > a")
+        sh("echo x > a; mkfifo fifo")
         undo.end()
         before = state()
         undo.begin()
         await undo.mark()
         with (AWAY / "b").open("ab", buffering=0) as file:
             sh("echo y > a; rm d1/a")
-            assert await undo.roll_back() is None
+            assert isinstance(await undo.roll_back(), Undone)
             for change in (lambda: file.write(b"late"), (AWAY / "late").mkdir, (AWAY / "b").unlink):
                 with pytest.raises(OSError, match=os.strerror(errno.EIO)):
                     change()
@@ -183,7 +186,8 @@ def test_a_file_that_was_open_at_the_point_cannot_come_back_as_a_copy(tmp_path: 
 
 def test_a_full_disk_voids_the_point_and_fails_no_write(tmp_path: Path) -> None:
     def work() -> None:
-        fs_syscalls.mount("none", str(NATIVE), "tmpfs", 0, "size=4k")
+        fs_syscalls.mount("none", str(HOME), "tmpfs", 0, "size=4k")
+        sh("echo old > a", HOME)
         with logged() as (_, undo):
             sh("echo new > a")
             assert roll_back(undo) == NotUndone.UNDO_DISK_FULL()
@@ -193,18 +197,18 @@ def test_a_full_disk_voids_the_point_and_fails_no_write(tmp_path: Path) -> None:
 
 
 def test_without_its_server_only_a_job_that_has_changed_nothing_can_go_back(tmp_path: Path) -> None:
-    async def both(undo: UndoControl) -> list[Reason | None]:
+    async def both(undo: UndoControl) -> list[Reason | Undone]:
         return [await undo.roll_back(job) for job in (1, 2)]
 
     def work() -> None:
-        undo = UndoControl(NATIVE, None)
+        undo = UndoControl(STATE, None)
         undo.begin(1)
         undo.begin(2)
         lab = Lab(undo=undo, user=USER)
         undo.forked()
         sh("echo x > new")
         os.kill(lab.server_pid, signal.SIGKILL)
-        assert asyncio.run(both(undo)) == [NotUndone.UNDO_SERVER_ENDED(), None]
+        assert asyncio.run(both(undo)) == [NotUndone.UNDO_SERVER_ENDED(), Undone()]
 
     in_lab(tmp_path, work)
 
@@ -270,11 +274,112 @@ def test_an_inherited_log_is_cut_back_unless_others_have_continued_it(tmp_path: 
                 assert jobs.run(1, "echo job; echo job", theirs.fileno()) == 0
                 lab.after_job()
                 os.write(log, then_at_home)
-                assert roll_back(undo) == (NotUndone.UNDO_USED_BY_OTHERS() if then_at_home else None)
+                assert len(undone(undo, line=b"told\n").common_logs) == bool(then_at_home)
         os.write(log, b"end\n")
-        assert (HOME / "log").read_bytes() == (b"home\njob\njob\nmore\nend\n" if then_at_home else b"home\nend\n")
+        assert (HOME / "log").read_bytes() == (b"home\njob\njob\nmore\ntold\nend\n" if then_at_home else b"home\nend\n")
 
     in_lab(tmp_path, work)
+
+
+def test_what_is_taken_away_is_set_aside_with_its_rights(tmp_path: Path) -> None:
+    def work() -> None:
+        with logged() as (_, undo):
+            sh("mkdir new; echo x > new/x; chmod 540 new/x; ln -s x new/y; echo over > d1/a; echo more >> b; rm a")
+            directory = undone(undo).directory
+        assert directory is not None
+        assert contents(directory) == {"new/x": b"x\n", "new/y": b"x", "d1/a": b"over\n", "b.from-byte-2": b"more\n"}
+        found = [(status.st_uid, status.st_mode & 0o777) for status in map(os.stat, (directory, directory / "new/x"))]
+        assert found == [(USER, 0o700), (USER, 0o540)]
+        store = SetAsideStore(STATE)
+        store.expire(time.time() + 6.9 * 24 * 3600)
+        assert directory.exists()
+        store.expire(time.time() + 7.1 * 24 * 3600)
+        assert not directory.exists()
+
+    with_old_files(tmp_path, work)
+
+
+@pytest.mark.parametrize("lack", ["disk", "share", "directory"])
+def test_without_room_to_set_files_aside_there_is_no_rollback(
+    tmp_path: Path, lack: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def work() -> None:
+        SET_ASIDE.mkdir()
+        if lack == "share":
+            monkeypatch.setattr(control, "SET_ASIDE_BYTES_MAX", 1 << 20)
+            (SetAsideStore(STATE).add(1, USER) / "earlier").write_bytes(bytes(1 << 20))
+        else:
+            fs_syscalls.mount("none", str(SET_ASIDE), "tmpfs", fs_syscalls.MS_RDONLY * (lack == "directory"), "size=1m")
+        earlier = os.listdir(SET_ASIDE)
+        with logged() as (_, undo):
+            sh("echo x > new; rm a")
+            assert roll_back(undo) == NotUndone.UNDO_NO_ROOM()
+        assert {"a", "new"} & set(os.listdir(HOME)) == {"new"}
+        assert os.listdir(SET_ASIDE) == earlier
+
+    with_old_files(tmp_path, work)
+
+
+@pytest.mark.parametrize("by_job", ["printf x | dd of=a conv=notrunc status=none", "seq 50000 >> a", "mv a z"])
+def test_a_file_that_another_process_has_mapped_is_left_alone(tmp_path: Path, by_job: str) -> None:
+    def work() -> None:
+        with mapper(HOME / "a"), logged() as (_, undo):
+            sh(by_job)
+            assert roll_back(undo) == NotUndone.UNDO_USED_BY_OTHERS()
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_rollback_that_is_called_off_leaves_no_trace_and_can_be_repeated(tmp_path: Path) -> None:
+    async def twice(undo: UndoControl) -> None:
+        assert await undo.roll_back(why_not_now=WhyLost.RECOVERY_SIGNALLED) == WhyLost.RECOVERY_SIGNALLED()
+        assert {"a", "new"} & set(os.listdir(HOME)) == {"new"}
+        assert not os.listdir(SET_ASIDE)
+        assert isinstance(await undo.roll_back(), Undone)
+
+    def work() -> None:
+        before = state()
+        with logged() as (_, undo):
+            sh("echo x > new; rm a")
+            asyncio.run(twice(undo))
+        assert state() == before
+
+    with_old_files(tmp_path, work)
+
+
+@pytest.mark.parametrize("log", ["b", "new", "roots"])
+def test_lines_in_a_common_log_stay_and_are_announced(tmp_path: Path, log: str) -> None:
+    def work() -> None:
+        (HOME / "roots").touch()
+        (HOME / "roots").chmod(0o666)
+        jobs = Jobs()
+        with logged(options=STANDING, jobs=jobs.numbers) as (lab, undo):
+            undo.begin(2)
+            assert jobs.run(1, f"echo one >> {log}; echo > result") == 0
+            assert jobs.run(2, f"echo two >> {log}") == 0
+            lab.after_job()
+            sh(f"echo home >> {log}", HOME)
+            assert [undone(undo, job, b"told\n").common_logs for job in (1, 2)] == [(f"/{log}",)] * 2
+        assert (HOME / log).read_text().endswith("one\ntwo\nhome\ntold\ntold\n")
+        assert not (HOME / "result").exists()
+
+    with_old_files(tmp_path, work)
+
+
+def test_an_open_that_the_proxy_has_answered_counts_for_its_own_job_only(tmp_path: Path) -> None:
+    def work() -> None:
+        jobs = Jobs()
+        with logged(options=STANDING, jobs=jobs.numbers) as (lab, undo):
+            eventually(lambda: is_settled((HOME / "d1/a").stat()), "the file keeps changing")
+            for job, script in enumerate(["cp d1/a one", "echo > two", "cp d1/a three"], 1):
+                undo.begin(job)
+                assert jobs.run(job, script) == 0
+            lab.after_job()
+            sh("rm d1/a", HOME)
+            changed = NotUndone.UNDO_INPUT_CHANGED()
+            assert [roll_back(undo, job) for job in (1, 2, 3)] == [changed, None, changed]
+
+    with_old_files(tmp_path, work)
 
 
 def test_the_log_of_an_ended_job_is_freed(tmp_path: Path) -> None:

@@ -1,0 +1,47 @@
+"""The files that a job has read since its recovery point.  It can repeat its work only while they are unchanged."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from migrated.core.reasons.undoing import CannotUndo, NotUndone
+from migrated.mfs.protocol.file_origin import FileOrigin
+from migrated.mfs.protocol.inode import Key
+
+INPUTS_MAX: Final = 1 << 16
+
+
+class Inputs:
+    """Each file as it was when it was first read."""
+
+    def __init__(self) -> None:
+        self._origins: dict[Key, FileOrigin] = {}
+        self._is_complete = True
+
+    def add(self, origin: FileOrigin) -> None:
+        """Too many files do not void the point of a job that changes nothing, so only `verify` reports them."""
+        if len(self._origins) < INPUTS_MAX:
+            self._origins.setdefault(origin.key, origin)
+        else:
+            self._is_complete = False
+
+    def remove(self, key: Key) -> None:
+        """The job is about to change this file itself.  Raises CannotUndo if another process has done so already."""
+        if (origin := self._origins.get(key)) is not None:
+            if not origin.is_intact():
+                raise CannotUndo(NotUndone.UNDO_INPUT_CHANGED)
+            del self._origins[key]
+
+    def take_changed(self) -> list[FileOrigin]:
+        """Remove and return the files that are no longer where and as they were."""
+        changed = [origin for origin in self._origins.values() if not origin.is_intact()]
+        for origin in changed:
+            del self._origins[origin.key]
+        return changed
+
+    def verify(self) -> None:
+        """Raises CannotUndo unless all files are where and as they were."""
+        if not self._is_complete:
+            raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
+        if not all(origin.is_intact() for origin in self._origins.values()):
+            raise CannotUndo(NotUndone.UNDO_INPUT_CHANGED)
