@@ -2,7 +2,7 @@
 
 Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if something moved
 or was placed, no job was wrong, lost or hung, and nothing is left behind.  A job may be killed, if the loss of
-one of its processes with a crashed host is reported.
+one of its processes with a crashed host is reported.  Its files are then checked: none may be damaged.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ def soak(lab: FaultLab, workloads: list[Workload], options: argparse.Namespace) 
     print(f"faults: {_counts(disturbances.faults)}\nmigrate commands: {_counts(disturbances.commands)}")
     recovered, killed = losses(lab.home)
     print(f"{recovered + killed} losses: {recovered} recovered, {killed} killed")
-    bad = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("killed", "wrong", "lost", "hung"))
+    bad = ", ".join(f"{verdicts[verdict]} {verdict}" for verdict in ("killed", "damaged", "wrong", "lost", "hung"))
     print(f"{verdicts.total()} jobs: {bad}; {left or 'nothing left behind'}")
     if failed := Counter(f"{name} {verdict}" for name, verdict in results if verdict not in _GOOD):
         print(f"not right: {_counts(failed)}")
@@ -146,7 +146,8 @@ def _left_behind(lab: FaultLab) -> str:
 
 
 def _details(result: Result) -> str:
-    return f", status {result.status}\n" + (result.output[-500:] + result.errors[-4000:]).decode(errors="replace")
+    said = result.output[-500:] + result.errors[-4000:]
+    return f", status {result.status} {result.damage}\n{said.decode(errors='replace')}"
 
 
 def _counts(counts: Counter[str]) -> str:

@@ -18,6 +18,9 @@ from tests.support.recovery_lab import reported_losses
 
 HUNG_S = 420.0
 """A job takes seconds, and an outage at most half a minute."""
+_REPEATED = b"repeats its last lines here"
+"""How a recovery announces in a common log that some lines come twice."""
+_BASH = "bash", "-e", "-o", "pipefail", "-c"
 _numbers = itertools.count(1)
 
 
@@ -28,16 +31,26 @@ class Result(NamedTuple):
     output: bytes
     errors: bytes
     is_struck: bool = False
-    """One of its processes was reported killed with its host, after which the job may do anything."""
+    """One of its processes was reported killed with its host, after which the job may do anything but lose files."""
+    damage: str = ""
+    """What is wrong with the files of such a job."""
 
     def verdict(self, unmoved: Result) -> str:
+        if self.damage:
+            return "damaged"
         if self.is_struck:
             return "killed"
         if self.status is None:
             return "hung"
         if self.status in (-signal.SIGKILL, 128 + signal.SIGKILL):
             return "lost"
+        if self.status == unmoved.status and _REPEATED in self.output:
+            return "right" if _lines(self.output) == _lines(unmoved.output) else "wrong"
         return "right" if (self.status, self.output) == (unmoved.status, unmoved.output) else "wrong"
+
+
+def _lines(output: bytes) -> set[bytes]:
+    return {line for line in output.splitlines() if _REPEATED not in line}
 
 
 class Jobs:
@@ -62,11 +75,14 @@ class Jobs:
         return bool(self._exposed[shell] and self._exposed[shell] & reported_losses(self.home).keys())
 
     def run(self, workload: Workload) -> Result:
-        argv = ["bash", "-e", "-o", "pipefail", "-c", workload.script]
-        with (
-            self._directory() as directory,
-            self.home.popen(argv, user="om", directory=directory, stdout=PIPE, stderr=PIPE) as process,
-        ):
+        with self._directory() as directory:
+            self.home.run(["nomig", *_BASH, workload.prepare], user="om", directory=directory, timeout_s=HUNG_S)
+            result = self._run(workload, directory)
+            return result._replace(damage=self._damage(workload, directory)) if result.is_struck else result
+
+    def _run(self, workload: Workload, directory: str) -> Result:
+        argv = [*_BASH, workload.script]
+        with self.home.popen(argv, user="om", directory=directory, stdout=PIPE, stderr=PIPE) as process:
             self.running.add(process.pid)
             try:
                 output, errors = process.communicate(timeout_s=HUNG_S)
@@ -77,6 +93,15 @@ class Jobs:
             finally:
                 self.running.discard(process.pid)
             return Result(process.returncode, output, errors, self._is_struck(process.pid))
+
+    def _damage(self, workload: Workload, directory: str) -> str:
+        for file in FILES:
+            copy = self.home.path_of(f"{directory}/{file.name}")
+            if not copy.exists() or copy.read_bytes() != file.read_bytes():
+                return f"{file.name} has changed"
+        argv = ["nomig", *_BASH, workload.check]
+        check = self.home.run(argv, user="om", directory=directory, check=False, timeout_s=HUNG_S)
+        return f"its check has failed: {check.stdout}{check.stderr}" if check.returncode else ""
 
     @contextmanager
     def _directory(self) -> Iterator[str]:

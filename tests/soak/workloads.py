@@ -17,6 +17,10 @@ class Workload(NamedTuple):
     packages: tuple[str, ...]
     script: str
     """For bash, with errexit and pipefail."""
+    prepare: str = ":"
+    """Runs at home before the job, and makes files of which there is no other copy."""
+    check: str = ":"
+    """Runs at home after a job that was killed, and fails if something that it had stored is gone."""
 
 
 WORKLOADS = (
@@ -34,10 +38,13 @@ WORKLOADS = (
     Workload(
         "xargs",
         (),
-        "for n in $(seq 40); do seq $n 150000 > in$n; done; ls in* | xargs -P6 -n1 gzip -9;"
+        "ls in* | xargs -P6 -n1 gzip -9;"
         " ls in* | xargs -P6 -n1 awk 'BEGIN { for (; n < 2e6; n++) s += n % 7; print s, ARGV[1] >> \"once\"; exit }';"
         " sort once; cat in* | gunzip | sha256sum",
+        "for n in $(seq 40); do seq $n 150000 > in$n; done",
+        "for n in $(seq 40); do seq $n 150000 | cmp - <(if test -e in$n; then cat in$n; else zcat in$n.gz; fi); done",
     ),
+    Workload("pack", (), *(f"/usr/bin/python3 pack.py {step}" for step in ("", "prepare", "check"))),
     *(Workload(method, (), f"/usr/bin/python3 pool.py {method}") for method in ("fork", "spawn", "forkserver")),
     Workload("joblib", ("python3-joblib", "python3-numpy"), "/usr/bin/python3 arrays.py"),
     Workload("mclapply", ("r-base-core",), "Rscript sums.R"),
@@ -74,5 +81,16 @@ WORKLOADS = (
         for kind in ("plain", "tree", "large")
     ),
 )
-WITH_CRASHES = ("make", "builds", "xargs", "xz", "pipeline", "trees", "chain-plain", "chain-tree", "chain-large")
+WITH_CRASHES = (
+    "make",
+    "builds",
+    "xargs",
+    "pack",
+    "xz",
+    "pipeline",
+    "trees",
+    "chain-plain",
+    "chain-tree",
+    "chain-large",
+)
 """The default for --losses: everyday jobs that have neither sockets nor pools."""
