@@ -27,9 +27,13 @@ def inject_descriptor(main: Tracee, pid: int, deputy: Deputy, fd: int) -> int:
     finally:
         channel.close()
     # struct msghdr, its one struct iovec at 64, a byte at 96, the control message with the descriptor at 128
-    main.write(scratch, struct.pack("7Q8x2Q", 0, 0, scratch + 64, 1, control, _CONTROL_BYTES, 0, scratch + 96, 1))
-    main.call(Call.RECVMSG, deputy.deputy_fd, scratch, socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
-    return int(struct.unpack("16xi", main.read(control, 20))[0])
+    header = struct.pack("7Q8x2Q", 0, 0, scratch + 64, 1, control, _CONTROL_BYTES, 0, scratch + 96, 1)
+    while True:  # commands that a stopped deputy has not read come first, and are dropped
+        main.write(scratch, header.ljust(128 + _CONTROL_BYTES, b"\0"))
+        main.call(Call.RECVMSG, deputy.deputy_fd, scratch, socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
+        length, number = struct.unpack("Q8xi", main.read(control, 20))
+        if length:
+            return int(number)
 
 
 def inject_descriptor_at(main: Tracee, pid: int, deputy: Deputy, fd: int, numbers: Mapping[int, int]) -> None:

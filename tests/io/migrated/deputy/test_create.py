@@ -16,6 +16,8 @@ import pytest
 from migrated.core.errors import DeputyCreationFailed, ProcessGone
 from migrated.deputy.channel import DeputyChannel, ForwardedSignal
 from migrated.deputy.create import Deputy, make_deputy
+from migrated.deputy.inject_fd import inject_descriptor
+from migrated.deputy.remote_calls import run_in_deputy
 from migrated.ptrace.freezer import Freezer, hierarchies
 from migrated.ptrace.tracee import Tracee, raw_syscall
 from tests.support.interpreter import PYTHON
@@ -232,6 +234,22 @@ def test_a_stop_behind_an_unanswered_ping_yields_to_sigcont(originals: list[Orig
         assert [channel.ping(20.0), channel.ping(20.0)] == [True, True]
     else:
         _wait_until(lambda: not channel.receive() and original.status("State").startswith("T"))
+    channel.close()
+
+
+def test_a_descriptor_reaches_a_stopped_deputy_that_has_unread_commands(originals: list[Original]) -> None:
+    original = Original()
+    originals.append(original)
+    deputy, channel = original.make_deputy()
+    os.kill(original.pid, signal.SIGSTOP)
+    os.waitid(os.P_PID, original.pid, os.WSTOPPED)
+    channel.stop(signal.SIGTSTP)
+    assert not channel.ping(0.01)
+    with open(__file__, "rb") as file:
+        number = run_in_deputy(
+            original.pid, deputy, lambda main: inject_descriptor(main, main.tid, deputy, file.fileno())
+        )
+    assert os.readlink(f"/proc/{original.pid}/fd/{number}") == __file__
     channel.close()
 
 
