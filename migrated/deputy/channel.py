@@ -17,6 +17,7 @@ import msgspec
 
 from migrated.core.errors import ProcessGone
 from migrated.deputy.create import Deputy
+from migrated.deputy.outbox import take_unsent
 from migrated.linux.poll import readable
 from migrated.probe.status import state_of
 from migrated.ptrace.tracee import raw_syscall
@@ -227,13 +228,14 @@ class DeputyChannel:
 
 
 def unread_signals(pid: int, deputy: Deputy) -> list[bytes]:
-    """Return the siginfo of each signal that the deputy has forwarded and the shim has not read.
+    """Return the siginfo of each signal that the deputy has taken from the kernel, and the shim has not read.
 
-    A SIGCONT that the shim itself sent, to continue the deputy along with its body, is left out. Raises as
-    DeputyChannel.open does.
+    The deputy must be stopped by ptrace.  A SIGCONT that the shim itself sent, to continue the deputy along with its
+    body, is left out. Raises as DeputyChannel.open does.
     """
     with contextlib.closing(DeputyChannel.open(pid, deputy)) as channel:
-        return [one.raw for one in channel.receive() if (one.signo, one.sender_pid) != (signal.SIGCONT, os.getpid())]
+        unread = filter(None, (*channel.receive(), parse_signal(take_unsent(pid, deputy.stack))))
+    return [one.raw for one in unread if (one.signo, one.sender_pid) != (signal.SIGCONT, os.getpid())]
 
 
 def take_from_all(channels: list[DeputyChannel], signo: int) -> bool:

@@ -19,6 +19,7 @@ import msgspec
 from migrated.core.errors import DeputyCreationFailed, ProcessGone
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
 from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
+from migrated.deputy.outbox import OUTBOX_OFFSET
 from migrated.images.processes import signal_number
 from migrated.probe.fds import descriptor_limit
 from migrated.probe.maps import argument_range, read_mappings, read_stat, read_status, read_timers, without
@@ -40,7 +41,6 @@ _OWN_FDS = 3
 START_TICKS = 19
 """Index of the start time (field 22 of proc_pid_stat(5)) in the result of `read_stat`."""
 _ARGUMENTS_START, _ARGUMENTS_END = 45, 46
-_STACK_ROOM = 64
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
@@ -350,8 +350,8 @@ def run_as_deputy(tracees: list[Tracee], record: Deputy) -> None:
         with contextlib.suppress(ProcessGone):
             tracee.set_registers(_entry(tracee, record.code + PARK_OFFSET))
     registers = _entry(main, record.code + RUN_OFFSET)
-    registers.rsp = record.stack + PAGE_BYTES - _STACK_ROOM
     registers.rdi, registers.rsi = record.deputy_fd, record.signal_fd
+    registers.rdx = registers.rsp = record.stack + OUTBOX_OFFSET
     main.set_registers(registers)
     release_all(tracees)
 

@@ -16,6 +16,7 @@ import msgspec
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.x86 import Call
 from migrated.deputy.create import START_TICKS, Deputy, open_channel, run_as_deputy
+from migrated.deputy.outbox import take_unsent
 from migrated.deputy.remote_calls import reap_child, run_in_deputy
 from migrated.inplace.reserve_pids import realtime_priority
 from migrated.inplace.restore_threads import next_id
@@ -67,6 +68,7 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
             pending_codes=[],
             start_ticks=int(read_stat(pid)[START_TICKS]),
         )
+        take_unsent(pid, record.stack)  # it is a copy of its parent's
         run_as_deputy([child], record)
     except BaseException:
         _kill_traced(parent, child)

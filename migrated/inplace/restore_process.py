@@ -8,6 +8,7 @@ half-restored process. `begin` and all later calls must come from the same threa
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import signal
@@ -32,6 +33,7 @@ from migrated.deputy.create import Deputy, become_deputy
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
 from migrated.deputy.lock_competitors import competitors_stopped
+from migrated.deputy.outbox import OUTBOX_OFFSET
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
@@ -428,6 +430,8 @@ class InPlaceRestore:
                 writes = step.is_shared and (step.protection & _PROT_WRITE or self._state.wishes.may_write(step.start))
                 if step.path in self._mapped:
                     fd = inject_descriptor(main, self.pid, self._deputy, self._mapped[step.path])
+                elif len(os.fsencode(step.path)) >= OUTBOX_OFFSET:
+                    raise OSError(errno.ENAMETOOLONG, f"{step.path[:80]}...: path too long")
                 else:
                     main.write(self._deputy.stack, os.fsencode(step.path) + b"\0")
                     fd = main.call(Call.OPEN, self._deputy.stack, os.O_RDWR if writes else os.O_RDONLY, 0)

@@ -22,6 +22,7 @@ from migrated.inplace.address_space_diff import Grow, Map, Protect, Unmap, layou
 from migrated.inplace.restore_process import InPlaceRestore
 from migrated.inplace.snapshot import BodySnapshot, decode_state, encode_state
 from migrated.probe.maps import read_mappings, read_status
+from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.process_state import BodyState, OpenFile
 from tests.support.interpreter import PYTHON
@@ -309,6 +310,19 @@ def test_unread_forwarded_signals_are_queued_again(pairs: list[Pair]) -> None:
     os.kill(pair.pid, signal.SIGUSR1)
     pair.refill(record, state, pages)
     assert pair.tell("caught") == "[10]"
+
+
+def test_no_signal_is_lost_when_the_channel_is_full(pairs: list[Pair]) -> None:
+    pair = Pair(alone=True)
+    pairs.append(pair)
+    pair.tell("signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])")
+    state, pages = pair.capture()
+    record = pair.make_deputy()
+    for _ in range(1000):
+        os.kill(pair.pid, signal.SIGRTMIN)
+    until_asleep([pair.pid])
+    pair.refill(record, state, pages)
+    assert pair.tell("len(list(iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None)))") == "1000"
 
 
 def test_unread_input_is_put_before_the_original_pipe(pairs: list[Pair]) -> None:
