@@ -61,9 +61,12 @@ async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[W
         tree_pids = [pid, *descendants(pid)]
         until_asleep(tree_pids)
         waits = write_time_left(waits)
-        if finish_transfers(tree_pids, freezer):
-            freezer.freeze(FREEZE_TIMEOUT_S)
-        transient = _transient_reason(tree_pids)
+        try:
+            if finish_transfers(tree_pids, freezer):
+                freezer.freeze(FREEZE_TIMEOUT_S)
+            transient = _transient_reason(tree_pids)
+        except PermissionError:  # the survey has found no tracer, so the catcher has come since
+            transient = Why.BEING_PLACED()
         compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
         if not (transient or compares) and (time.monotonic() > soon_s or not is_unsettled(tree_pids)):
             return waits

@@ -7,6 +7,7 @@ released.
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 from collections.abc import Iterator, Sequence
 from threading import get_native_id
@@ -111,6 +112,14 @@ def seize_thread(tid: int, *, die_with_us: bool = False) -> Tracee:
                 raise
             was_traced = bool(tracer)
         time.sleep(_PAUSE_S)
+
+
+def has_foreign_tracer(pid: int) -> bool:
+    """Whether the process cannot be seized, because its tracer is neither this shim nor another."""
+    with contextlib.suppress(ProcessGone):
+        tracer = int(read_status(pid)["TracerPid"])
+        return bool(tracer) and tracer not in read_threads(os.getpid()) and not is_other_shim(tracer)
+    return False
 
 
 def is_other_shim(tid: int) -> bool:

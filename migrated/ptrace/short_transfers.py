@@ -26,7 +26,7 @@ from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.status import read_syscall
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.resume_syscall import resume_interrupted_call
-from migrated.ptrace.seize import Freezable, release_all, seize_all, seize_tree
+from migrated.ptrace.seize import Freezable, has_foreign_tracer, release_all, seize_all, seize_tree
 from migrated.ptrace.syscall_trampoline import IOV, MESSAGE_IOV_OFFSET, SENDMSG, WRITEV, BufferPart, continue_call
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, Tracee
 from migrated.ptrace.vdso import leave_vdso, vdso_ranges
@@ -41,7 +41,8 @@ _CHUNK_BYTES: Final = 1 << 20
 def finish_transfers(pids: Sequence[int], freezer: Freezable) -> bool:
     """Repair the short transfers of a frozen process tree (root first), and run its threads out of the vdso.
 
-    Returns True if the caller must wait for the tree to freeze again. Raises ProcessGone, OSError, TimeoutError.
+    Returns True if the caller must wait for the tree to freeze again. Raises ProcessGone, TimeoutError and OSError,
+    which is a PermissionError if another program traces one of the processes.
     """
     in_vdso = {pid for pid in pids if _is_in_vdso(pid)}
     is_cut = bool(in_vdso) or any(_may_be_cut(pid, call) for pid, call in _calls(pids))
@@ -60,10 +61,13 @@ def thaw_and_resume(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wai
 
 
 def prepare_resume(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait]) -> None:
-    """Set up the interrupted system calls of a frozen process tree to resume, without thawing it."""
+    """Set up the interrupted system calls of a frozen process tree to resume, without thawing it.
+
+    A process that another program traces, such as one that a placer holds, is left to that program.
+    """
     with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # the tree must be thawed regardless
         if any(_calls(pids)):
-            _repair_calls(pids, freezer, waits)
+            _repair_calls([pid for pid in pids if not has_foreign_tracer(pid)], freezer, waits)
 
 
 @contextlib.contextmanager

@@ -6,6 +6,7 @@ raises OSError or ProcessGone.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Sequence
 from typing import Final
@@ -86,7 +87,9 @@ def _proxy(pid: int, mappings: list[Mapping]) -> list[Mapping]:
 
 
 def _read(pid: int, address: int, size: int) -> bytes:
-    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+    data = b""
+    gone = contextlib.suppress(FileNotFoundError, ProcessLookupError)  # a freeze does not stop an exit
+    with gone, open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
         data = os.pread(memory.fileno(), size, address)
     if not data:
         raise ProcessGone(pid)

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import select
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from migrated.home.freeze import freeze_settled
+from migrated.home.tree_locks import TreeLocks
+from migrated.probe.maps import read_layout
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
+from migrated.resources.interface.errors import CannotMove
 
 pytestmark = pytest.mark.root
 
@@ -83,6 +90,57 @@ def test_a_signal_handler_interrupts_a_resumed_write() -> None:
         finally:
             freezer.release()
             process.kill()
+
+
+@contextlib.contextmanager
+def writer_with_a_traced_child() -> Iterator[tuple[subprocess.Popen[bytes], list[int], Freezer]]:
+    """As in a build of which a placer holds one process.  The writer is in the middle of a write."""
+    program = "import os, signal\nos.fork() or signal.pause()\nos._exit(os.write(1, bytes(1 << 18)) != 1 << 18)"
+    trace = "import ctypes, sys; print(ctypes.CDLL(None).ptrace(0x4206, int(sys.argv[1]), 0, 0), flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as writer:
+        assert select.select([writer.stdout], [], [], 20.0)[0]
+        _until_blocked(writer.pid)
+        child = int(Path(f"/proc/{writer.pid}/task/{writer.pid}/children").read_text())
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen([sys.executable, "-c", trace, str(child)], **pipes) as tracer:
+            freezer = Freezer.create([writer.pid, child], f"cut-{writer.pid}")
+            try:
+                assert tracer.stdout.readline() == b"0\n"
+                yield writer, [writer.pid, child], freezer
+            finally:
+                tracer.kill()
+                os.kill(child, signal.SIGKILL)
+                freezer.release()
+
+
+def test_a_write_is_whole_although_another_process_of_the_tree_is_traced() -> None:
+    with writer_with_a_traced_child() as (writer, tree, freezer):
+        freezer.freeze()
+        thaw_and_resume(tree, freezer)
+        os.kill(tree[1], signal.SIGKILL)  # it has the pipe open too
+        assert (len(writer.stdout.read()), writer.wait()) == (1 << 18, 0)
+
+
+async def test_a_tree_that_is_traced_by_the_time_of_the_freeze_is_refused_and_runs_on() -> None:
+    with writer_with_a_traced_child() as (writer, tree, freezer):
+        with pytest.raises(CannotMove, match="about to start its program on another node"):
+            await freeze_settled(writer.pid, freezer, Mock(TreeLocks))
+        os.kill(tree[1], signal.SIGKILL)
+        assert (len(writer.stdout.read()), writer.wait()) == (1 << 18, 0)
+
+
+def test_a_process_may_exit_while_it_is_inspected(monkeypatch: pytest.MonkeyPatch) -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+
+        def read_and_let_exit(pid: int) -> list:
+            mappings = read_layout(pid)
+            process.kill()
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+            return mappings
+
+        _until_blocked(process.pid)
+        monkeypatch.setattr("migrated.ptrace.vdso.read_layout", read_and_let_exit)
+        assert not finish_transfers([process.pid], Mock())
 
 
 VFORKS = """
