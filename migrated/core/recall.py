@@ -1,4 +1,4 @@
-"""Why a process is recalled to its home node, and what happens to its system call if it cannot return.  Pure."""
+"""Why a process is recalled to its home node, and what happens if it cannot return.  Pure."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ class Cause(enum.StrEnum):
     ORPHANS = "orphans"
     """The tree has a lasting orphan, or only orphans.  No call waits, but the deputy of a root that has ended does."""
     INSTRUCTION = "instruction"
-    """The name is the address of the instruction.  If the recall fails, the thread gets its SIGILL."""
+    """The name is the address of the instruction."""
     NATIVE = "native"
-    """The name is the argument of the new program.  If the recall fails, the process is killed."""
+    """The name is the argument of the new program."""
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -48,45 +48,51 @@ NEWER_CAUSES: Final = frozenset(
 """The causes that a home shim of release 0.2.0 does not know.  It is sent SYSTEM_V, which it always acts on."""
 
 
+RUNS_AWAY: Final = 0
+ENDS_JOB: Final = -1
+
+
 class RecallRule(NamedTuple):
     """How one cause of a recall is handled.
 
-    `text`: the explanation for the user; {name} is the file, command or action.  `error`: the system call's errno if
-    the process cannot come home, or 0 to let the call run on the host.  `is_retried`: whether the process first waits
-    for further attempts to bring it home.  `is_optional`: most programs that make the call can do without it, so they
-    wait less.  `needs_place`: the call does not work in a local guest either, only after a restore in place.
+    `text`: the explanation for the user; {name} is the file, command or action.  `error`: what happens if the process
+    cannot come home: ENDS_JOB, RUNS_AWAY, or an errno that the callers of this system call expect.  `is_retried`:
+    whether the process first waits for further attempts.  `is_optional`: it waits less.  `needs_place`: the call does
+    not work in a local guest either, only after a restore in place.
     """
 
     text: str
-    error: int
-    is_retried: bool
+    error: int = ENDS_JOB
+    is_retried: bool = True
     is_optional: bool = False
     needs_place: bool = False
 
 
 RULES: Final = {
-    Cause.MAPPING: RecallRule("it was about to map {name}, which another process uses", errno.ENODEV, True),
-    Cause.MAPPED: RecallRule("another process opened {name}, which it has mapped shared", 0, True),
-    Cause.SYSTEM_V: RecallRule("it was about to look up a System V object of its home node", errno.ENOSYS, True),
-    Cause.MESSAGE_QUEUE: RecallRule("it was about to use the name of a POSIX message queue", errno.ENOSYS, True),
-    Cause.IO_URING: RecallRule("it was about to create an io_uring", errno.ENOSYS, True, is_optional=True),
-    Cause.AMX: RecallRule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP, True),
-    Cause.PROGRAM_32_BIT: RecallRule("it was about to start the 32-bit program {name}", 0, False),
+    Cause.MAPPING: RecallRule("it was about to map {name}, which another process uses"),
+    Cause.MAPPED: RecallRule("another process opened {name}, which it has mapped shared"),
+    Cause.SYSTEM_V: RecallRule("it was about to look up a System V object of its home node"),
+    Cause.MESSAGE_QUEUE: RecallRule("it was about to use the name of a POSIX message queue"),
+    Cause.IO_URING: RecallRule("it was about to create an io_uring", errno.ENOSYS, is_optional=True),
+    Cause.AMX: RecallRule("it was about to enable the processor's AMX tiles", errno.EOPNOTSUPP),
+    Cause.PROGRAM_32_BIT: RecallRule("it was about to start the 32-bit program {name}", RUNS_AWAY, False),
     Cause.COMMAND: RecallRule("it started the openMosix command {name}", errno.EREMOTE, False, needs_place=True),
-    Cause.HPC_TREE: RecallRule("it was about to use the hpc tree", errno.EREMOTE, False),
-    Cause.CLUSTER_FILES: RecallRule("it was about to use /mfs, which its host cannot provide", errno.EREMOTE, True),
-    Cause.SYSTEM_CALL: RecallRule("it was about to {name}", errno.ENOSYS, True),
-    Cause.NAMESPACE: RecallRule("it was about to {name}", errno.EPERM, True, is_optional=True, needs_place=True),
-    Cause.SECCOMP: RecallRule("it was about to use a seccomp filter", 0, True, is_optional=True),
-    Cause.DESCRIPTOR: RecallRule("it was about to pass a descriptor to a process at home", errno.EPERM, True),
-    Cause.RELAYED_DESCRIPTOR: RecallRule("it was about to pass on a relayed descriptor", 0, False, needs_place=True),
-    Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal", errno.ENOSPC, True),
-    Cause.PRECAUTION: RecallRule("it was about to {name}", 0, True, is_optional=True),
-    Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", 0, True),
-    Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", 0, True),
-    Cause.ORPHANS: RecallRule("it had left processes running in the background", 0, True, is_optional=True),
-    Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks", 0, True),
-    Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ", errno.ENOEXEC, True),
+    Cause.HPC_TREE: RecallRule("it was about to use the hpc tree"),
+    Cause.CLUSTER_FILES: RecallRule("it was about to use /mfs, which its host cannot provide"),
+    Cause.SYSTEM_CALL: RecallRule("it was about to {name}"),
+    Cause.NAMESPACE: RecallRule("it was about to {name}", needs_place=True),
+    Cause.SECCOMP: RecallRule("it was about to use a seccomp filter", RUNS_AWAY, is_optional=True),
+    Cause.DESCRIPTOR: RecallRule("it was about to pass a descriptor to a process at home"),
+    Cause.RELAYED_DESCRIPTOR: RecallRule(
+        "it was about to pass on a relayed descriptor", RUNS_AWAY, False, needs_place=True
+    ),
+    Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal"),
+    Cause.PRECAUTION: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
+    Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
+    Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", RUNS_AWAY),
+    Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
+    Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
+    Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""

@@ -18,7 +18,7 @@ from migrated.linux.libc import libc
 
 OPEN, OPEN_PERM = 0x20, 0x10000
 _CLOEXEC, _NONBLOCK, _CLASS_CONTENT, _UNLIMITED_QUEUE, _REPORT_TID = 0x1, 0x2, 0x4, 0x10, 0x100
-_ADD, _REMOVE, _ALLOW, _DENY = 0x1, 0x2, 0x1, 0x2
+_ADD, _REMOVE, _ALLOW = 0x1, 0x2, 0x1
 _AT_FDCWD: Final = -100
 _EVENT: Final = struct.Struct("=IBBHQii")  # struct fanotify_event_metadata
 _RESPONSE: Final = struct.Struct("=iI")
@@ -63,10 +63,6 @@ class FanotifyGroup:
     def allow(self, event: OpenEvent) -> None:
         """Let a waiting opener go on.  Raises FileNotFoundError if it has been killed."""
         os.write(self.fd, _RESPONSE.pack(event.fd, _ALLOW))
-
-    def deny(self, event: OpenEvent) -> None:
-        """Fail a waiting open with EPERM.  Raises FileNotFoundError if the opener has been killed."""
-        os.write(self.fd, _RESPONSE.pack(event.fd, _DENY))
 
     def close(self) -> None:
         """Remove all marks and let all openers go on.  Blocks for some milliseconds."""

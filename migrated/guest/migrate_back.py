@@ -5,6 +5,7 @@ The processes are held by ptrace from `take` until `release` (they resume here) 
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import socket
@@ -26,6 +27,7 @@ from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
 from migrated.jail.signal_delivery import until_signals_delivered
 from migrated.linux import kernel_features
+from migrated.linux.clock import now
 from migrated.linux.kernel_features import Feature
 from migrated.memory.check import flag_reasons
 from migrated.memory.last_pass import LAST_PASS, RETURN_STALL_S
@@ -35,6 +37,7 @@ from migrated.memory.rounds import Precopy
 from migrated.memory.stream import PageStream, Part
 from migrated.probe.forked_memory import read_forked_memory
 from migrated.probe.maps import own_id, read_stat, read_status
+from migrated.probe.relatives import is_exiting
 from migrated.probe.reserved_memory import PAGEMAP_LIMIT_BYTES, reserved_reason
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import EXIT_CODE, ProcessVanished, children_or_empty, is_32_bit, read_facts, state_of
@@ -47,6 +50,9 @@ from migrated.resources.interface.guest_side import Departure
 from migrated.wire.link import Link
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE
 from migrated.wire.messages import Captured, Failed, Pages, PagesEnd, WantPages
+from omprotocol.timeouts import scaled
+
+_EXIT_TIMEOUT_S, _POLL_S = scaled(2.0), 0.001
 
 
 class GuestCapture:
@@ -71,6 +77,7 @@ class GuestCapture:
             raise Stays(why)
         await until_signals_delivered(jail)  # an undelivered signal, even a SIGCONT, would be lost with the body
         waits = await freeze_for_capture(guest, calls, with_orphans=with_orphans)
+        await _until_exits_are_over(guest)
         all_pids = sorted(jail.pids(), key=lambda pid: pid != guest.body)
         living = [pid for pid in all_pids if state_of(pid) not in "ZX"]
         if obstacle := _why_not_captured(all_pids, living):
@@ -160,6 +167,13 @@ class GuestCapture:
         for snapshot in self._snapshots.values():
             snapshot.release(kill=kill)
         self._snapshots = {}
+
+
+async def _until_exits_are_over(guest: GuestState) -> None:
+    """The freezer does not stop a process that is exiting, as the children of an interrupted root often are."""
+    deadline = now() + _EXIT_TIMEOUT_S
+    while any(map(is_exiting, guest.jail.pids())) and now() < deadline:
+        await asyncio.sleep(_POLL_S)
 
 
 def _why_not_captured(all_pids: list[int], living: list[int]) -> str:

@@ -59,6 +59,8 @@ class HomeDispatcher:
         self.lost = asyncio.Event()
         self.why_lost = ""
         self.ended: BodyEnded | None = None
+        self.has_orphans = False
+        """Whether the tree had orphans at its last capture.  CRIU could not dump it then."""
         self._failed: Failed | None = None
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None

@@ -67,7 +67,7 @@ class PlannedReturn:
 
     def begin(self, precopied: Mapping[int, Sequence[Run]]) -> None:
         """Give the deputies the threads and the memory layout of the tree."""
-        self.new_children.send(self.home.remote_children.last_signals(), os.getpgid(self.home.pid))
+        self.new_children.send(self.home.remote_children.last_signals(), os.getpgid(next(iter(self.home.deputies))))
         self.restore.begin(precopied)
 
     async def commit(self) -> None:
@@ -123,6 +123,7 @@ async def migrate_back(
         await progress(MoveProgress("freeze"))
         await home.at("home-returning")
         back = await capture(home, session, dispatcher)
+        dispatcher.has_orphans = _has_orphans(home, back)
         if dispatcher.ended is not None:
             home.record.ending = Ending(dispatcher.ended.how == "exit", dispatcher.ended.status)
         elif back.states[0].pid != home.pid:
@@ -213,15 +214,20 @@ def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[i
     """The children forked on the host.  Raises NotInPlace if the tree is known not to be restorable in place."""
     born = forked_on_host(home, back)
     reasons = [*back.reasons, *register_reasons(back.states)]
-    kin = back.states[0].kin
-    has_orphans = any(one.parent not in kin for pid, one in kin.items() if pid != home.pid)
-    if born and not are_allowed and not has_orphans:  # a tree with orphans cannot become a local guest
+    is_still_needed_home = home.is_recalled and back.source.is_local
+    has_other_way = home.can_be_local_guest and not _has_orphans(home, back) and not is_still_needed_home
+    if born and not are_allowed and has_other_way:
         reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
-    if back.states[0].forked.would_multiply and home.can_be_local_guest and not has_orphans:
+    if back.states[0].forked.would_multiply and has_other_way:
         reasons.append(WhyNotBack.FORKED_MEMORY_AWAY())
     if reasons:
         raise NotInPlace(home.pid, reasons)
     return born
+
+
+def _has_orphans(home: HomeState, back: Return) -> bool:
+    kin = back.states[0].kin
+    return any(one.parent not in kin for pid, one in kin.items() if pid != home.pid)
 
 
 def _decoded(pid: int, raw: bytes) -> BodyState:

@@ -1,7 +1,8 @@
 """Home's half of a recall: decides whether the process must come home, and has the daemon bring it.
 
 A resource kind may allow the call on the host, as for a file that no other process uses.  Otherwise the process is
-brought home.  So is a process for which input has arrived that cannot be relayed.
+brought home.  So is a process for which input has arrived that cannot be relayed.  If all attempts fail, the job's
+body is killed, as if its host were lost, so that a recovery point may still save it.
 See docs/dev/returning-home.md.
 """
 
@@ -18,10 +19,14 @@ from typing import Final
 
 from migrated.core.commit_states import State
 from migrated.core.processor_history import FaultSite
-from migrated.core.recall import RULES, Cause
+from migrated.core.reasons.returning import WhyNotBack
+from migrated.core.recall import ENDS_JOB, RULES, RUNS_AWAY, Cause
+from migrated.core.refusals import listed
+from migrated.home.recovery.notices import announce_failed_recall
 from migrated.home.state import HomeState
 from migrated.linux.clock import now
 from migrated.wire.link import Link
+from migrated.wire.messages import Finish
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 from migrated.wire.request_socket import send_request
 from migrated.wire.requests import MoveReport, RejoinRequest
@@ -33,14 +38,17 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 REQUEST_TIMEOUT_S = scaled(60.0)
 RETRY_TIMEOUT_S = scaled(20.0)
-"""How long a recall is retried before the system call that caused it fails."""
+"""How long a recall is retried before it is given up."""
 OPTIONAL_RETRY_TIMEOUT_S = scaled(2.0)
 _CALL_PAUSE_S: Final = 1.0
 _INPUT_PAUSE_S: Final = 0.5
-_CALL_OUTAGES: Final = frozenset({"no-daemon", "bad-answer", "timeout", "waiting", "no-processor"})
+_CALL_OUTAGES: Final = frozenset(
+    {"no-daemon", "bad-answer", "timeout", "waiting", "no-processor", "busy", "journal", "link-lost"}
+)
 _INPUT_OUTAGES: Final = frozenset({"no-daemon", "busy", "waiting"})
 _NAME_CHARACTERS: Final = 200
 _ADDRESS: Final = re.compile("0x[0-9a-f]{1,16}")
+_OUTCOMES: Final = {ENDS_JOB: "the job is ended on its host", RUNS_AWAY: "it goes on where it is"}
 _ENDED: Final = "the process that was moved has ended"
 
 
@@ -50,7 +58,7 @@ class _Recall:
 
     `attempt` returns its failure.  `is_over` waits for a move in progress, and says whether the reason is gone.
     `pause_s` separates the attempts, each of which stops the process.  `outages`: the codes of errors that the process
-    has not caused; they restart the period of `retry_s`.  `outlives_root`: keep waiting when only orphans are left.
+    has not caused; they restart the period of `retry_s`, and so does a slow reader of its output.
     """
 
     attempt: Callable[[], Awaitable[MosixError | None]]
@@ -58,7 +66,12 @@ class _Recall:
     retry_s: float
     pause_s: float
     outages: frozenset[str]
-    outlives_root: bool = False
+
+    def outlasts(self, failure: MosixError) -> bool:
+        """Whether the recall waits for as long as this failure repeats."""
+        return failure.code in self.outages or (
+            bool(self.outages) and WhyNotBack.OUTPUT_UNREAD.is_among(failure.causes)
+        )
 
 
 class HomeRecalls:
@@ -89,15 +102,15 @@ class HomeRecalls:
         deadline = asked_at + recall.retry_s
         while True:
             if self._home.state is State.DEAD:
-                obstacle = _ENDED
-                if not recall.outlives_root:
-                    return obstacle
+                obstacle = _ENDED  # its orphans cannot move, but may end or close a file
             else:
                 failure = await recall.attempt()
                 if await recall.is_over():
                     return ""
-                obstacle = failure.message if failure is not None else "it cannot come any nearer"
-                if failure is not None and failure.code in recall.outages:
+                obstacle = (
+                    "it is already a local guest" if failure is None else listed(failure.causes) or failure.message
+                )
+                if failure is not None and recall.outlasts(failure):
                     deadline = now() + recall.retry_s
             if now() >= deadline:
                 return obstacle
@@ -137,8 +150,8 @@ class HomeRecalls:
                 error = await self._recall(link, wanted, asked_at) if needs_recall else 0
             except Exception:  # an exception here would end the shim, and with it the process
                 _log.exception("home.recall_broken", extra={"pid": wanted.pid})
-                error = self._give_up(wanted)
-            if wanted.tid and wanted.cause is not Cause.MAPPED and await self._is_current(link):
+                error = self._give_up(link, wanted, "an internal error has occurred")
+            if error != ENDS_JOB and wanted.tid and wanted.cause is not Cause.MAPPED and await self._is_current(link):
                 link.post(RecallDeclined(wanted, error))
 
     async def _is_current(self, link: Link) -> bool:
@@ -147,7 +160,8 @@ class HomeRecalls:
             async with self._moving:
                 pass
         session = self._home.session
-        return self._home.state is not State.HOME and session is not None and session.link is link
+        is_alive = self._home.state is not State.HOME and not self._home.is_given_up
+        return is_alive and session is not None and session.link is link
 
     async def _needs_recall(self, link: Link, wanted: RecallWanted) -> bool:
         if not await self._is_current(link):
@@ -166,9 +180,8 @@ class HomeRecalls:
         return history.needs(site)
 
     async def _recall(self, link: Link, wanted: RecallWanted, asked_at: float) -> int:
-        """Bring the process home.  Returns the errno for the system call that caused the recall, or 0 to let it run."""
-        rule = RULES[wanted.cause]
-        why = rule.text.format(name=wanted.name[:_NAME_CHARACTERS])
+        """Bring the process home.  Returns 0, or what `_give_up` does."""
+        rule, why = RULES[wanted.cause], _text_of(wanted)
         retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional else RETRY_TIMEOUT_S
 
         async def is_over() -> bool:
@@ -180,17 +193,21 @@ class HomeRecalls:
             retry_s=retry_s if rule.is_retried else 0.0,
             pause_s=_CALL_PAUSE_S,
             outages=frozenset() if wanted.cause is Cause.ORPHANS else _CALL_OUTAGES,  # its parent waits
-            outlives_root=wanted.cause is Cause.MAPPED,  # orphans never move, but may close the file
         )
-        if not (obstacle := await self._retry(recall, asked_at)):
-            return 0
-        outcome = f"the call fails: {os.strerror(rule.error)}" if rule.error else "it goes on where it is"
-        _log.warning("home.recall_failed", extra={"pid": wanted.pid, "cause": why, "why": obstacle, "outcome": outcome})
-        return self._give_up(wanted)
+        obstacle = await self._retry(recall, now() if rule.error == ENDS_JOB else asked_at)
+        return self._give_up(link, wanted, obstacle) if obstacle else 0
 
-    def _give_up(self, wanted: RecallWanted) -> int:
-        self._home.recall_failed(wanted)
-        return RULES[wanted.cause].error
+    def _give_up(self, link: Link, wanted: RecallWanted, obstacle: str) -> int:
+        """Returns the `error` of the recall's rule."""
+        home, error, why = self._home, RULES[wanted.cause].error, _text_of(wanted)
+        outcome = _OUTCOMES.get(error) or f"the call fails: {os.strerror(error)}"
+        _log.warning("home.recall_failed", extra={"pid": wanted.pid, "cause": why, "why": obstacle, "outcome": outcome})
+        home.recall_failed(wanted)
+        if error == ENDS_JOB:
+            home.is_given_up = True
+            announce_failed_recall(home, why, obstacle)
+            link.post(Finish())
+        return error
 
     async def _attempt(self, link: Link, why: str, wanted: RecallWanted) -> MosixError | None:
         if now() < self._failed_at + _CALL_PAUSE_S:  # for another call
@@ -198,8 +215,11 @@ class HomeRecalls:
         self.is_under_way, self.last_wanted = True, wanted
         try:
             needs = self._needed_features(wanted)
-            failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
-            if failure is not None and failure.code == "no-daemon" and self._can_do_without_daemon(wanted):
+            failure = None
+            if not self._home.is_root_killed:  # the daemon knows a tree by its root
+                failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
+            has_no_daemon = failure is not None and failure.code == "no-daemon"
+            if self._home.is_root_killed or (has_no_daemon and self._can_do_without_daemon(wanted)):
                 await self._rejoin()
                 failure = None
         except MosixError as error:
@@ -213,6 +233,10 @@ class HomeRecalls:
     def _can_do_without_daemon(self, wanted: RecallWanted) -> bool:
         """The daemon may never come back.  Do not wait for it if another process waits, or it knows no other way."""
         return wanted.cause in (Cause.MAPPED, Cause.ORPHANS) or not self._home.can_be_local_guest
+
+
+def _text_of(wanted: RecallWanted) -> str:
+    return RULES[wanted.cause].text.format(name=wanted.name[:_NAME_CHARACTERS])
 
 
 async def _ask_daemon(

@@ -177,6 +177,10 @@ class HomeState:
     cancellation: Cancellation = field(init=False)
     is_recalled: bool = False
     """Whether the current request is a recall, during which the process waits anyway."""
+    is_root_killed: bool = False
+    """Whether the root's deputy has been killed, while those of descendants live on."""
+    is_given_up: bool = False
+    """Whether the host has been told to kill the body, because a recall has failed."""
     precopies: int = 0
     """How many attempts of the current request have begun with rounds."""
 
@@ -256,9 +260,9 @@ class HomeState:
 
     @property
     def deputies(self) -> dict[int, Deputy]:
-        """The deputies by PID, the root's first."""
-        own = {} if self.deputy is None else {self.pid: self.deputy}
-        return own | {pid: one.deputy for pid, one in self.descendants.members.items() if one.deputy is not None}
+        """The deputies by PID, the root's first.  That is left out once it has been killed, unless it is the last."""
+        others = {pid: one.deputy for pid, one in self.descendants.members.items() if one.deputy is not None}
+        return others if self.deputy is None or (self.is_root_killed and others) else {self.pid: self.deputy} | others
 
     @property
     def user(self) -> Credentials:

@@ -141,8 +141,15 @@ class Supervisor:
 
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
-        if not self._home.descendants.members and self._home.state is State.AWAY:
+        home = self._home
+        if home.is_away and not home.descendants.members and not home.is_root_killed:
             self._ending(None).close()
+        elif home.is_away and not home.is_waiting and home.session is not None:
+            # Its children live on, as they would at home.  They are recalled when the host reports its end.
+            if not home.is_root_killed:
+                home.is_root_killed = True
+                home.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
+            return
         self._killed.set()
 
     def _signals(self) -> None:
@@ -236,7 +243,8 @@ class Supervisor:
                 os.killpg(os.getpgid(self._home.pid), signo)
 
     async def _body_ended(self, event: BodyEnded, dispatcher: HomeDispatcher) -> None:
-        await _first_of(self._home.relays.written(None), self._killed.wait())
+        timeout_s = _LAST_OUTPUT_S if self._home.is_root_killed else None
+        await _first_of(self._home.relays.written(timeout_s), self._killed.wait())
         if event.orphans:
             await self._recall_orphans(dispatcher)
         with self._ending(event):
@@ -266,7 +274,8 @@ class Supervisor:
         return self.orphans_stay.is_set()
 
     def recall_failed(self, wanted: RecallWanted) -> None:
-        self.orphans_stay.set()
+        if self._has_recalled_orphans:  # otherwise the host has asked, while the root lives
+            self.orphans_stay.set()
 
     async def end_after_return(self, event: BodyEnded) -> None:
         """The orphans run at home: end the root's deputy as its body has ended."""
@@ -280,6 +289,8 @@ class Supervisor:
     async def _end_deputy(self, event: BodyEnded) -> None:
         channel = self._home.channel
         assert channel is not None
+        if self._home.is_root_killed:
+            return
         with core_directory(self._home.run_dir, self._home.pid, event.how) as core_dir:
             if event.how == "exit":
                 channel.exit(event.status & 0xFF)
@@ -333,6 +344,8 @@ class Supervisor:
         self.ended.set()
 
     async def _wait_for_original(self, *, is_killed: bool) -> None:
+        if self._home.is_root_killed:
+            return
         if is_killed or self._home.stop_state.follows_body:  # a stopped deputy cannot act on the order to exit
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(self._home.pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)

@@ -130,12 +130,11 @@ def test_the_hpc_tree_is_that_of_home(home: Node, away: NodeProcess) -> None:
     assert "the hpc tree" in why_it_came(home, away)
 
 
-def test_a_process_that_cannot_come_home_is_told_so_and_lives(home: Node, away: NodeProcess) -> None:
+def test_callers_that_expect_a_refusal_get_it_if_they_cannot_come_home(home: Node, away: NodeProcess) -> None:
     assert ask(away, "bar_the_way_home() or ring()") == "ENOSYS"  # a ring would keep it on its host for good
     said = ask(away, "shell('mps')")
     assert "could not be brought home" in said
     assert said.endswith("(1)")
-    assert ask(away, "open('/run/openmosix/hpc/admin/stay')") == "EREMOTE"
     assert where(home, away) == 2
 
 

@@ -12,8 +12,8 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
-from tests.e2e.conftest import PROGRAMS, PYTHON, migrate, read_line
-from tests.e2e.test_placed_jobs import USER, home, jobs, lab  # noqa: F401
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
+from tests.e2e.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -66,3 +66,11 @@ def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -
     assert "home" in expected[0]
     assert outcome(home, state, way) == expected, home.log()[logged:]
     assert "recall_failed" not in home.log()[logged:]
+
+
+def test_the_children_of_a_root_that_is_killed_at_home_come_home(home: Node) -> None:
+    with start(home, "sh", "-c", f"sh -c '{ANSWERS}'; exit", user=USER) as shell:
+        migrate(home, shell, 2)
+        home.run(["kill", "-KILL", str(shell.pid)])
+        home.wait_for(lambda: ask(shell, WHERE) == "home", "the recall")
+        assert ask(shell, "sync; echo $?") == "0"

@@ -21,7 +21,14 @@ def announce_recovery(home: HomeState, repeated_s: float) -> None:
     node = home.record.node
     _log.warning("process.recovered", extra={"pid": home.pid, "node": node, "repeated_s": round(repeated_s, 1)})
     report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=True))
-    show(home, f"node {node} is lost. Process {home.pid} goes on at home, and repeats {repeated_s:.0f} s of work.")
+    cause = "" if home.is_given_up else f"node {node} is lost. "
+    show(home, f"{cause}Process {home.pid} goes on at home, and repeats {repeated_s:.0f} s of work.")
+
+
+def announce_failed_recall(home: HomeState, why: str, obstacle: str) -> None:
+    """The body is about to be killed.  `why` it was recalled; `obstacle`: why it cannot come."""
+    ended = f"process {home.pid} is ended on node {home.record.node}"
+    show(home, f"{ended}. It had to come home because {why}, and could not: {obstacle.rstrip('.')}.")
 
 
 def announce_rollback(home: HomeState, undone: Undone) -> list[str]:
@@ -53,7 +60,8 @@ def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") ->
     facts = {"pid": home.pid, "node": node, "uid": home.record.uid, "why": how, "not_recovered": as_utf8(why)}
     _log.error("process.lost", extra=facts)
     report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=False))
-    show(home, f"process {home.pid} was lost with node {node}, and is killed: {why}.")
+    cause = "cannot be recovered" if home.is_given_up else f"was lost with node {node}"
+    show(home, f"process {home.pid} {cause}, and is killed: {why}.")
 
 
 def announce_wait(home: HomeState, why: Reason) -> None:

@@ -146,7 +146,8 @@ class HomeMoves:
         try:
             return await self._in_place(progress, with_new_children=home.is_recalled)
         except NotInPlace as obstacle:
-            if retries.rule_for(obstacle) is _MUST_BE_IN_PLACE or self._current_dispatcher().has_body_ended:
+            dispatcher = self._current_dispatcher()
+            if retries.rule_for(obstacle) is _MUST_BE_IN_PLACE or dispatcher.has_orphans or dispatcher.has_body_ended:
                 raise
             needs_own_files = home.is_recalled and home.session is not None and home.session.has_file_server
             if home.record.node == here.node and not needs_own_files:  # already a local guest

@@ -25,12 +25,13 @@ class ReturningFiles(ReturnSide):
         self._nameless: DeletedFiles | None = None
         self._memory = NewSharedMemory()
         self._inodes: dict[tuple[int, int], int] = {}
+        self._deputy = next(iter(home.deputies))
         if self._server is not None:
-            update_paths(home.pid, self._server, back.states)
+            update_paths(self._deputy, self._server, back.states)
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         memfds = self.back.captured.section(MemoryFiles).own_memory
-        self._nameless = DeletedFiles(self.home.pid, self.home.user, self._server, self.back.states, memfds)
+        self._nameless = DeletedFiles(self._deputy, self.home.user, self._server, self.back.states, memfds)
         for process in tree:
             process.injected |= self._shared.logs_to_inject(process.files)
             self._keep_home_offsets(process)

@@ -154,11 +154,7 @@ class HomeMappings(HomeSide):
         return True
 
     def recall_failed(self, wanted: RecallWanted) -> None:
-        if wanted.cause is Cause.MAPPED:
-            self._asked = None
-            self._stop_search()
-            for file in self._files:
-                self._watching().fail_waits(file)
+        """The job is ended, after which the openers go on."""
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:

@@ -91,14 +91,6 @@ class OpenWatch:
         with self._lock:
             self.files[file].is_away = True
 
-    def fail_waits(self, file: FileKey) -> None:
-        """Fail the opens that wait for the file now.  They would see other contents than the tree."""
-        with self._lock:
-            watched = self.files[file]
-            watched.is_wanted = False
-            while watched.waiting:
-                self._finish(watched.waiting.popitem()[0], is_allowed=False)
-
     def remove(self, file: FileKey) -> None:
         """Stop watching the file, and let its openers go on."""
         with self._lock:
@@ -165,10 +157,10 @@ class OpenWatch:
                     self._finish(event)
         return bool(waiting)
 
-    def _finish(self, event: OpenEvent, *, is_allowed: bool = True) -> None:
+    def _finish(self, event: OpenEvent) -> None:
         if event.is_waiting:
             with contextlib.suppress(FileNotFoundError):  # the opener has been killed
-                (self._group.allow if is_allowed else self._group.deny)(event)
+                self._group.allow(event)
         os.close(event.fd)
 
 

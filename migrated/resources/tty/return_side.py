@@ -28,7 +28,7 @@ class ReturningTerminals(ReturnSide):
             )
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
-        for one in self.home.tree.all_processes:
+        for one in (one for one in self.home.tree.all_processes if one.facts.pid in restore.held):
             if self._internal.terminals:
                 fill_internal_terminals(one.facts.pid, self._internal.terminals)
             if one.facts.sid == one.facts.pid:

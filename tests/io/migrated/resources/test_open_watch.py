@@ -10,8 +10,7 @@ from migrated.resources.mappings.open_watch import OpenWatch
 pytestmark = pytest.mark.root
 
 
-@pytest.mark.parametrize(("end", "expected"), [(OpenWatch.remove, b"text"), (OpenWatch.fail_waits, b"not permitted")])
-async def test_the_outcome_of_a_waiting_open(tmp_path, end, expected):
+async def test_a_waiting_open_goes_on_when_the_watch_is_removed(tmp_path):
     (path := tmp_path / "mapped").write_text("text")
     file, wanted = (path.stat().st_dev, path.stat().st_ino), asyncio.Event()
     (work_dir := tmp_path / "shims" / "1").mkdir(parents=True)
@@ -22,5 +21,5 @@ async def test_the_outcome_of_a_waiting_open(tmp_path, end, expected):
             "cat", path, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT, env={"LC_ALL": "C"}
         )
         await asyncio.wait_for(wanted.wait(), 30)
-        end(watch, file)
-        assert expected in (await opener.communicate())[0]
+        watch.remove(file)
+        assert (await opener.communicate())[0] == b"text"
