@@ -5,6 +5,8 @@ Import directions between packages are contracts in .importlinter; this file che
 
 import ast
 import functools
+import importlib
+import inspect
 import re
 import subprocess
 import sys
@@ -228,6 +230,46 @@ def test_each_file_of_proc_is_parsed_in_one_place() -> None:
 )
 def test_a_second_parser_would_be_seen(source: str, file: str) -> None:
     assert file in proc_files_named(ast.parse(source))
+
+
+def state_changes(source: str) -> list[str]:
+    """The statements that give a record a commit state, other than at its creation."""
+    assignments = (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Assign))
+    return [
+        ast.unparse(node)
+        for node in assignments
+        for target in (part for whole in node.targets for part in ast.walk(whole))
+        if isinstance(target, ast.Attribute) and target.attr == "state" and isinstance(target.ctx, ast.Store)
+        if re.search(r"record\.state|\bState\.|\badvance\(", ast.unparse(node))
+    ]
+
+
+def test_the_commit_state_changes_only_through_its_table() -> None:
+    sources = {module: source for module, source in migrated_sources().items() if re.search(r"\.state\b.*=", source)}
+    found = {module: lines for module, source in sources.items() if (lines := state_changes(source))}
+    assert found == {"migrated.home.journal": ["self.state = advance(self.state, wanted)"]}
+
+
+@pytest.mark.parametrize(
+    "source", ["home.record.state = wanted", "old, record.state = record.state, new", "one.state = State.AWAY"]
+)
+def test_a_step_past_the_table_would_be_seen(source: str) -> None:
+    assert state_changes(source)
+
+
+def test_the_placer_overrides_no_private_method() -> None:
+    """A change in the base class could switch such an override off, and nothing would show it."""
+    overridden = []
+    for module in filter(lambda name: name.startswith("migrated.placer."), migrated_sources()):
+        for kind in vars(importlib.import_module(module)).values():
+            if isinstance(kind, type) and kind.__module__ == module:
+                private = (
+                    name
+                    for name, one in vars(kind).items()
+                    if re.fullmatch("_[a-z].*[^_]", name) and inspect.isfunction(one)
+                )
+                overridden += [f"{kind.__name__}.{name}" for name in private if hasattr(super(kind, kind), name)]
+    assert overridden == []
 
 
 def test_import_contracts_hold() -> None:

@@ -21,7 +21,7 @@ def become_deputies(home: HomeState, freezer: Freezer) -> None:
     session = home.sessions[-1]
     take_first_point(home, session, freezer)
     record_deputies(home, make_originals_deputies(home, freezer))
-    check_first_point(home, session)
+    check_first_point(home)
 
 
 def make_originals_deputies(home: HomeState, freezer: Freezer | None) -> dict[int, Deputy]:

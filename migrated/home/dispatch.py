@@ -49,9 +49,13 @@ class GuestFailed(MosixError):
 
 
 class HomeDispatcher:
-    """Reads one link until it is lost, and then sets `lost`.  Silence for `silence_timeout_s` also counts as lost."""
+    """Reads one link until it is lost, and then sets `lost`.  Silence for `silence_timeout_s` also counts as lost.
 
-    def __init__(self, home: HomeState, session: Session) -> None:
+    `screen` sees each message first, and returns True if it has dealt with it.
+    """
+
+    def __init__(self, home: HomeState, session: Session, screen: Callable[[Message], bool] | None = None) -> None:
+        self._screen = screen
         self._home = home
         self._link = session.link
         self._handlers: dict[type[Message], list[Callable[[Any], None]]] = defaultdict(list)
@@ -74,6 +78,9 @@ class HomeDispatcher:
 
     def _steered_pids(self) -> set[int]:
         """The deputies whose changed settings go with each lease on this link."""
+        session = self._home.session
+        if session is not None and session.is_standing:  # the standing link has the lease
+            return set()
         return {self._home.pid, *self._home.descendants.start_ticks}
 
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
@@ -178,6 +185,8 @@ class HomeDispatcher:
 
     def _call_handlers(self, message: Message) -> bool:
         """Returns whether the message has any."""
+        if self._screen is not None and self._screen(message):
+            return True
         handlers = self._handlers.get(type(message), ())
         if not handlers:
             return False

@@ -134,6 +134,7 @@ async def migrate_back(
             await deliver_output(home)
             await progress(MoveProgress("copy"))
             await home.at("home-captured")
+            home.points.void_for_restore()
             planned.begin(memory.areas)
             await home.at("home-refilling")
             receiving = receive_memory(session, dispatcher, planned.restore, memory, planned.deputies)

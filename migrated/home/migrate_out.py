@@ -28,6 +28,7 @@ from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.precopy import Rounds, precopy_out, reason_against
 from migrated.home.processors import take_over_tracing, untrace_frozen
+from migrated.home.recovery.saved_point import SavedPoint
 from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
 from migrated.home.state import HomeState, HostSession
@@ -193,7 +194,7 @@ async def hand_over(
         home.step(State.READY)
         await home.at("home-ready")
         home.cancellation.check()
-        with home.switching(session, move):
+        with home.switching(session, move, SavedPoint(home, session)):
             await _commit(home, session, dispatcher)
             report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
             become_deputies(home, freezer)

@@ -119,7 +119,14 @@ def file_server_of(home: HomeState) -> int | None:
 
 
 def close_session(home: HomeState, session: HostSession) -> None:
-    """Drop the connections and the file server: from now on nothing of this epoch has any effect at home."""
+    """Drop the connections and the file server: from now on nothing of this epoch has any effect at home.
+
+    A standing link and its file server go on for the other jobs.
+    """
+    if session.is_standing:
+        session.link.close()
+        session.release_files()
+        return
     if session.file_server is not None:
         session.file_server.kill()
     if session.undo is not None:

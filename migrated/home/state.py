@@ -37,6 +37,7 @@ from migrated.home.descendants import Descendants
 from migrated.home.journal import JobJournal, Record
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.ledger import PointLedger
+from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_children import RemoteChildren
 from migrated.home.tree_locks import TreeLocks
 from migrated.jail.guest_records import known_guests, read_guests
@@ -45,7 +46,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
 from migrated.linux.fork_with_pid import unused_pid_range
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.control import SOLE_JOB, UndoControl
 from migrated.probe.status import ProcessVanished, descendants, parent_of
 from migrated.probe.tree import Survey
 from migrated.processors.at_home import HomeTracing
@@ -97,8 +98,9 @@ class HomeSpec(msgspec.Struct):
 class HostSession(Session):
     """A Session with the additional fields that only the moves need.
 
-    `file_server` is None unless the server is this session's own; placed jobs share theirs.  `undo` is None
-    unless the job gets recovery points there.
+    `is_standing`: it is a placed job's, which shares the lease, the file server and the port for pages with others.
+    `file_server` is None then, and `job` is its number there.  `pages_lock` is held while a return or a point uses that
+    port.  `undo` is None unless the job gets recovery points there.
     """
 
     destination: Destination
@@ -109,6 +111,9 @@ class HostSession(Session):
     pages_port: int
     files_port: int
     streamed: bool = False
+    is_standing: bool = False
+    job: int = SOLE_JOB
+    pages_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     serving: KindContexts = field(default_factory=KindContexts)
     file_server: Child | None = field(default=None, init=False)
     undo: UndoControl | None = field(default=None, init=False)
@@ -297,14 +302,15 @@ class HomeState:
             close_descriptors(pid, deputies[pid], numbers[pid])
 
     @contextlib.contextmanager
-    def switching(self, session: HostSession, move: Move | None) -> Iterator[None]:
+    def switching(
+        self, session: HostSession, move: Move | None, first_point: RecoveryPoint | None = None
+    ) -> Iterator[None]:
         """Accept the output of the body at `session`.  The context spans its start; see `HomeSide.switching`."""
         self.relays.attach(session.link.post, None if session.is_local else self.recall_needed.set)
         if session.destination.processor is not None:
             self.processors.add(session.destination.processor)
         if session.undo is not None:
-            is_from_home = move is not None and move.source is None
-            self.points.arrive(session.link, session.undo, self._rss_bytes(), is_from_home=is_from_home)
+            self.points.arrive(session.link, session.undo, session.job, self._rss_bytes(), first_point)
         elif self.points.terms.is_on:
             self.points.leave(WhyLost.RECOVERY_NOT_AWAY())
         with KindContexts() as contexts:

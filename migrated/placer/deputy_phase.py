@@ -1,17 +1,21 @@
-"""Gives a placed job the usual deputy, and serves it from then on with the home shim's supervisor, recalls and return.
+"""Gives a placed job the usual deputy, and serves it from then on with the home shim's code.
 
-The body stays in the standing jail.  The only move that it can make is a restore in place.
+The body stays in the standing jail.  It gets recovery points there, and its only move is a restore in place.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+from collections.abc import AsyncIterator
 from functools import partial
+from typing import Final
 
 from migrated.catch.group_witness import GroupWitness
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.recall import RULES
 from migrated.deputy.remote_calls import reap_child
 from migrated.home.become_deputies import begin_serving, make_originals_deputies, record_deputies
@@ -19,23 +23,27 @@ from migrated.home.dispatch import HomeDispatcher
 from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory
 from migrated.home.requests.moves import HomeMoves
+from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
-from migrated.placer.recovery import JobRecovery, RecoveringSupervisor
+from migrated.wire.link import LinkLost
 from migrated.wire.messages import REMOTE_CHILDREN, Signal
 from migrated.wire.requests import MoveProgress, MoveReport, RejoinRequest, ReportProgress
+from omprotocol.errors import MosixError
 from omprotocol.reason import NO_REASON, Reason
+
+_log = logging.getLogger(__name__)
+_POLL_S: Final = 0.1
 
 
 class DeputyPhase:
-    """One job from `begin` on.  Its tasks run in `tasks`.  It holds `returning` during a return."""
+    """One job from `begin` on.  Its tasks run in `tasks`."""
 
-    def __init__(
-        self, home: JobState, tasks: asyncio.TaskGroup, returning: asyncio.Lock, recovery: JobRecovery
-    ) -> None:
-        self._home, self._tasks, self._returning = home, tasks, returning
+    def __init__(self, home: JobState, tasks: asyncio.TaskGroup) -> None:
+        assert home.session is not None
+        self._home, self._session, self._tasks = home, home.session, tasks
         self._moving = asyncio.Lock()
         self._over = asyncio.Event()
-        self._moves = HomeMoves(home, tasks, self._over, RecoveringSupervisor(home, recovery))
+        self._moves = HomeMoves(home, tasks, self._over, self._recover_for_keeper)
         self._recalls = HomeRecalls(home, self._moving, partial(self.bring_home, _no_progress))
 
     async def begin(self, held: HeldProcess, dispatcher: HomeDispatcher) -> None:
@@ -64,10 +72,60 @@ class DeputyPhase:
             recalling.cancel()
 
     async def bring_home(self, progress: ReportProgress) -> MoveReport:
-        """Restore the job in place.  Raises a MosixError that says where it is."""
-        async with self._moving, self._returning:
+        """Restore the job in place, or recover it if its host is lost.  Raises a MosixError that says where it is."""
+        async with self._one_move():
             try:
+                return await self._rejoin(progress)
+            except MosixError as error:
+                needs_new_start = WhyNotBack.WIDER_REGISTERS.is_among(error.causes)
+                while self._can_recover and self._home.is_waiting and not self._is_host_lost:
+                    await asyncio.sleep(_POLL_S)
+                if not (self._can_recover and (needs_new_start or self._is_host_lost)):
+                    raise
+            return await self._moves.recover(progress)
+
+    async def _rejoin(self, progress: ReportProgress) -> MoveReport:
+        """Gives up as soon as the job can be recovered instead."""
+
+        async def restore() -> MoveReport:
+            async with self._session.pages_lock:
                 return await self._moves.carry_out(RejoinRequest(), progress, is_recall=True)
+
+        restoring = asyncio.create_task(restore(), name="return")
+        try:
+            while not (await asyncio.wait({restoring}, timeout=_POLL_S))[0]:
+                if self._is_host_lost and self._can_recover:
+                    raise LinkLost("the host does not answer")
+            return restoring.result()
+        finally:
+            restoring.cancel()
+            await asyncio.gather(restoring, return_exceptions=True)
+
+    @property
+    def _is_host_lost(self) -> bool:
+        return self._session.link.is_closed or self._home.lease.certainly_stopped(now())
+
+    @property
+    def _can_recover(self) -> bool:
+        return self._home.state in (State.AWAY, State.RETURNING) and self._home.points.point is not None
+
+    async def _recover_for_keeper(self) -> None:
+        """In a task of its own, since the recovery cancels the keeper."""
+        await asyncio.shield(self._tasks.create_task(self._recover(), name="recovery"))
+
+    async def _recover(self) -> None:
+        async with self._one_move():
+            try:
+                if self._can_recover and self._is_host_lost:
+                    await self._moves.recover(_no_progress)
+            except MosixError as error:
+                _log.info("placer.not_recovered", extra={"pid": self._home.pid, "why": error.message})
+
+    @contextlib.asynccontextmanager
+    async def _one_move(self) -> AsyncIterator[None]:
+        async with self._moving:
+            try:
+                yield
             finally:
                 if self._home.state is State.HOME:
                     self._over.set()

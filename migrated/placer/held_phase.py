@@ -16,20 +16,20 @@ import struct
 from typing import Final
 
 from migrated.catch.held import HeldProcess
-from migrated.core.recovery.ending_signals import fatal_signal
 from migrated.deputy.channel import ForwardedSignal
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
-from migrated.home.recovery.notices import announce_loss
+from migrated.home.recovery.notices import announce_loss, announce_wait
+from migrated.home.recovery.obstacles import NoPoint
 from migrated.home.state import HostSession, SupervisedEvent
 from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
-from migrated.placer.recovery import JobRecovery
 from migrated.placer.start import reason_of
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, Closed, EndOfInput
 from migrated.wire.messages import (
     REMOTE_CHILDREN,
+    BodyAsleep,
     BodyEnded,
     Failed,
     Finish,
@@ -52,6 +52,8 @@ _LONG_CPU_S, _LONG_S = 1.0, 10.0
 _LAST_OUTPUT_S: Final = scaled(2.0)
 _SIGINFO: Final = struct.Struct("=i4xi4xiI")  # number, code, sender's PID and UID
 _SI_KERNEL: Final = 0x80
+_WITHOUT_RUNNING: Final = (*HomeRelays.handles, Closed, UsageReport, BodyAsleep)
+"""The messages that can come from a job whose program has not been executed."""
 _JOB_CONTROL: Final = frozenset({signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGCONT})
 
 
@@ -63,69 +65,55 @@ class HeldOutcome(enum.Enum):
     NEEDS_DEPUTY = enum.auto()
 
 
-class JobDispatcher(HomeDispatcher):
-    """The dispatcher of one job's link, for both phases.  The lease belongs to the standing link."""
-
-    def __init__(self, home: JobState, session: HostSession, recovery: JobRecovery) -> None:
-        super().__init__(home, session)
-        self.recovery = recovery
-        self._placement = home.placement
-        self.never_ran: Failed | None = None
-        self.has_run = False
-        """Whether a message has come that only a running program causes."""
-
-    def _steered_pids(self) -> set[int]:
-        return set()
-
-    async def run(self) -> None:
-        await super().run()
-        self._home.defer(_wake)
-
-    def _call_handlers(self, message: Message) -> bool:
-        return self.recovery.point.intercepts(message, self._pass_on) or self._pass_on(message)
-
-    def _pass_on(self, message: Message) -> bool:
-        if isinstance(message, Failed) and self._home.deputy is None:  # nothing has been asked of the host
-            self.never_ran = message
-            self._home.defer(_wake)
-            return True
-        self.has_run |= not isinstance(message, (*HomeRelays.handles, Closed, UsageReport))
-        if isinstance(message, Running):
-            self._home.defer(self._send_input)
-            return True
-        if isinstance(message, RecallWanted):
-            self._placement.need_deputy()
-        return super()._call_handlers(message)
-
-    async def _send_input(self) -> None:
-        if self._home.deputy is None:  # otherwise that has been done, and a return may have paused it
-            self._home.resume()
-
-
 class HeldSupervisor:
-    """Pass `on_signal` and `on_killed` to `HeldProcess.commit`, and call `run` after Go."""
+    """Give `on_signal` and `on_killed` to `HeldProcess.commit`, and `screen` to the dispatcher.  `run` follows Go."""
 
     def __init__(self, home: JobState, session: HostSession, held: HeldProcess) -> None:
         self._home, self._session, self._held = home, session, held
         self._loop = asyncio.get_running_loop()
         self._began = now()
-        self._is_killed = self._needs_deputy = self._has_asked = False
+        self._is_killed = self._needs_deputy = self._has_asked = self._has_told = False
+        self._never_ran: Failed | None = None
+        self._has_run = False
+        """Whether a message has come that only a running program causes."""
         self._left: list[SupervisedEvent] = []
         """The events that the ordinary Supervisor would have to handle."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._writing: asyncio.Timeout | None = None
 
+    def screen(self, message: Message) -> bool:
+        """See each message from the host first, also with the usual deputy.  Returns True for those about the start."""
+        if isinstance(message, Failed) and self._home.deputy is None:  # nothing has been asked of the host
+            self._never_ran = message
+            self.wake()
+            return True
+        self._has_run |= not isinstance(message, _WITHOUT_RUNNING)
+        if isinstance(message, Running):
+            self._home.defer(self._send_input)
+            return True
+        if isinstance(message, RecallWanted):
+            self.need_deputy()
+        return False
+
+    async def _send_input(self) -> None:
+        if self._home.deputy is None:  # otherwise that has been done, and a return may have paused it
+            self._home.resume()
+
+    def wake(self) -> None:
+        """Make `run` look at the state of the job."""
+        self._home.defer(_nothing)
+
     def need_deputy(self) -> None:
         """Make `run` return soon."""
         if not self._needs_deputy:
             self._needs_deputy = True
-            self._home.defer(_wake)
+            self.wake()
 
     def on_killed(self) -> None:
         """The held process has died, and its parent knows."""
         self._is_killed = True
         self._session.link.post(Finish())
-        self._home.defer(_wake)
+        self.wake()
         if self._writing is not None and not self._writing.expired():
             self._writing.reschedule(0)
 
@@ -144,7 +132,7 @@ class HeldSupervisor:
             if is_witnessed and code <= 0:  # second, or the root could see a child end before it has the signal
                 self._session.link.post(Signal(signo, info, pid=REMOTE_CHILDREN))
 
-    async def run(self, dispatcher: JobDispatcher) -> HeldOutcome:
+    async def run(self, dispatcher: HomeDispatcher) -> HeldOutcome:
         """Supervise until the job is over or needs the usual deputy."""
         if self._home.placement.needs_other_ends:
             self._ask_if_running()
@@ -164,7 +152,7 @@ class HeldSupervisor:
                 events.put_nowait(event)
         return outcome
 
-    async def _handle_events(self, dispatcher: JobDispatcher) -> HeldOutcome:
+    async def _handle_events(self, dispatcher: HomeDispatcher) -> HeldOutcome:
         events = self._home.events
         while True:
             event = await events.get()
@@ -183,15 +171,28 @@ class HeldSupervisor:
                 return HeldOutcome.NEEDS_DEPUTY
             if not events.empty():
                 continue
-            if dispatcher.never_ran is None and dispatcher.lost.is_set() and await dispatcher.recovery.take_back():
+            is_lost, is_silent = dispatcher.lost.is_set(), self._home.lease.certainly_stopped(now())
+            if self._never_ran is None and (is_lost or is_silent) and self._can_restart():
                 return HeldOutcome.NEEDS_DEPUTY  # which starts the program anew
-            if dispatcher.never_ran is not None or dispatcher.lost.is_set():
+            if self._never_ran is not None or is_lost:
                 await self._without_body(dispatcher)
                 return HeldOutcome.OVER
+            if (self._needs_deputy or is_silent) and self._has_run:
+                return HeldOutcome.NEEDS_DEPUTY
+            if is_silent and not self._has_told:
+                announce_wait(self._home, self._home.points.why_none)
+            self._has_told = is_silent
             if self._needs_deputy:
-                if dispatcher.has_run:
-                    return HeldOutcome.NEEDS_DEPUTY
                 self._ask_if_running()
+
+    def _can_restart(self) -> bool:
+        points = self._home.points
+        try:
+            if points.point is not None:
+                points.point.check()
+        except NoPoint as error:
+            points.void(error.reason)
+        return points.point is not None
 
     def _ask_if_running(self) -> None:
         if not self._has_asked:
@@ -222,6 +223,8 @@ class HeldSupervisor:
         is_long = cpu_s >= _LONG_CPU_S or now() > self._began + _LONG_S
         if is_long or home.recall_needed.is_set():
             self.need_deputy()
+        if self._has_told != home.lease.certainly_stopped(now()):
+            self.wake()
 
     async def _body_ended(self, event: BodyEnded) -> None:
         await self._output_written(None)
@@ -231,16 +234,16 @@ class HeldSupervisor:
         signo = event.status if 0 < event.status <= signal.SIGRTMAX else signal.SIGKILL
         await self._held.end((event.status & 0xFF) << 8 if event.how == "exit" else signo, self._home.placement.cpu_s)
 
-    async def _without_body(self, dispatcher: JobDispatcher) -> None:
-        home, failed = self._home, dispatcher.never_ran
+    async def _without_body(self, dispatcher: HomeDispatcher) -> None:
+        home, failed = self._home, self._never_ran
         if failed is not None:
             home.close_resources()
             await self._held.release(reason_of(failed, self._session.node))
             return
-        announce_loss(home, dispatcher.recovery.why_lost, dispatcher.why_lost)
+        announce_loss(home, home.points.why_none, dispatcher.why_lost)
         await self._output_written(_LAST_OUTPUT_S)
         home.close_resources()
-        await self._held.end(fatal_signal(dispatcher.recovery.why_lost), 0.0)
+        await self._held.end(signal.SIGKILL, 0.0)
 
     async def _output_written(self, timeout_s: float | None) -> None:
         """Wait for slow readers of the output, unless the process is killed meanwhile."""
@@ -258,5 +261,5 @@ class HeldSupervisor:
         return contexts
 
 
-async def _wake() -> None:
+async def _nothing() -> None:
     """An event that only makes a supervisor look at its state."""

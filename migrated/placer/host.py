@@ -37,9 +37,9 @@ from migrated.mfs.server.standing.job_files import JobFiles
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.job_table import SLOTS
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.mount_watch import MountWatch
-from migrated.placer.recovery import JobRecovery
 from migrated.registry.table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost, connect
@@ -55,11 +55,12 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 IDLE_S: Final = 60.0
 _BUILD_TIMEOUT_S: Final = scaled(30.0)
+_RECOVERIES_TIMEOUT_S, _RECOVERIES_POLL_S = scaled(600.0), 0.05
 _DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
 
 
 class StandingHost:
-    """One host.  Make it with `open`, and then call `run`."""
+    """One host.  Make it with `open`, and then call `run` and `close`."""
 
     def __init__(self, spec: PlacerSpec, reservation: Reservation, link: Link, order: StandingOrder) -> None:
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
@@ -71,14 +72,13 @@ class StandingHost:
         """For each running job, the function that recalls it."""
         self._mfs = recorded_mount_point(Path(spec.run_dir))
         self.undo = UndoControl(Path(spec.state_dir), self._mfs)
-        self.recoveries: set[JobRecovery] = set()
-        """Those of the jobs that are being served."""
-        self.returning = asyncio.Lock()
-        """Held during a return, since all jobs share one port for pages."""
+        self._pages_lock = asyncio.Lock()
         self._spec, self._reservation, self._link, self._order = spec, reservation, link, order
         self._links = JobLinks(link)
         self._numbers = itertools.count(1)
-        self._jobs, self._used_at = 0, now()
+        self._jobs: set[int] = set()
+        """Their slots in the table of undo logs.  A job needs its slot again for each new point."""
+        self._used_at = now()
         self._why_closed = ""
         self._locks = SharedLockPage()
         self._mounts = MountWatch()
@@ -153,16 +153,19 @@ class StandingHost:
             _log.exception("placer.link_failed", extra={"node": self.node})
             why = str(error)
         self._link.close()
-        for recovery in list(self.recoveries):  # while the file server lives
-            await recovery.take_back()
         self._links.end(self._why_closed or why)
-        self._close()
+
+    async def close(self) -> None:
+        """After `run`: keep the file server until each job is recovered or has lost its point, and then end it."""
+        deadline_s = now() + _RECOVERIES_TIMEOUT_S
+        try:
+            while self.undo.table.jobs() and not self._server.ended() and now() < deadline_s:
+                await asyncio.sleep(_RECOVERIES_POLL_S)
+        finally:
+            self._close()
 
     def poll(self) -> None:
-        """End the link if it is idle, or can serve no job any more.  Recover the jobs of a silent host."""
-        if self.lease.certainly_stopped(now()):
-            for recovery in self.recoveries:
-                recovery.poll()
+        """End the link if it is idle, or can serve no job any more."""
         if self._server.ended():
             self._end("its file server has ended")
         elif self.lease.certainly_gone(now()):
@@ -175,10 +178,10 @@ class StandingHost:
         if request.covers(self.node, self._reservation.destination.node_id):
             self._end("it has been removed from the cluster")
 
-    def new_session(self) -> tuple[int, HostSession]:
-        """The number and the session of a new job.  The caller must call `end_session`."""
-        number, reservation = next(filter(self.undo.table.is_free, self._numbers)), self._reservation
-        self._jobs += 1
+    def new_session(self) -> HostSession:
+        """The session of a new job.  The caller must call `end_session`."""
+        number, reservation = next(one for one in self._numbers if one % SLOTS not in self._jobs), self._reservation
+        self._jobs.add(number % SLOTS)
         session = HostSession(
             node=self.node,
             link=self._links.open(number),
@@ -191,15 +194,20 @@ class StandingHost:
             control_port=reservation.ports.control,
             pages_port=reservation.ports.pages,
             files_port=reservation.ports.files,
+            is_standing=True,
+            job=number,
+            pages_lock=self._pages_lock,
         )
         session.file_server_pid, session.shared_locks = self._server.pid, self._locks
         session.release_files = partial(self._job_files.release, number)
-        return number, session
+        return session
 
     def end_session(self, session: HostSession) -> None:
         """The job is over there.  Its body is killed if it still exists."""
         session.link.close()
-        self._jobs, self._used_at = self._jobs - 1, now()
+        self.undo.end(session.job)
+        self._jobs.remove(session.job % SLOTS)
+        self._used_at = now()
         if not self._jobs:
             self._order.rest()
 

@@ -11,7 +11,6 @@ import contextlib
 import logging
 import os
 import signal
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -20,16 +19,16 @@ from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
-from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.recall import Cause
-from migrated.core.recovery.outlook import LossOutlook
+from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, has_opted_out
+from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
 from migrated.linux.clock import now
 from migrated.placer.deputy_phase import DeputyPhase
-from migrated.placer.held_phase import HeldOutcome, HeldSupervisor, JobDispatcher
+from migrated.placer.exec_point import ExecPoint
+from migrated.placer.held_phase import HeldOutcome, HeldSupervisor
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState, PlacerSite
-from migrated.placer.recovery import JobRecovery
 from migrated.placer.start import take_resources, until_ready
 from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placer_side import JobStart
@@ -51,21 +50,20 @@ class JobAtHome:
         self._site, self._host, self._held = site, host, held
         self._home: JobState | None = None
         self._supervisor: HeldSupervisor | None = None
-        self._dispatcher: JobDispatcher | None = None
+        self._dispatcher: HomeDispatcher | None = None
         self._phase: DeputyPhase | None = None
-        self._recovery: JobRecovery | None = None
         self._is_committed = False
         self._is_wanted_home = False
         self._has_deputy_or_ended = asyncio.Event()
 
     async def run(self) -> None:
         """Serve the job to its end.  Whatever this raises, the process is not left waiting."""
-        number, session = self._host.new_session()
+        session = self._host.new_session()
         try:
             with contextlib.ExitStack() as cleanup:
                 cleanup.callback(self._has_deputy_or_ended.set)
                 cleanup.callback(self._host.end_session, session)
-                self._home = home = self._new_state(number, session, cleanup)
+                self._home = home = self._new_state(session, cleanup)
                 await self._start_and_serve(home, session, cleanup)
         except StaysHome as refusal:
             await self._held.release(refusal.reason)
@@ -79,12 +77,12 @@ class JobAtHome:
             if home.lingering:
                 await home.serve_lingering()
 
-    def _new_state(self, number: int, session: HostSession, cleanup: contextlib.ExitStack) -> JobState:
+    def _new_state(self, session: HostSession, cleanup: contextlib.ExitStack) -> JobState:
         program, child_pids = self._held.describe(), self._site.child_pids
         children = child_pids.take(program.pid)
         cleanup.callback(lambda: child_pids.give_back(children, came_home=self._phase is not None))
         cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
-        order = StartJob(number, program, (children.start, children.stop), b"", may_fork=self._held.may_fork)
+        order = StartJob(session.job, program, (children.start, children.stop), b"", may_fork=self._held.may_fork)
         home = JobState(self._site, JobStart(order, self._host.files, self._need_deputy), pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address
@@ -94,8 +92,11 @@ class JobAtHome:
 
     async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:
         await take_resources(home, session, is_compiler=self._held.is_compiler)
-        self._recovery = recovery = JobRecovery(home, session, self._host.undo, self._site.spec.recovery, self._unlist)
-        cleanup.callback(recovery.point.close)
+        if has_opted_out(home.placement.order.program.environment):
+            home.points.switch_off()
+        elif home.points.terms.is_on:
+            session.undo = self._host.undo
+            session.undo.begin(session.job)
         await until_ready(home, session, self._host, self._held.time_left_s)
         await home.at("placer-ready")
         if not self._host.takes_jobs:
@@ -103,10 +104,11 @@ class JobAtHome:
         self._site.records.add(home.pid, home.spec.start_ticks, session.node)
         cleanup.callback(self._site.records.remove, home.pid)
         self._supervisor = supervisor = HeldSupervisor(home, session, self._held)
-        with home.switching(session, None):
+        with home.switching(session, None, ExecPoint(home, self._unlist)):
             await self._held.commit(supervisor.on_signal, supervisor.on_killed)
             self._is_committed = True
             session.link.post(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
+        _schedule_points(home)
         self._host.settings.add(home.placement.order.program, session.link)
         cleanup.callback(self._host.settings.remove, home.pid)
         self._host.recalls.add(recall := partial(self._recall, home, session))
@@ -114,18 +116,15 @@ class JobAtHome:
         if self._is_wanted_home:
             supervisor.need_deputy()
         await home.at("placer-gone")
-        self._dispatcher = dispatcher = JobDispatcher(home, session, recovery)
+        self._dispatcher = dispatcher = HomeDispatcher(home, session, supervisor.screen)
         async with asyncio.TaskGroup() as tasks:
             dispatching = tasks.create_task(dispatcher.run(), name="dispatcher")
-            renewing = tasks.create_task(_recall_for_point(recovery, recall), name="point renewal")
-            with recovery.watching(self._host.recoveries, tasks):
-                if await supervisor.run(dispatcher) is HeldOutcome.NEEDS_DEPUTY:
-                    phase = DeputyPhase(home, tasks, self._host.returning, recovery)
-                    await self._serve_with_deputy(home, phase, dispatcher)
+            dispatching.add_done_callback(lambda _: supervisor.wake())
+            if await supervisor.run(dispatcher) is HeldOutcome.NEEDS_DEPUTY:
+                await self._serve_with_deputy(home, DeputyPhase(home, tasks), dispatcher)
             dispatching.cancel()
-            renewing.cancel()
 
-    async def _serve_with_deputy(self, home: JobState, phase: DeputyPhase, dispatcher: JobDispatcher) -> None:
+    async def _serve_with_deputy(self, home: JobState, phase: DeputyPhase, dispatcher: HomeDispatcher) -> None:
         with contextlib.closing(phase):
             try:
                 await phase.begin(self._held, dispatcher)
@@ -157,18 +156,6 @@ class JobAtHome:
 
         Raises MosixError, which is "at-home" if it is not on its host any more.
         """
-        try:
-            return await self._restore_in_place(progress)
-        except MosixError as error:
-            if self._recovery is not None and WhyNotBack.WIDER_REGISTERS.is_among(error.causes):
-                await self._recovery.take_back()  # only a new start can run at home
-            if self._recovery is None or (report := await self._recovery.hurry()) is None:
-                raise
-            return report
-
-    async def _restore_in_place(self, progress: ReportProgress) -> MoveReport:
-        if self._recovery is not None:
-            self._recovery.is_wanted = True
         self._is_wanted_home = True
         self._need_deputy()
         while not self._has_deputy_or_ended.is_set():
@@ -187,7 +174,7 @@ class JobAtHome:
         if self._dispatcher is not None and self._dispatcher.has_body_ended:
             text = f"Process {pid} has ended on node {node}; it is listed until its output has been read."
             raise MosixError("ended", text, EXIT_NOT_FOUND)
-        if self._host.lease.has_lapsed(now()):
+        if self._home is not None and self._home.is_waiting and self._home.points.why_none:
             text = f"Process {pid} waits on node {node}, which cannot be reached"
             raise MosixError("waiting", f"{text}; it goes on by itself when the network is back.", 255)
 
@@ -212,13 +199,17 @@ class JobAtHome:
             waiting=home.is_waiting,
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[home.record.migration_id],
-            outlook=LossOutlook() if self._recovery is None else self._recovery.outlook,
+            outlook=home.outlook,
         )
 
 
-async def _recall_for_point(recovery: JobRecovery, recall: Callable[[Cause], None]) -> None:
-    await recovery.until_point_is_needed()
-    recall(Cause.NO_POINT)
+def _schedule_points(home: JobState) -> None:
+    """Most jobs end soon, and are cheap to repeat.  So their exec is their only point until they are old."""
+    points = home.points
+    points.confirm(is_supported=True)
+    points.young_until_s = now() + YOUNG_S
+    if points.schedule is not None:
+        points.schedule.postpone(now() + min(points.terms.interval_s, UNPROTECTED_S))
 
 
 def at_home_error(pid: int) -> MosixError:

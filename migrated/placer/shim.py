@@ -145,3 +145,4 @@ class PlacerShim:
         finally:
             del self._hosts[host.node]
             self._announce_hosts()
+            await host.close()

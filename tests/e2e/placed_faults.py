@@ -30,7 +30,7 @@ BEFORE_EXEC, RUNNING = "before-exec", "running"
 STARTING = ("placed-ready", "placer-ready", "placed-go")
 """Before Ready, between Ready and Go, and after Go."""
 RECALL = ("home-returning", "guest-captured", "home-refilling", "home-refilled")
-RECOVERY = ("placer-recovering", "placer-undone")
+RECOVERY = ("home-recovering", "home-undone")
 """After the loss of the standing jail: before and after the job's changes are undone."""
 EXEC_DELAY_MAX_S = 1.0
 _HELPERS = {
@@ -73,7 +73,7 @@ class PlacedCase:
     @property
     def may_be_killed(self) -> bool:
         if self.step in RECOVERY:
-            return self.fault == "kill placer" or self.name == "placer-recovering kill file server"
+            return self.fault == "kill placer" or self.name == "home-recovering kill file server"
         if self.step == "placed-go" and self.fault in ("cable", "kill standing shim"):
             return False  # its point is valid
         return self.fault in _FATAL and not self.is_before_go

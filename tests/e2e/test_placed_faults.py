@@ -32,7 +32,7 @@ CASES = [
     slow("before-exec", "kill file server", HOME),
     ("placer-ready", "kill placer", HOME),
     ("placed-go", "kill standing shim", HOME),
-    ("placer-undone", "kill placer", KILLED),
+    ("home-undone", "kill placer", KILLED),
     slow("guest-captured", "kill host daemon", HOME),
     slow("before-exec", "stop catcher", HOME),
 ]

@@ -15,7 +15,6 @@ from omlab.process import PIPE, NodeProcess
 from tests.support.clusters import wait_for_map
 from tests.support.fault_lab import LEASE_S
 from tests.support.placed_lab import SHELL, PlacedLab, placed_lab, processes_named, send_signal
-from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SLEEP = ": > waits; until test -e go; do sleep 0.05; done"
@@ -197,14 +196,14 @@ def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab
             assert job.files() == {"log": "1\n"}
 
 
-@pytest.mark.parametrize("action", [slow(":"), "echo >> /mfs/home/tmp/elsewhere"], ids=["old", "void"])
-def test_a_long_job_is_recalled_for_a_new_point(run_label: str, action: str) -> None:
-    with (
-        placed_lab(f"{run_label}-placed-long", "point_interval_s = 5\n") as lab,
-        placed(lab, f"echo 1 >> log; {action}; : > waits; read answer; echo 2 >> log") as job,
-    ):
-        job.until_explained("It would repeat" if action == ":" else "It would be lost")
-        job.until_explained("it needed a new recovery point")
-        job.send(b"\n")
+def test_a_long_job_gets_a_new_point_where_it_is(run_label: str) -> None:
+    script = f"echo 1 >> log; echo 1 >> /mfs/home/tmp/elsewhere; {SLEEP}; echo 2 >> log"
+    with placed_lab(f"{run_label}-placed-long", "point_interval_s = 5\n") as lab, placed(lab, script) as job:
+        job.until_explained("It would be lost")
+        job.until_explained("It would repeat")
+        assert lab.is_placed(job.process.pid)
+        end_standing_jail(lab)
+        job.until_recovered()
         assert job.finish() == (0, b"")
         assert job.files() == {"log": "1\n2\n"}
+        assert lab.home.path_of("/tmp/elsewhere").read_text() == "1\n"

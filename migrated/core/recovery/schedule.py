@@ -39,6 +39,14 @@ class PointSchedule:
             return now_s - self._quiet_since_s >= self._cost_s
         return is_wanted or now_s - point_s >= self._terms.interval_s
 
+    def is_allowed(self, at_s: float) -> bool:
+        """Whether a point could be due at this time."""
+        return at_s >= self._allowed_s
+
+    def postpone(self, until_s: float) -> None:
+        """Take no point before this time."""
+        self._allowed_s = max(self._allowed_s, until_s)
+
     def may_hold(self, now_s: float) -> bool:
         """Whether output may be held now."""
         return now_s >= self._holds_from_s and self._terms.hold_s > 0

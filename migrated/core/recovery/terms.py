@@ -12,7 +12,7 @@ from omprotocol.job_mark import NO_RECOVERY_VARIABLE
 YOUNG_S: Final = 10.0
 """A placed job that has run no longer than this is cheaper to repeat than to wait for."""
 UNPROTECTED_S: Final = 60.0
-"""The age from which a placed job without a valid point is worth a recall and a move."""
+"""The age from which a placed job gets further points."""
 TOLD_AFTER_S: Final = 30.0
 """The silence after which the user of a job that cannot be recovered is told so."""
 SET_ASIDE_DAYS, SET_ASIDE_BYTES_MAX = 7, 8 << 30
@@ -35,9 +35,9 @@ class RecoveryTerms(msgspec.Struct, frozen=True):
     max_bytes: int = 16 << 30
     is_incremental: bool = True
 
-    def patience_s(self, stopped_s: float, *, is_young: bool = False) -> float:
+    def patience_s(self, stopped_s: float) -> float:
         """How long after the last lease a recovery begins.  `stopped_s`: when the body is certain to have stopped."""
-        return max(0.0 if is_young else self.after_s, stopped_s)
+        return max(self.after_s, stopped_s)
 
 
 NO_RECOVERY: Final = RecoveryTerms(is_on=False)

@@ -15,10 +15,10 @@ from typing import Final
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.losing import WhyLost
 from migrated.deputy.pending_signals import PendingFilter
-from migrated.home.recovery.obstacles import NoPoint, as_return, check_contents, check_restore, reason_of
+from migrated.home.recovery.obstacles import NoPoint, check_contents, reason_of
 from migrated.home.recovery.page_log import PageLog
 from migrated.home.recovery.pinned_files import PinnedFiles
-from migrated.home.recovery.point import SavedTree
+from migrated.home.recovery.saved_point import SavedPoint, SavedTree
 from migrated.home.state import HomeState, HostSession
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
@@ -48,7 +48,7 @@ class _OriginalSnapshot(BodySnapshot):
 
 def take_first_point(home: HomeState, session: HostSession, freezer: Freezer) -> None:
     """Complete the point that began with the commit, or void it.  The originals stay frozen.  Blocks."""
-    if (point := home.points.point) is None:
+    if not isinstance(point := home.points.point, SavedPoint):
         return
     home.lock.effect()  # the death of this shim kills the originals that it traces
     try:
@@ -57,11 +57,11 @@ def take_first_point(home: HomeState, session: HostSession, freezer: Freezer) ->
         home.points.void(reason_of(error))
 
 
-def check_first_point(home: HomeState, session: HostSession) -> None:
+def check_first_point(home: HomeState) -> None:
     """Once the deputies are in place: void the first point unless it could be restored into them."""
     if (point := home.points.point) is not None:
         try:
-            check_restore(home, as_return(session, *point.thawed(home.deputies)))
+            point.check()
         except Exception as error:
             home.points.void(reason_of(error))
 

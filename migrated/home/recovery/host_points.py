@@ -19,7 +19,7 @@ from migrated.home.receive_memory import receive_last_pass
 from migrated.home.recovery.obstacles import NoPoint, as_return, check_contents, check_restore
 from migrated.home.recovery.page_log import PageLog, StoredPages
 from migrated.home.recovery.pinned_files import PinnedFiles
-from migrated.home.recovery.point import SavedTree
+from migrated.home.recovery.saved_point import SavedPoint, SavedTree
 from migrated.home.state import HomeState, HostSession
 from migrated.wire.requests import MoveProgress
 
@@ -45,7 +45,9 @@ class HostPoints:
             return
         self.end()
         home, terms = self._home, self._home.points.terms
-        old_bytes = point.tree.pages.file_bytes if (point := home.points.point) and point.tree else 0
+        old_bytes = (
+            point.tree.pages.file_bytes if isinstance(point := home.points.point, SavedPoint) and point.tree else 0
+        )
         self._log = PageLog(Path(home.spec.state_dir), terms.max_bytes - old_bytes)
         layout = await inspect_body(home, self._dispatcher)
         if not (layout.why_not or layout.would_multiply):
@@ -71,15 +73,15 @@ class HostPoints:
             pages = unused.enter_context(contextlib.closing(await self._receive_pages()))
             await home.at("home-point-stored")
             try:
-                undo.begin()
-                await undo.mark()
+                undo.begin(self._session.job)
+                await undo.mark(self._session.job, files.keys)
                 if pending.why_spoiled:
                     raise NoPoint(pending.why_spoiled)
             except BaseException:
                 home.points.void(WhyLost.NO_POINT_YET())  # the old one has lost its undo log
                 raise
             unused.pop_all()
-            home.points.renew(SavedTree(back.captured, pids, files, pages))
+            home.points.renew(SavedPoint(home, self._session, SavedTree(back.captured, pids, files, pages)))
         self._resume(pages)
 
     def end(self) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Final
 
@@ -36,17 +36,22 @@ _WITHOUT_DAEMON: Final = frozenset({"no-daemon", "bad-answer", "timeout", "unkno
 
 
 class PointKeeper:
-    """Serves one stay on a host.  Within `unsupervised`, no signal is forwarded and no event of the body is handled."""
+    """Serves one stay on a host.  Within `unsupervised`, no signal is forwarded and no event of the body is handled.
+
+    `recover` has the job recovered, which cancels `run`.  It raises MosixError.
+    """
 
     def __init__(
         self,
         home: HomeState,
         dispatcher: HomeDispatcher,
         unsupervised: Callable[[], AbstractAsyncContextManager[None]],
+        recover: Callable[[], Awaitable[None]],
     ) -> None:
         assert home.session is not None
         self._home = home
-        self._link = home.session.link
+        self._link, self._pages_lock = home.session.link, home.session.pages_lock
+        self._recover = recover
         self.dispatcher = dispatcher
         self._unsupervised = unsupervised
         self._points = HostPoints(home, home.session, dispatcher)
@@ -67,13 +72,20 @@ class PointKeeper:
                     await self._check_ahead()
                 elif self._is_in_touch:
                     self._void_if_signal_survived()
-                    if home.points.is_due():
-                        await self._take_point()
+                    if home.points.is_due() and not self._pages_lock.locked():
+                        async with self._pages_lock:
+                            await self._take_point()
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_HOLDING_POLL_S if home.points.is_holding else _POLL_S):
+                    async with asyncio.timeout(self._pause_s):
                         await home.points.wanted.wait()
         finally:
             self._points.end()
+
+    @property
+    def _pause_s(self) -> float:
+        points = self._home.points
+        is_urgent = points.is_holding and points.schedule is not None and points.schedule.is_allowed(now() + _POLL_S)
+        return _HOLDING_POLL_S if is_urgent else _POLL_S
 
     @property
     def _is_in_touch(self) -> bool:
@@ -90,13 +102,15 @@ class PointKeeper:
 
     def _is_host_lost(self, silent_s: float) -> bool:
         home = self._home
+        if home.lease.answered_at_s <= home.points.young_until_s and home.lease.certainly_stopped(now()):
+            return True
         patience_s = home.points.terms.patience_s(certain_after_s(home.spec.lease_s))
         return self.dispatcher.lost.is_set() or silent_s >= patience_s or home.lease.certainly_gone(now())
 
     def _void_if_signal_survived(self) -> None:
         """A recovery would take it for a signal that ends the job.  A new point no longer has it in its log."""
         home = self._home
-        signals = () if (point := home.points.point) is None else point.ending_signals(home.deputies)
+        signals = () if (point := home.points.point) is None else point.ending_signals()
         if any(home.lease.answered_at_s > one.sent_s + renew_after_s(home.spec.lease_s) for one in signals):
             home.points.void(WhyLost.VOID_SIGNAL())
 
@@ -105,12 +119,12 @@ class PointKeeper:
         home = self._home
         if not self._has_checked and home.points.point is not None and home.session and home.session.undo:
             self._has_checked = True
-            await home.session.undo.why_no_rollback(pids=home_pids(home))  # a lasting reason voids the point
+            await home.session.undo.why_no_rollback(home.session.job, home_pids(home))  # a lasting reason voids it
         if why := home.points.why_none:
             self._tell(why)
 
     def _tell(self, why: Reason) -> None:
-        if not (self._has_told or self.dispatcher.lost.is_set()):
+        if not (self._has_told or self._link.is_closed or self.dispatcher.lost.is_set()):
             self._has_told = True
             announce_wait(self._home, why)
 
@@ -157,15 +171,23 @@ class PointKeeper:
             self._tell(why)
         elif now() >= self._retry_s:
             self._retry_s = now() + _RETRY_S
-            try:  # by way of the daemon, so that it knows where the job is
-                arguments = "recover", {"pid": home.pid}, None, _DAEMON_TIMEOUT_S, Paths(run_dir=home.run_dir)
-                await asyncio.to_thread(control.request, *arguments)
+            try:
+                await self._recover()
             except MosixError as error:
-                _log.info("recovery.not_by_daemon", extra={"pid": home.pid, "why": error.message})
-                if error.code in _WITHOUT_DAEMON:
-                    await send_request(home.work_dir, RecoverRequest(), MoveReport)
-                elif WhyLost.RECOVERY_NO_MEMORY.is_among(error.causes):
+                if WhyLost.RECOVERY_NO_MEMORY.is_among(error.causes):
                     self._tell(WhyLost.RECOVERY_NO_MEMORY())
+
+
+async def recover_by_daemon(home: HomeState) -> None:
+    """Ask the daemon, so that it knows where the job is, or else the home shim itself.  Raises MosixError."""
+    try:
+        arguments = "recover", {"pid": home.pid}, None, _DAEMON_TIMEOUT_S, Paths(run_dir=home.run_dir)
+        await asyncio.to_thread(control.request, *arguments)
+    except MosixError as error:
+        _log.info("recovery.not_by_daemon", extra={"pid": home.pid, "why": error.message})
+        if error.code not in _WITHOUT_DAEMON:
+            raise
+        await send_request(home.work_dir, RecoverRequest(), MoveReport)
 
 
 async def _cancel(task: asyncio.Task[None]) -> None:

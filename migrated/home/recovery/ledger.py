@@ -1,4 +1,4 @@
-"""Follows a moved job's traffic, and knows whether its recovery point is valid.
+"""Follows a job's traffic, and knows whether its recovery point is valid.
 
 It holds the job's output, logs its input, and voids the point before any other effect.  The file server does the same
 for files (`migrated.mfs.server.undo`).  Nothing here waits.
@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.held_output import HeldOutput
@@ -18,7 +20,7 @@ from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.schedule import PointSchedule, expected_cost_s
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
 from migrated.core.recovery.validity import PointValidity
-from migrated.home.recovery.point import RecoveryPoint, SavedTree
+from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.recovery.traffic import Treatment, treatment_from_body, treatment_to_body
 from migrated.linux.clock import now
 from migrated.mfs.server.undo.control import UndoControl
@@ -28,6 +30,8 @@ from migrated.wire.link import Link
 from migrated.wire.messages import BodyAsleep, Message, WatchSleep
 from omprotocol.reason import NO_REASON, Reason
 
+_AWAKE_S: Final = 0.05
+"""A job has been awake if its host has taken this long to find it asleep again."""
 Deliver = Callable[[Message], None]
 _Held = tuple[Deliver, Message]
 
@@ -42,10 +46,11 @@ class PendingPoint:
 
 @dataclass
 class _Stay:
-    """One stay on a host."""
+    """One stay on a host.  `job`: the number by which the file server knows it."""
 
     link: Link
     undo: UndoControl
+    job: int
     schedule: PointSchedule
     is_confirmed: bool = False
 
@@ -56,24 +61,27 @@ class PointLedger:
     def __init__(self, terms: RecoveryTerms, relays: HomeRelays) -> None:
         self.terms = terms
         self.wanted = asyncio.Event()
+        self.young_until_s = -math.inf
+        """Until this time the job is cheaper to repeat than to wait for."""
         self._relays = relays
         self._validity = PointValidity[RecoveryPoint](None if terms.is_on else WhyLost.RECOVERY_OFF())
         self._held = HeldOutput[_Held]()
+        self._hold_until_s = self._awake_s = self._asked_s = 0.0
         self._stay: _Stay | None = None
         self._pending: PendingPoint | None = None
         self._sealed: list[_Held] | None = None
 
     # The stay on a host.
 
-    def arrive(self, link: Link, undo: UndoControl, rss_bytes: int, *, is_from_home: bool) -> None:
-        """The body is about to run at the other end of `link`.  From home, the frozen originals are its first point."""
+    def arrive(self, link: Link, undo: UndoControl, job: int, rss_bytes: int, first: RecoveryPoint | None) -> None:
+        """The body is about to run at the other end of `link`.  For a `first` point, the undo log must have begun."""
         self.leave(WhyLost.NO_POINT_YET())
-        self._stay = _Stay(link, undo, PointSchedule(self.terms, now(), expected_cost_s(rss_bytes)))
+        self._stay = _Stay(link, undo, job, PointSchedule(self.terms, now(), expected_cost_s(rss_bytes)))
         link.on_post = partial(self._sent, link)
-        if is_from_home:
-            self._validity.begin(RecoveryPoint(), now())
+        if first is not None:
+            self._validity.begin(first, now())
         else:
-            undo.end()
+            undo.end(job)
 
     def confirm(self, *, is_supported: bool) -> None:
         """The body runs.  `is_supported`: its host knows the messages of points."""
@@ -81,7 +89,7 @@ class PointLedger:
             self.leave(WhyLost.RECOVERY_UNKNOWN())
         elif self._stay is not None:
             self._stay.is_confirmed = True
-            self._limit_holding(self.terms.hold_s)
+            self._watch_sleep()
 
     def switch_off(self) -> None:
         """The job has asked to run without points."""
@@ -104,7 +112,8 @@ class PointLedger:
     @property
     def point(self) -> RecoveryPoint | None:
         """The point, if it is valid now."""
-        if self._stay is not None and self._validity.point is not None and (why := self._stay.undo.why_void()):
+        stay = self._stay
+        if stay is not None and self._validity.point is not None and (why := stay.undo.why_void(stay.job)):
             self.void(why)
         return self._validity.point
 
@@ -140,14 +149,19 @@ class PointLedger:
         if (point := self._validity.void(why)) is not None:
             point.close()
             if self._pending is None:  # otherwise the new point may have begun its log
-                self._stay.undo.end()
+                self._stay.undo.end(self._stay.job)
             self._stay.schedule.note_end(now(), now() - self.taken_s)
             self._release()
 
     def void_for(self, pid: int) -> None:
         """The deputy `pid` is about to be ended."""
-        if (point := self.point) is not None and (point.tree is None or pid in point.tree.pids):
+        if (point := self.point) is not None and point.needs_deputy(pid):
             self.void(WhyLost.VOID_CHILD())
+
+    def void_for_restore(self) -> None:
+        """A restore in place is about to change the deputies."""
+        if (point := self.point) is not None and not point.outlasts_restore:
+            self.void(WhyLost.VOID_MOVE())
 
     def fail(self, why: Reason) -> None:
         """No new point could be taken.  The old one stays valid."""
@@ -162,21 +176,22 @@ class PointLedger:
         finally:
             self._pending = None
             if self._stay is not None and self._validity.point is None:
-                self._stay.undo.end()
-            self._limit_holding(0.0)  # what is still held has waited in vain
+                self._stay.undo.end(self._stay.job)
+            self._hold_until_s = now()  # what is still held has waited in vain
+            self._watch_sleep()
 
     def note_captured(self) -> None:
         """Captured has arrived: all later messages come after the state in it."""
         if self._pending is not None:
             self._pending.is_captured = True
 
-    def renew(self, tree: SavedTree) -> None:
-        """While `taking`: `tree` is the new point.  Passes on the output that came before it."""
+    def renew(self, point: RecoveryPoint) -> None:
+        """While `taking`: `point` is the new one.  Passes on the output that came before it."""
         assert self._stay is not None
         if (old := self._validity.point) is not None:
             old.close()
             self._stay.schedule.note_end(now(), now() - self.taken_s)
-        self._validity.begin(RecoveryPoint(tree), now())
+        self._validity.begin(point, now())
         self._release()
 
     # A recovery.
@@ -184,17 +199,19 @@ class PointLedger:
     @contextlib.contextmanager
     def sealed(self) -> Iterator[None]:
         """No message of the body has an effect in this context.  They are handled after it, unless `take` is called."""
-        self._sealed = []
+        late: list[_Held] = []
+        self._sealed = late
         try:
             yield
         finally:
-            late, self._sealed = self._sealed, None
-            for deliver, message in late:
-                if not self.intercepts(message, deliver):
-                    deliver(message)
+            if self._sealed is late:
+                self._sealed = None
+                for deliver, message in late:
+                    if not self.intercepts(message, deliver):
+                        deliver(message)
 
     def take(self) -> RecoveryPoint:
-        """While sealed: drop all that the body has done since the point, and hand the point over."""
+        """While sealed: drop all that the body has done since the point or does later, and hand the point over."""
         point = self._validity.void(WhyLost.RECOVERY_BEGUN())
         assert point is not None
         self._stay, self._sealed = None, []
@@ -211,16 +228,18 @@ class PointLedger:
         if self._stay is None:
             return False
         if isinstance(message, BodyAsleep) and self._held and self._pending is None:
-            self.void(WhyLost.VOID_OUTPUT())
-        if (treatment := treatment_from_body(message, self._relays)) is Treatment.PASS:
+            self._sleeps()
+        treatment = treatment_from_body(message, self._relays)
+        if treatment is not Treatment.PASS and self._pending is not None and self._pending.is_captured:
+            self._pending.why_spoiled = _reason(treatment, WhyLost.VOID_OUTPUT)
+        if (point := self.point) is not None:
+            treatment = point.review(message, treatment)
+        if treatment is Treatment.PASS:
             return False
-        why = treatment if isinstance(treatment, Reason) else WhyLost.VOID_OUTPUT()
-        if self._pending is not None and self._pending.is_captured:
-            self._pending.why_spoiled = why
         if treatment is Treatment.HOLD and self._hold(message, deliver):
             return True
         if treatment is not Treatment.HOLD or self.point is not None:  # steady output must not put off the next point
-            self.void(why)
+            self.void(_reason(treatment, WhyLost.VOID_OUTPUT))
         return False
 
     def _sent(self, link: Link, message: Message) -> None:
@@ -228,12 +247,14 @@ class PointLedger:
             return
         if (treatment := treatment_to_body(message, self._relays)) is Treatment.PASS:
             return
-        why = treatment if isinstance(treatment, Reason) else WhyLost.VOID_INPUT()
         if self._pending is not None:
-            self._pending.why_spoiled = why
+            self._pending.why_spoiled = _reason(treatment, WhyLost.VOID_INPUT)
         if held_s := self._held.note_input(now()):
             self._stay.schedule.note_answer(now(), held_s)
-        if treatment is not Treatment.LOG or ((point := self._validity.point) is not None and not point.log(message)):
+        if (point := self._validity.point) is None:
+            if isinstance(treatment, Reason):
+                self.void(treatment)
+        elif why := point.log(message, treatment):
             self.void(why)
 
     def _hold(self, message: Message, deliver: Deliver) -> bool:
@@ -244,13 +265,30 @@ class PointLedger:
             return False
         if len(self._held) == 1:
             self.wanted.set()
-            self._limit_holding(self.terms.hold_s)
+            self._awake_s, self._hold_until_s = now(), now() + self.terms.hold_s
+            self._watch_sleep()
         return True
 
-    def _limit_holding(self, within_s: float) -> None:
+    def _watch_sleep(self) -> None:
+        """Only the host's answer ends a hold.  A timer would do so during every outage, before the fence."""
         if self._held and self._stay is not None and self._stay.is_confirmed:
-            self._stay.link.post(WatchSleep(within_s))
+            self._asked_s = now()
+            self._stay.link.post(WatchSleep(max(0.0, self._hold_until_s - self._asked_s)))
+
+    def _sleeps(self) -> None:
+        """The job may be waiting for an answer, or the time is up."""
+        if now() - self._asked_s > _AWAKE_S:
+            self._awake_s = now()
+        point = self._validity.point
+        if point is not None and now() < min(self._awake_s + point.asleep_s, self._hold_until_s):
+            self._watch_sleep()
+        else:
+            self.void(WhyLost.VOID_OUTPUT())
 
     def _release(self) -> None:
         for deliver, message in self._held.take(now()):
             deliver(message)
+
+
+def _reason(treatment: Treatment | Reason, otherwise: WhyLost) -> Reason:
+    return treatment if isinstance(treatment, Reason) else otherwise()

@@ -54,7 +54,7 @@ def check_contents(home: HomeState, session: HostSession, states: list[BodyState
     lacking = [lacking_in(states)]
     lacking += [lacking_mapping(one, None) for pid in home.deputies for one in read_mappings(pid)]  # semaphores
     locks = () if session.file_server_pid is None else read_file_locks(session.file_server_pid)
-    if any(lock.fd != home.lock.fd for lock in locks):  # the server has inherited that one
+    if any(session.is_standing or lock.fd != home.lock.fd for lock in locks):  # its own server has inherited that one
         lacking.append("file lock")
     paths = [path for state in states for path in (state.cwd, *(file.link for file in state.files))]
     if session.undo is not None and session.undo.leads_to_cluster_files(paths):

@@ -21,6 +21,8 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
 from migrated.linux.fs_syscalls import file_system_type
+from migrated.mfs.protocol.inherited_paths import inherited_number
+from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
 from migrated.ptrace.process_state import BodyState
 from migrated.resources.interface.errors import NotInPlace
@@ -38,6 +40,8 @@ class PinnedFiles:
         self._pid = pid
         self._fds: dict[str, int] = {}
         self._versions: dict[str, _Version] = {}
+        self.keys: set[Key] = set()
+        """The device and inode of each file."""
         self._most_fds = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4
         try:
             for path, inode in {use for state in states for use in _uses(state)}:
@@ -71,6 +75,7 @@ class PinnedFiles:
             if path not in self._fds:
                 self._fds[path] = os.open(f"/proc/{self._pid}/root{path}", os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
             status = os.fstat(self._fds[path])
+            self.keys.add((status.st_dev, status.st_ino))
             if len(self._fds) > self._most_fds or file_system_type(self._fds[path]) not in LOCAL_FILE_SYSTEMS:
                 self._versions[path] = _version(status)
                 os.close(self._fds.pop(path))
@@ -93,4 +98,5 @@ def _uses(state: BodyState) -> list[tuple[str, int]]:
     """The path and inode number of each file that has a name at home; 0 if the number is not known."""
     uses = [(state.cwd, 0), *((one.name, one.inode) for one in state.mappings if one.is_file)]
     uses += [(file.link, file.inode) for file in state.files if file.kind in SEEKABLE_KINDS]
+    uses = [(path, inode) for path, inode in uses if inherited_number(path) is None]  # the deputy has those itself
     return [(path, inode) for path, inode in uses if path not in state.dfsa_files and not path.endswith(DELETED)]

@@ -1,36 +1,17 @@
-"""A recovery point: a captured tree, and the input and signals that home has sent it since."""
+"""What the ledger and a recovery need of a recovery point.
+
+A `SavedPoint` is a captured tree (saved_point.py).  An `ExecPoint` is the start of a placed job (placer/exec_point.py).
+"""
 
 from __future__ import annotations
 
-import copy
-import signal
-from collections.abc import Container, Iterable
-from dataclasses import dataclass
-from functools import cached_property
-from typing import Final, NamedTuple
+import abc
+from collections.abc import Iterable
+from typing import ClassVar, NamedTuple
 
-from migrated.core.recovery.ending_signals import Disposition, may_end
-from migrated.home.recovery.page_log import StoredPages
-from migrated.home.recovery.pinned_files import PinnedFiles
-from migrated.linux.clock import now
-from migrated.linux.syscalls import user_siginfo
-from migrated.ptrace.process_state import BodyState, decode_state
-from migrated.relay.messages import Data
-from migrated.wire.messages import REMOTE_CHILDREN, Captured, Message, Signal
-
-LOG_BYTES_MAX: Final = 16 << 20
-_ENTRY_BYTES: Final = 256
-"""What one entry of the log counts, besides its data."""
-
-
-@dataclass
-class SavedTree:
-    """What a return in place needs of a tree.  `pids`: its processes, zombies included."""
-
-    captured: Captured
-    pids: set[int]
-    files: PinnedFiles
-    pages: StoredPages
+from migrated.home.recovery.traffic import Treatment
+from migrated.wire.messages import Message
+from omprotocol.reason import Reason
 
 
 class EndingSignal(NamedTuple):
@@ -41,91 +22,59 @@ class EndingSignal(NamedTuple):
     sent_s: float
 
 
-class RecoveryPoint:
-    """`tree` is None while the first point is still being read from the originals."""
+class RecoveryPoint(abc.ABC):
+    """A state in which the job can go on at home, and what home has sent the job since."""
 
-    def __init__(self, tree: SavedTree | None = None) -> None:
-        self.tree = tree
-        self._input: dict[int, bytearray] = {}
-        self._signals: list[Signal] = []
-        self._log_bytes = 0
-        self._first_sent: dict[tuple[int, int, bool], tuple[Signal, float]] = {}
+    asleep_s: ClassVar[float]
+    """How long the job must sleep before its held output is passed on."""
+    outlasts_restore: ClassVar[bool]
+    """Whether it stays valid when a restore in place begins to change the deputies."""
+
+    # While it is valid.
+
+    @abc.abstractmethod
+    def review(self, message: Message, usual: Treatment | Reason) -> Treatment | Reason:
+        """How to handle a message from the host, or why it voids this point.  `usual`: what traffic.py says."""
+
+    @abc.abstractmethod
+    def log(self, message: Message, usual: Treatment | Reason) -> Reason | None:
+        """Keep a message to the host that a recovery must make up for.  Returns why it voids this point instead."""
 
     @property
+    @abc.abstractmethod
     def is_filling_up(self) -> bool:
-        """Whether the log is half full."""
-        return self._log_bytes > LOG_BYTES_MAX // 2
+        """Whether its log calls for a new point."""
 
-    def log(self, message: Message) -> bool:
-        """Keep the Data or Signal that is sent to the body.  Returns False if the log is full."""
-        if isinstance(message, Data):
-            self._input.setdefault(message.relay, bytearray()).extend(message.data)
-            self._log_bytes += len(message.data)
-        else:
-            assert isinstance(message, Signal)
-            self._signals.append(message)
-            self._first_sent.setdefault((message.signo, message.pid, message.group), (message, now()))
-            self._log_bytes += _ENTRY_BYTES
-        return self._log_bytes <= LOG_BYTES_MAX
+    @abc.abstractmethod
+    def needs_deputy(self, pid: int) -> bool:
+        """Whether a recovery would need this deputy."""
 
-    def ending_signals(self, deputies: Container[int]) -> list[EndingSignal]:
+    @abc.abstractmethod
+    def ending_signals(self) -> list[EndingSignal]:
         """The logged signals that could end one of its processes after a recovery."""
-        if self.tree is None:
-            return []
-        return [
-            EndingSignal(sent.signo, state.pid, sent_s)
-            for sent, sent_s in self._first_sent.values()
-            for state in _receivers(sent, self._states, deputies)
-            if may_end(sent.signo, _disposition(state, sent.signo))
-        ]
 
+    @abc.abstractmethod
     def is_ended_by(self, pid: int, signals: Iterable[int]) -> bool:
         """Whether one of these signals could end its process `pid` after a recovery."""
-        states = [state for state in self._states if state.pid == pid]
-        return any(may_end(signo, _disposition(state, signo)) for state in states for signo in signals)
 
-    @cached_property
-    def _states(self) -> list[BodyState]:
-        assert self.tree is not None
-        return [decode_state(raw) for raw in (self.tree.captured.state, *self.tree.captured.members)]
+    # A recovery, in this order.
 
-    def thawed(self, deputies: Container[int]) -> tuple[Captured, list[BodyState]]:
-        """The tree as if it had paused at the point: the logged input is unread, and the logged signals are pending.
+    @property
+    @abc.abstractmethod
+    def memory_bytes(self) -> int:
+        """The memory that `restore` fills."""
 
-        Each call makes new states, since a restore changes them.  Raises OSError.
+    @abc.abstractmethod
+    def check(self) -> None:
+        """Raise MosixError or OSError if `restore` cannot succeed.  Changes nothing."""
+
+    @abc.abstractmethod
+    async def restore(self) -> bool:
+        """The body is fenced, and its files are undone: let the job run at home, in the state HOME.
+
+        Returns whether the shim must go on supplying its input.  After an exception the job is lost.
         """
-        assert self.tree is not None
-        stored = self.tree.captured
-        captured = copy.copy(stored)
-        captured.sections.update(stored.sections)
-        logged = {number: stored.unread.get(number, b"") + data for number, data in self._input.items()}
-        captured.unread = stored.unread | logged
-        states = [decode_state(raw) for raw in (stored.state, *stored.members)]
-        self.tree.files.follow(states)
-        for sent in self._signals:
-            for state in _receivers(sent, states, deputies):
-                state.pending.append(sent.info or user_siginfo(sent.signo, 0, 0, 0))
-        return captured, states
 
     def close(self) -> None:
-        """Free its pages and files.  Idempotent."""
-        if self.tree is not None:
-            self.tree.files.close()
-            self.tree.pages.close()
-
-
-def _disposition(state: BodyState, signo: int) -> Disposition:
-    handler = int.from_bytes(state.actions.get(signo, b"")[:8], "little")
-    if handler == signal.SIG_IGN:
-        return Disposition.IGNORED
-    is_blocked = all(thread.mask >> signo - 1 & 1 for thread in state.threads)
-    return Disposition.HANDLED if handler != signal.SIG_DFL or is_blocked else Disposition.DEFAULT
-
-
-def _receivers(sent: Signal, states: list[BodyState], deputies: Container[int]) -> list[BodyState]:
-    root, kin = states[0].pid, states[0].kin
-    if sent.pid == REMOTE_CHILDREN:
-        return [one for one in states if one.pid not in deputies and kin[one.pid].group == kin[root].group]
-    if (target := sent.pid or root) in kin and sent.group:
-        return [one for one in states if kin[one.pid].group == kin[target].group]
-    return [one for one in states if one.pid == target]
+        """Free what it holds.  Idempotent."""
+        return

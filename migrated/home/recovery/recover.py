@@ -1,4 +1,4 @@
-"""Recovers a job at home: fences its body, undoes its changes to files, and completes the return that a point began.
+"""Recovers a job at home: fences its body, undoes its changes to files, and restores its recovery point.
 
 Until the files are undone, a failure leaves the job waiting for its host.  After that, the job is lost, and its user
 finds what the rollback has taken away in the directory that a notice names.
@@ -6,7 +6,6 @@ finds what the rollback has taken away in the directory that a notice names.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import time
@@ -15,10 +14,10 @@ from functools import partial
 from migrated.core.commit_states import State
 from migrated.core.lease import certain_after_s
 from migrated.core.reasons.losing import WhyLost
-from migrated.home.migrate_back import deliver_output, planned_return
+from migrated.home.migrate_back import deliver_output
 from migrated.home.outcome_query import ask_node
 from migrated.home.recovery.notices import announce_recovery, announce_rollback, home_pids, line_for_common_logs
-from migrated.home.recovery.obstacles import NoPoint, as_return, check_restore, reason_of
+from migrated.home.recovery.obstacles import NoPoint, reason_of
 from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_session import close_session
 from migrated.home.state import HomeState, HostSession
@@ -27,7 +26,6 @@ from migrated.linux.clock import now
 from migrated.linux.poll import readable
 from migrated.mfs.server.undo.control import UndoFailed, Undone
 from migrated.resources.interface.errors import NotInPlace
-from migrated.resources.interface.return_side import Return
 from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
@@ -69,14 +67,13 @@ async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
             await progress(MoveProgress("fence"))
             await _until_stopped(home, session)
             await progress(MoveProgress("copy"))
-            back = await _restore(home, session, point)
+            is_fed = await point.restore()
     except Exception as error:
-        home.record.state = State.RETURNING
         home.settle(State.AWAY)
         home.points.leave(why := _failure(error))
         raise NotRecovered(home, why, is_lost=True) from error
     announce_recovery(home, repeated_s)
-    report = MoveReport(home.pid, session.node, home.spec.node, fed=back.needs_shim, repeated_s=repeated_s)
+    report = MoveReport(home.pid, session.node, home.spec.node, fed=is_fed, repeated_s=repeated_s)
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
     report.terminal, report.notices = home.job_control.device, notices
     return report
@@ -85,19 +82,19 @@ async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
 async def _take_point(home: HomeState, session: HostSession) -> tuple[RecoveryPoint, Undone]:
     """Check that the job can be recovered, and undo its changes to files.  Raises NotRecovered."""
     await home.at("home-recovering")
-    if (point := home.points.point) is None or point.tree is None or session.undo is None:
+    if (point := home.points.point) is None or session.undo is None:
         raise NotRecovered(home, home.points.why_none, is_lost=False)
-    if session.undo.has_changes():
+    if session.undo.has_changes(session.job):
         _refuse_if_signalled(home, session, point)
     try:  # these two may pass, so the point stays valid
         await deliver_output(home)
-        if point.tree.pages.size_bytes > available_bytes():
+        if point.memory_bytes > available_bytes():
             raise NoPoint(WhyLost.RECOVERY_NO_MEMORY())
     except (NotInPlace, NoPoint) as error:
         raise NotRecovered(home, reason_of(error), is_lost=False) from error
     try:
         if home.points.point is point:
-            check_restore(home, as_return(session, *point.thawed(home.deputies)))
+            point.check()
         if why := home.points.why_none:
             raise NoPoint(why)
     except (MosixError, OSError) as error:
@@ -108,7 +105,7 @@ async def _take_point(home: HomeState, session: HostSession) -> tuple[RecoveryPo
 
 def _refuse_if_signalled(home: HomeState, session: HostSession, point: RecoveryPoint) -> None:
     """A job that a signal ends after its rollback would not write its files again.  Raises NotRecovered."""
-    signals = point.ending_signals(home.deputies)
+    signals = point.ending_signals()
     if signo := next((one.signo for one in signals if one.pid == home.pid), 0):
         home.points.leave(why := WhyLost.RECOVERY_ENDED_BY_SIGNAL(signo=signo))
         close_session(home, session)
@@ -127,11 +124,9 @@ def _why_not_now(home: HomeState, point: RecoveryPoint) -> Reason | None:
 
 async def _roll_back(home: HomeState, session: HostSession, point: RecoveryPoint) -> tuple[RecoveryPoint, Undone]:
     assert session.undo is not None
-    why_not_now = partial(_why_not_now, home, point) if session.undo.has_changes() else lambda: None
+    why_not_now = partial(_why_not_now, home, point) if session.undo.has_changes(session.job) else lambda: None
     try:
-        undone = await session.undo.roll_back(
-            pids=home_pids(home), why_not_now=why_not_now, line=line_for_common_logs(home)
-        )
+        undone = await session.undo.roll_back(session.job, home_pids(home), why_not_now, line_for_common_logs(home))
     except UndoFailed as error:  # some files may have been set back
         home.points.take().close()
         home.points.leave(_failure(error))
@@ -146,26 +141,14 @@ async def _roll_back(home: HomeState, session: HostSession, point: RecoveryPoint
 
 
 async def _until_stopped(home: HomeState, session: HostSession) -> None:
-    """With the link closed: wait until the host says that the body has ended, or its lease has certainly lapsed."""
+    """With the link closed: wait until the host says that the body has ended, or its lease has certainly lapsed.
+
+    A placed job shares its lease with others.  Its fence is its own: the file server refuses all its changes.
+    """
     await home.at("home-undone")
     left_s = home.lease.answered_at_s + certain_after_s(home.spec.lease_s) - now()
-    if left_s > 0:
+    if left_s > 0 and not session.is_standing:
         await ask_node(home.identity, session.destination, session.migration_id, left_s)
-
-
-async def _restore(home: HomeState, session: HostSession, point: RecoveryPoint) -> Return:
-    assert point.tree is not None
-    session.file_server_pid = None
-    back = as_return(session, *point.thawed(home.deputies))
-    with planned_return(home, back, with_new_children=True) as planned:
-        planned.begin({})
-        await home.at("home-restoring")
-        for pid, address, data in point.tree.pages.read():
-            planned.restore.write_pages(pid, address, data)
-            await asyncio.sleep(0)
-        point.close()  # the journal may need its room
-        await planned.commit()
-    return back
 
 
 def _failure(error: Exception) -> Reason:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 from migrated.core.commit_states import State
 from migrated.core.reasons.staying import Why, is_transient
@@ -17,7 +18,7 @@ from migrated.home.migrate_back import migrate_back
 from migrated.home.migrate_on import migrate_on, prepare_onward
 from migrated.home.migrate_out import NotNow, migrate_out_once
 from migrated.home.precopy import precopy_back, resuming_on_failure
-from migrated.home.recovery.keeper import PointKeeper
+from migrated.home.recovery.keeper import PointKeeper, recover_by_daemon
 from migrated.home.recovery.recover import recover
 from migrated.home.requests.retries import Retries, RetryRule
 from migrated.home.reservation import cancelling_on_failure, offering_early
@@ -57,15 +58,23 @@ _MUST_BE_IN_PLACE = RetryRule(NotInPlace, times=5, wait_s=0.1)
 
 
 class HomeMoves:
-    """The moves of one tree.  Its tasks run in `tasks`; `over` is set when the supervisor has seen the tree end."""
+    """The moves of one tree.  Its tasks run in `tasks`; `over` is set when the supervisor has seen the tree end.
+
+    The keeper calls `ask_for_recovery` when the host is lost.  By default that asks the daemon.
+    """
 
     def __init__(
-        self, home: HomeState, tasks: asyncio.TaskGroup, over: asyncio.Event, supervisor: Supervisor | None = None
+        self,
+        home: HomeState,
+        tasks: asyncio.TaskGroup,
+        over: asyncio.Event,
+        ask_for_recovery: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._home = home
         self._tasks = tasks
         self._over = over
-        self._supervisor = supervisor or Supervisor(home)
+        self._ask_for_recovery = ask_for_recovery or partial(recover_by_daemon, home)
+        self._supervisor = Supervisor(home)
         self._supervising: asyncio.Task[None] | None = None
         self._dispatcher: HomeDispatcher | None = None
         self._keeper: PointKeeper | None = None
@@ -86,6 +95,15 @@ class HomeMoves:
         """Serve a body that has reached its host without a move, and has a deputy by now."""
         self._dispatcher = dispatcher
         self._start_supervisor()
+        self._start_keeper()
+
+    async def recover(self, progress: ReportProgress) -> MoveReport:
+        """Recover the tree from its point, without asking its host.  Otherwise like `carry_out`."""
+        await self._stop_keeper()
+        try:
+            return await self._recover(progress)
+        finally:
+            self._start_keeper()
 
     async def carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         """Make the requested move.  One call at a time.  Raises a MosixError that says where the process is."""
@@ -234,9 +252,9 @@ class HomeMoves:
 
     def _start_keeper(self) -> None:
         home, dispatcher = self._home, self._dispatcher
-        if home.is_away and home.points.terms.is_on and dispatcher is not None:
+        if home.is_away and dispatcher is not None:
             if self._keeper is None or self._keeper.dispatcher is not dispatcher:
-                self._keeper = PointKeeper(home, dispatcher, self._unsupervised)
+                self._keeper = PointKeeper(home, dispatcher, self._unsupervised, self._ask_for_recovery)
             self._keeping = self._tasks.create_task(self._keeper.run(), name="recovery points")
 
     async def _stop_keeper(self) -> None:

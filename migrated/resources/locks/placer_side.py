@@ -25,11 +25,10 @@ class PlacerLocks(PlacerSide):
         return contextlib.closing(ReturningLocks(self.home, back, self._take(back)))
 
     def _take(self, back: Return) -> list[TakenLock]:
-        if not (lockers := back.captured.section(Lockers).lockers):
-            return []
         page, server = back.source.shared_locks, back.source.file_server_pid
+        if server is None or not (lockers := back.captured.section(Lockers).lockers):
+            return []  # a recovery point has no server, and no lock
         assert page is not None
-        assert server is not None
         holders = {fd: self.home.pid for fd, pid in page.holders().items() if pid in lockers}
         taken = copy_taken_locks(server, holders, captured_files(back)) if page.is_complete else None
         if taken is None:

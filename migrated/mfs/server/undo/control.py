@@ -45,7 +45,10 @@ class UndoAction(enum.Enum):
 
 
 class UndoOrder(msgspec.Struct, frozen=True):
-    """From the shim.  `used`: files that other processes use.  `line`: what COMMIT appends to common logs."""
+    """From the shim.  `used`: files that other processes use, or for MARK those that the job uses.
+
+    `line`: what COMMIT appends to common logs.
+    """
 
     serial: int
     action: UndoAction
@@ -138,9 +141,12 @@ class UndoControl:
         why = self.table.why_void(job)
         return None if why is None else why()
 
-    async def mark(self, job: int = SOLE_JOB) -> None:
-        """Begin a new log.  The job must be stopped, and its writes carried out.  Raises UndoFailed."""
-        if await self._ask(UndoAction.MARK, job) is None:
+    async def mark(self, job: int = SOLE_JOB, in_use: Iterable[Key] = ()) -> None:
+        """Begin a new log.  The job must be stopped, and its writes carried out.  Raises UndoFailed.
+
+        `in_use`: its open and mapped files.  On a standing connection, another job may have opened them first.
+        """
+        if await self._ask(UndoAction.MARK, job, used=list(in_use)) is None:
             raise UndoFailed(NotUndone.UNDO_SERVER_ENDED.sentence)
 
     def has_changes(self, job: int = SOLE_JOB) -> bool:

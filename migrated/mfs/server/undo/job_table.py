@@ -17,15 +17,11 @@ _STATE_BITS: Final = 8
 
 
 class UndoJobTable:
-    """Create it before the fork.  A job is a positive number, and has the slot `job % SLOTS`."""
+    """Create it before the fork.  A job is a positive number, and needs the slot `job % SLOTS` to itself."""
 
     def __init__(self) -> None:
         words = memoryview(mmap.mmap(-1, 8 * (2 * SLOTS + 1))).cast("q")
         self._jobs, self._states, self._ends = words[:SLOTS], words[SLOTS:-1], words[-1:]
-
-    def is_free(self, job: int) -> bool:
-        """Whether `job` can begin."""
-        return not self._jobs[job % SLOTS]
 
     def begin(self, job: int) -> None:
         """In the shim: have the job's changes logged."""

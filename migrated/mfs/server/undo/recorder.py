@@ -61,7 +61,8 @@ class UndoRecorder:
         self._links = Inputs()
         """The host's kernel caches symbolic links, so each one that it has read counts as an input of all jobs."""
         self._fenced: set[int] = set()
-        self._open_at_point: set[Key] = set()
+        self._open_at_point: dict[int, set[Key]] = {} if session.options.standing else {SOLE_JOB: set()}
+        """By job.  One whose point is its exec has no entry."""
         self._lock = threading.Lock()
         self._ends, self._check_at_s = 0, 0.0
         self._mount_points: set[tuple[Key, bytes]] = set()
@@ -166,7 +167,7 @@ class UndoRecorder:
         """A restore opens the job's files.  It also makes its deleted files anew, and removes them."""
         is_done = perform(header, body)
         if is_done and header.opcode in _OPENS:
-            self._open_at_point.add(last_opened(self._session).node.key)
+            self._open_at_point.setdefault(SOLE_JOB, set()).add(last_opened(self._session).node.key)
         elif header.opcode == Opcode.UNLINK and (log := self._logs.get(SOLE_JOB)) is not None:
             log.inputs.take_changed()
         return is_done
@@ -211,8 +212,7 @@ class UndoRecorder:
     def _log_of(self, job: int) -> UndoLog | None:
         """None if the job is not logged."""
         if job not in self._logs and self._table.has(job) and self._table.why_void(job) is None:
-            open_at_point = None if self._session.options.standing else self._open_at_point
-            self._logs[job] = UndoLog(job, self._kept, open_at_point, self._is_open)
+            self._logs[job] = UndoLog(job, self._kept, self._open_at_point.get(job), self._is_open)
         return self._logs.get(job)
 
     def _is_open(self, key: Key) -> bool:
@@ -263,7 +263,7 @@ class UndoRecorder:
         job = order.job
         match order.action:
             case UndoAction.MARK:
-                self._mark(job)
+                self._mark(job, set(order.used))
             case UndoAction.CHECK:
                 for key in order.used:
                     self._kept.note_use(key, is_writer=True)
@@ -278,12 +278,15 @@ class UndoRecorder:
             case UndoAction.ABORT:
                 self._abort(job)
 
-    def _mark(self, job: int) -> None:
+    def _mark(self, job: int, in_use: set[Key]) -> None:
         self._check_links()
         self._drop(job)
         self._void_used()  # so that no old event counts against the new log
         files = list(self._session.files.values())
-        self._open_at_point = {file.node.key for file in files}
+        if self._session.options.standing:
+            files = [file for file in files if file.job == job or file.node.key in in_use]
+        self._open_at_point = {one: keys for one, keys in self._open_at_point.items() if self._table.has(one)}
+        self._open_at_point[job] = {file.node.key for file in files}
         self._table.set_empty(job)
         if self._is_in_cluster_files:
             self._void(job, NotUndone.UNDO_CLUSTER_FILES)

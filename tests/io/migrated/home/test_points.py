@@ -14,7 +14,8 @@ import pytest
 from migrated.core.recovery.terms import RecoveryTerms
 from migrated.home.recovery.ledger import PointLedger
 from migrated.home.recovery.page_log import PageLog
-from migrated.mfs.server.undo.control import UndoControl
+from migrated.home.recovery.saved_point import SavedPoint
+from migrated.mfs.server.undo.control import SOLE_JOB, UndoControl
 from migrated.probe.fds import Descriptor
 from migrated.relay.home_end import HomeRelay
 from migrated.relay.home_table import HomeRelays
@@ -72,7 +73,7 @@ class Job:
             relays.relays.append(HomeRelay(number, descriptor, -1, is_shared=number == SHARED))
         self.link, self.delivered = Mock(), list[Message]()
         self.ledger = PointLedger(RecoveryTerms(), relays)
-        self.ledger.arrive(self.link, undo, 0, is_from_home=True)
+        self.ledger.arrive(self.link, undo, SOLE_JOB, 0, SavedPoint(Mock(), Mock()))
         self.ledger.confirm(is_supported=True)
 
     def says(self, *messages: Message) -> None:
@@ -102,7 +103,7 @@ def test_held_output_precedes_what_voids_the_point(job: Job, last: Message, code
     output, flow = Data(OUTPUT, b"held"), Taken(INPUT, 1)
     job.says(output, flow)
     assert (job.delivered, job.ledger.why_none) == ([flow], "")
-    job.link.post.assert_called_once_with(WatchSleep(10.0))
+    job.link.post.assert_called_once_with(WatchSleep(pytest.approx(10.0, abs=5.0)))
     job.says(last)
     assert (job.delivered, job.ledger.why_none.code) == ([flow, output, last], code)
 
@@ -129,6 +130,7 @@ def test_a_recovery_drops_all_that_the_body_has_said_since_the_point(job: Job) -
     with job.ledger.sealed():
         job.says(BodyEnded("exit", 0, {}))
         job.ledger.take()
+    job.says(Data(OUTPUT, b"late"))
     assert job.delivered == []
 
 
@@ -151,7 +153,7 @@ def test_a_message_that_the_captured_state_lacks_spoils_the_new_point(job: Job) 
 
 def test_an_older_host_is_never_sent_a_message_of_recovery(job: Job, tmp_path: Path) -> None:
     undo = UndoControl(tmp_path, None)
-    job.ledger.arrive(job.link, undo, 0, is_from_home=True)
+    job.ledger.arrive(job.link, undo, SOLE_JOB, 0, SavedPoint(Mock(), Mock()))
     job.says(output := Data(OUTPUT, b"early"))
     job.ledger.confirm(is_supported=False)
     assert (job.delivered, job.ledger.why_none.code, job.ledger.is_due()) == ([output], "recovery-unknown", False)

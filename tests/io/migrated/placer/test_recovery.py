@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 
 import pytest
 
+from migrated.core.recovery.terms import RecoveryTerms
 from migrated.wire.loss_records import take_losses
-from tests.support.placer_rig import placer_rig, until
+from tests.support.placer_rig import PlacerRig, RigJob, placer_rig, until
+from tests.support.standing_lab import LIMIT_S
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 WAIT = ": > waits; read word"
+LONG_S = 0.5
 
 
 async def test_the_jobs_of_a_lost_host_start_anew_if_their_points_are_valid() -> None:
@@ -35,3 +39,44 @@ async def test_a_young_job_does_not_wait_for_a_silent_host() -> None:
         with rig.silent_host():
             await until(lambda: not job.is_placed)
             assert await job.finish(b"2\n") == (0, b"1\n2\n")
+
+
+async def until_last_point(rig: PlacerRig, job: RigJob) -> None:
+    """For a job whose exec is no longer a valid point.  Another job's file lock then prevents further ones."""
+    async with asyncio.timeout(LIMIT_S):
+        while (await job.status()).outlook.repeat_s is None:
+            await asyncio.sleep(0.05)
+    await (await rig.place(f"exec 9> lock; flock -n 9 && {WAIT}")).until_file("waits")
+    assert job.is_placed
+
+
+async def test_a_long_job_gets_a_new_point_where_it_is_and_goes_on_from_there() -> None:
+    script = f"echo 1 >> log; echo one >&3; echo question; read word; echo 2 $word >> log; echo two >&3; {WAIT}"
+    async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
+        job = await rig.place(f"{script}; echo 3 $word >> log; echo three >&3", redirect="3> out")
+        neighbour = await rig.place(f"exec 3< /etc/passwd; echo 1 > log; {WAIT}; cat log")
+        assert await job.line() == b"question\n"  # which has voided its first point
+        job.process.send_signal(signal.SIGCONT)  # for the usual deputy, which an older job has anyway
+        await until_last_point(rig, job)
+        job.send(b"answer\n")
+        await job.until_file("waits")
+        await neighbour.until_file("waits")
+        await rig.lose_host()
+        await until(lambda: not job.is_placed and not neighbour.is_placed)
+        assert await job.finish(b"last\n") == (0, b"")
+        assert (job.directory / "log").read_text() == "1\n2 answer\n3 last\n"
+        assert (job.directory / "out").read_text() == "one\ntwo\nthree\n"
+        assert await neighbour.finish(b"\n") == (0, b"1\n")
+
+
+async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None:
+    async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
+        job = await rig.place(f"exec 3< input; echo question; read word; rm input; {WAIT}", "echo data > input")
+        assert await job.line() == b"question\n"
+        job.process.send_signal(signal.SIGCONT)
+        await until_last_point(rig, job)
+        job.send(b"answer\n")
+        await job.until_file("waits")
+        await rig.lose_host()
+        assert await job.finish() == (-signal.SIGKILL, b"")
+        assert not (job.directory / "input").exists()

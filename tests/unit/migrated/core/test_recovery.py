@@ -109,7 +109,7 @@ def test_a_dialogue_loses_its_share_to_held_output_at_most() -> None:
 
 def test_no_setting_lets_a_recovery_begin_before_the_body_has_stopped() -> None:
     assert TERMS.patience_s(12.0) == 60.0
-    assert TERMS.patience_s(12.0, is_young=True) == RecoveryTerms(after_s=1.0).patience_s(12.0) == 12.0
+    assert RecoveryTerms(after_s=1.0).patience_s(12.0) == 12.0
 
 
 def test_a_job_opts_out_by_its_environment() -> None:
