@@ -216,6 +216,8 @@ def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = OPEN_IN.unpack(body)
     flags = _home_flags(session, args.flags)
     asked = flags | args.flags & (FMODE_EXEC | os.O_APPEND)
+    if args.flags & FMODE_EXEC and os.statvfs(session.nodes.get(header.nodeid).fd).f_flag & os.ST_NOEXEC:
+        raise OSError(errno.EACCES, "its file system is mounted noexec")
     node = session.nodes.known(header.nodeid)
     if node is not None and node in session.kernel_files:
         return _open_kernel_file(session, node, flags)

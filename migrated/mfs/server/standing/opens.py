@@ -68,11 +68,13 @@ class StandingOpens:
         """Whether the file, just opened as `fd`, gets an open lease.
 
         One on a network file system does not: an open checks it for changes, and an open file cannot be deleted there.
+        Nor does a program on a noexec mount, since only the server can refuse to execute it.
         """
         return (
             self.may_lease
             and is_leasable(flags)
             and open_files < MAX_OPEN_FILES
             and fs_syscalls.file_system_type(fd) in LOCAL_FILE_SYSTEMS
+            and not (status.st_mode & 0o111 and os.fstatvfs(fd).f_flag & os.ST_NOEXEC)
             and self._leases.record_open(node, status)
         )
