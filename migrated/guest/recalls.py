@@ -56,6 +56,8 @@ class GuestRecalls:
         self._reported_at = -math.inf
         self._held: dict[RecallWanted, Callable[[int], None]] = {}
         """For each held call, a function that ends it with an errno, or lets it run if given 0."""
+        self._in_mounts: set[RecallWanted] = set()
+        """Those of `_held` that wait in a RecallMount."""
         self._asked: set[RecallWanted] = set()
         self._declined: dict[RecallWanted, int] = {}
         """Answers that came while their calls were being restarted."""
@@ -87,6 +89,8 @@ class GuestRecalls:
     def end(self) -> None:
         """Stop checking calls: the seccomp listener has been closed."""
         self._listener = -1
+        for wanted in self._in_mounts & self._held.keys():  # not even SIGKILL ends their wait
+            self._held[wanted](errno.EINTR)
         self._held.clear()
         self._threads.shutdown(wait=False)
 
@@ -125,17 +129,18 @@ class GuestRecalls:
                 with contextlib.suppress(ProcessGone):
                     self._post(msgspec.structs.replace(recall_request(body, Cause.ORPHANS), tid=0))
 
-    def enter_mount(self, tid: int, end: Callable[[int], None], cause: Cause = Cause.HPC_TREE) -> None:
-        """Hold a thread that enters a RecallMount."""
+    def enter_mount(self, tid: int, end: Callable[[int], None], path: str, cause: Cause) -> None:
+        """Hold a thread that enters a RecallMount at `path`."""
+        action = f"use {path}" if cause is Cause.SYSTEM_CALL else ""
         try:
             is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._tree_pids()
-            wanted = recall_request(tid, cause) if is_guest else None
+            wanted = recall_request(tid, cause, action) if is_guest else None
         except ProcessGone:
             wanted = None
         if wanted is None:
             end(errno.ENOENT)
         else:
-            self._hold(wanted, end)
+            self._hold(wanted, end, is_in_mount=True)
 
     def declined(self, message: RecallDeclined) -> None:
         """Home has declined the recall: fail the held call or let it run, as the message says."""
@@ -157,7 +162,7 @@ class GuestRecalls:
         if for_a_move and self._home_revision:
             self._report_long_freeze()
         for wanted in list(self._held):
-            if wanted.cause not in (Cause.HPC_TREE, Cause.CLUSTER_FILES, Cause.NEW_TERMINAL):
+            if wanted not in self._in_mounts:
                 self._held.pop(wanted)(ERESTARTNOINTR)
             elif for_a_move:
                 self._held.pop(wanted)(errno.EINTR)
@@ -195,7 +200,7 @@ class GuestRecalls:
     def _end_call(self, call: InterceptedCall, error: int) -> None:
         answer(self._listener, call, error or None)
 
-    def _hold(self, wanted: RecallWanted, end: Callable[[int], None]) -> None:
+    def _hold(self, wanted: RecallWanted, end: Callable[[int], None], *, is_in_mount: bool = False) -> None:
         if wanted.cause in NEWER_CAUSES and not self._home_revision:
             wanted = msgspec.structs.replace(wanted, cause=Cause.SYSTEM_V)
         if (wanted.pid, wanted.name) in self._staying_32_bit and wanted.cause is Cause.PROGRAM_32_BIT:
@@ -204,7 +209,10 @@ class GuestRecalls:
         if wanted in self._declined:
             end(self._declined.pop(wanted))
             return
+        self._in_mounts &= self._held.keys()
         self._held[wanted] = end
+        if is_in_mount:
+            self._in_mounts.add(wanted)
         if wanted not in self._asked:
             self._asked.add(wanted)
             self._post(wanted)

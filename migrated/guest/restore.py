@@ -74,7 +74,6 @@ class CriuBodyMaker(BodyMaker):
         guest = self._guest
         await self._memory.before_restore(self._images, _PAGES_TIMEOUT_S)
         await arrival.tasks[0]
-        await calls.cover_home_mounts()
         for kind in guest.kinds:
             await kind.before_body(arrival)
         assert isinstance(guest.jail, Jail)

@@ -88,7 +88,12 @@ class GuestShim:
         Raises what the maker and the resource kinds raise, and LinkLost if home gives up.
         """
         guest, calls, maker = self._guest, self._calls, self._maker
-        arrival = Arrival(prepare, [asyncio.create_task(guest.expect(JailReady), name="jail built")])
+
+        async def jail_built() -> None:
+            await guest.expect(JailReady)
+            await calls.cover_home_mounts()
+
+        arrival = Arrival(prepare, [asyncio.create_task(jail_built(), name="jail built")])
         try:
             begin_body(guest, calls, maker, arrival)
             await maker.receive(arrival)

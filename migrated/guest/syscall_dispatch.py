@@ -15,7 +15,8 @@ from pathlib import Path
 
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
-from migrated.guest.recall_mount import RecallMount
+from migrated.guest.covers.kernel_mounts import KernelMounts
+from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.interface import TreeJail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
@@ -34,8 +35,9 @@ class GuestCalls:
         self._guest = guest
         self._listener = -1
         self.recalls = guest.recalls
-        self._hpc = RecallMount(self.recalls.enter_mount)
+        self._hpc = RecallMount(partial(self.recalls.enter_mount, cause=Cause.HPC_TREE))
         self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
+        self._kernel = KernelMounts(partial(self.recalls.enter_mount, cause=Cause.SYSTEM_CALL))
 
     def listen(self, listener: int, _: TreeJail) -> None:
         """Take ownership of the seccomp listener, and start answering the intercepted calls."""
@@ -43,9 +45,10 @@ class GuestCalls:
         self.accept()
 
     async def cover_home_mounts(self) -> None:
-        """Have the guest recalled when it enters the hpc tree, or an /mfs that the jail lacks."""
+        """Have the guest recalled when it enters the hpc tree, or a path that the jail lacks.  Raises OSError."""
         jail, path = self._guest.jail, Paths(run_dir=Path(self._guest.spec.run_dir)).hpc_dir
         if jail.spec.root == "mfs":
+            await self._kernel.cover(jail.init_pid, has_proc=True)
             await self._hpc.cover(jail.init_pid, path)
             if jail.spec.mfs is None and jail.spec.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
@@ -92,6 +95,7 @@ class GuestCalls:
         self.recalls.end()
         self._hpc.close()
         self._mfs.close()
+        self._kernel.close()
 
     def _on_notification(self) -> None:
         call = next_call(self._listener)

@@ -52,6 +52,7 @@ _AT_RECURSIVE: Final = 0x8000
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
 _FSOPEN_CLOEXEC, _FSMOUNT_CLOEXEC, _FSCONFIG_SET_STRING, _FSCONFIG_CMD_CREATE = 1, 1, 1, 6
+_AT_SYMLINK_NOFOLLOW: Final = 0x100
 _SYS_OPEN_TREE: Final = 428
 _SYS_MOVE_MOUNT: Final = 429
 _SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT = 430, 431, 432
@@ -88,9 +89,12 @@ def umount(target: str, flags: int = MNT_DETACH) -> None:
     _check(libc.umount2(os.fsencode(target), flags), target)
 
 
-def clone_tree(path: str) -> int:
-    """A descriptor for a detached copy of all mounts at and below `path` (open_tree(2))."""
-    flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
+def clone_tree(path: str, *, follows: bool = True) -> int:
+    """A descriptor for a detached copy of all mounts at and below `path` (open_tree(2)).
+
+    `follows`: whether a symbolic link at `path` is followed, or is copied itself.
+    """
+    flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC | (0 if follows else _AT_SYMLINK_NOFOLLOW)
     return _check(libc.syscall(_l(_SYS_OPEN_TREE), _l(_AT_FDCWD), _s(os.fsencode(path)), _l(flags)), path)
 
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shlex
 import shutil
 import struct
 
@@ -11,6 +12,7 @@ from omlab.process import PIPE
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_job_limits import scope  # noqa: F401
+from tests.e2e.test_recall import why_it_came
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
@@ -59,6 +61,71 @@ def shell(home, request):
 
 def at_home(home, command):
     return home.run(["sh", "-c", f"cd /tmp; {{ {command}; }} 2>&1 | xargs"], user="om").stdout.strip()
+
+
+def test_the_usual_paths_cause_no_recall(home, shell):
+    files = (
+        "/proc/self/status /proc/cpuinfo /proc/meminfo /proc/filesystems /proc/mounts /sys/devices/system/cpu/online"
+    )
+    command = (
+        f"head -qc1 /dev/zero /dev/urandom {files} | wc -c; echo >/dev/null; echo 1 >/dev/stdout; realpath /dev/null; "
+        "ls -d /dev/shm /dev/pts/ptmx /sys/kernel/mm; stat -c '%d %i %F' /dev /dev/null /dev/fd; "
+        "mkdir -p /dev/shm/a/b; rm -r /dev/shm/a; cat /sys/fs/selinux/none /sys/fs/cgroup/none"
+    )
+    assert ask(shell, f"{{ {command}; }}") == at_home(home, command)
+    assert ask(shell, WHERE) == "away"
+    assert "it was about to" not in home.run(["mosctl", "explain", str(shell.pid)]).stdout
+
+
+@pytest.mark.parametrize(
+    ("way", "command"),
+    [
+        ("placed", "ls /dev"),
+        ("placed", "true <>/dev/fuse && echo opened"),
+        ("placed", "cut -c1-6 /proc/net/dev"),
+        ("placed", "cat /sys/class/net/eth1/address"),
+        ("moved", "stat -c '%F %t %T %i' /dev/fuse"),
+        ("moved", "ls /sys/class/net"),
+    ],
+)
+def test_devices_are_those_of_home(home, way, command):
+    with shell_away(home, way) as shell:
+        assert ask(shell, command) == at_home(home, command)
+
+
+@pytest.mark.parametrize(("way", "path"), [("placed", "/proc/keys"), ("moved", "/proc/sysvipc/shm")])
+def test_what_proc_says_about_other_users_is_read_at_home(home, way, path):
+    with shell_away(home, way) as shell:
+        logged = len(home.log())
+        assert ask(shell, f"cat {path} >/dev/null && echo read") == "read"
+        home.wait_for(lambda: "about to use a part of /proc" in home.log()[logged:], "the recall in the log")
+
+
+def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        assert ask(process, "checked(libc.syscall(4, b'/dev/fuse', ctypes.create_string_buffer(144)))") == "0"
+        assert "because it was about to use /dev/fuse" in why_it_came(home, process)
+        ask(process, "os.chdir('/dev'), os.open('/proc/diskstats', 0)")
+        with pytest.raises(MosixError, match=r"working directory is /dev.*/proc/diskstats"):
+            migrate(home, process, 2)
+
+
+def test_mounts_are_those_of_home(home, shell):
+    command = (
+        "stat -f -c '%T %i' /run /usr /dev/shm; df --output=source,fstype,target /run /usr; getconf FILESIZEBITS /usr; "
+        "cat /proc/mounts /proc/self/mountinfo | md5sum; read first </proc/self/mounts; echo $first; "
+        f"{PYTHON} -c 'import os; print(os.statvfs(\"/run\").f_flag)'"
+    )
+    assert ask(shell, f"sh -c {shlex.quote(command)}") == at_home(home, command)
+    assert "it was about to" not in home.run(["mosctl", "explain", str(shell.pid)]).stdout
+
+
+def test_a_program_on_a_noexec_mount_does_not_run(home, shell):
+    program = home.path_of("/run/noexec")
+    shutil.copy("/usr/bin/true", program)
+    command = "cat /run/noexec >/dev/null; env /run/noexec; echo $?"
+    assert ask(shell, command) == at_home(home, command)
 
 
 def test_a_file_has_its_time_of_birth(home, shell):

@@ -189,9 +189,9 @@ def test_only_what_is_identical_comes_from_the_host(alike: Cluster) -> None:
         for number, bound in ((2, 1), (3, 0), (2, 1)):
             migrate(home, process, number, "om")
             assert ask(process, "read /srv/same/text") == "alike"
-            assert ask(process, "run grep -c /srv/same /proc/self/mountinfo") == str(bound)
+            assert ask(process, "run grep -c /srv/same /proc/thread-self/mountinfo") == str(bound)
         assert ask(process, "run stat -c %d:%i /srv/same/text") == says(home, "stat -c %d:%i /srv/same/text")
-        assert ask(process, "run grep -c /srv/same.ro, /proc/self/mountinfo") == "1"
+        assert ask(process, "run grep -c /srv/same.ro, /proc/thread-self/mountinfo") == "1"
         host.path_of("/srv/same/new").touch()
         home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{process.pid}").exists(), "its homecoming")
         assert ask(process, "check") == "ok"
@@ -214,7 +214,7 @@ def test_a_process_keeps_a_file_that_an_upgrade_replaces(alike, is_opened_away):
 
         def uses_the_hosts_copy():
             migrate(home, process, 2, "om")
-            if ask(process, "shell('grep -c /srv/same /proc/self/mountinfo')") == "1 (0)":
+            if ask(process, "shell('grep -c /srv/same /proc/thread-self/mountinfo')") == "1 (0)":
                 return True
             return migrate(home, process, "home", "om")
 

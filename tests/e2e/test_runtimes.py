@@ -87,7 +87,7 @@ def test_a_process_comes_home_for_a_notification(home: Node, groups: dict[int, s
 
 def test_epoll_takes_the_same_files_as_at_home(home: Node) -> None:
     def answers() -> list[str]:
-        new = ["os.open('/tmp/recalled.py', 0)", "os.open('/etc/passwd', 0)", "os.open('/proc/self/mounts', 0)"]
+        new = ["os.open('/tmp/recalled.py', 0)", "os.open('/etc/passwd', 0)", "os.open('/proc/sys/kernel/hostname', 0)"]
         ask(process, f"(watcher := select.epoll()), (fds := [address, os.pipe()[0], {', '.join(new)}])")
         calls = "register(fds[{}])", "modify(fds[{}], select.EPOLLIN)", "unregister(fds[{}])"
         return [ask(process, f"watcher.{call.format(index)}") for index in range(5) for call in calls]
@@ -100,6 +100,8 @@ def test_epoll_takes_the_same_files_as_at_home(home: Node) -> None:
         migrate(home, process, 2)
         assert answers() == expected
         assert where(home, process) == 2
+        assert ask(process, "watcher.register(os.open('/proc/self/mounts', 0))") == "None"
+        assert "it was about to watch the mount table" in why_it_came(home, process)
 
 
 def test_a_ring_is_refused_with_advice_that_works(home: Node) -> None:

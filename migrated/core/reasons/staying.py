@@ -130,6 +130,10 @@ class Why(Catalog):
     )
     SERVER_SILENT = "the server of one of its files does not answer", "Try again when that server answers."
     KERNEL_FILE = "descriptor {fd} is {path}, which another node cannot use", _CLOSE
+    KERNEL_DIRECTORY = (
+        "its working directory is {path}, which another node cannot use",
+        "It can move once it has left it.",
+    )
     KERNEL_FILE_WRITTEN = "descriptor {fd} is {path}, open for writing", _CLOSE
     KERNEL_FILE_LOCKED = "descriptor {fd} is {path}, which it has locked", _CLOSE
     MANY_KERNEL_FILES = "it has more than {limit} files of /sys open", "It can move once it has closed some of them."

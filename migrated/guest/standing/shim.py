@@ -20,9 +20,10 @@ from migrated.core.errors import ProcessGone
 from migrated.core.lease import GuestLease, LeaseAction
 from migrated.core.recall import Cause
 from migrated.guest.connections import CONNECT_TIMEOUT_S, until_given_up
+from migrated.guest.covers.kernel_mounts import KernelMounts, proc_covers
+from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_in import in_background, until_hung_up
-from migrated.guest.recall_mount import RecallMount
 from migrated.guest.root import GuestRoot
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.jail.guest_records import GuestSpec
@@ -72,6 +73,7 @@ class StandingShim:
         self._hpc = RecallMount(partial(self._enter_mount, Cause.HPC_TREE))
         self._new_terminals = RecallMount(partial(self._enter_mount, Cause.NEW_TERMINAL))
         self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
+        self._kernel = KernelMounts(partial(self._enter_mount, Cause.SYSTEM_CALL))
         self._mfs_device: int | None = None
         self._shared: StandingSite | None = None
         self._kinds: list[JobSides] = []
@@ -117,6 +119,8 @@ class StandingShim:
             self._numbers.set_jail(jail.proc_fd)
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
             await self._new_terminals.cover(jail.init_pid, Path(NEW_TERMINALS_DIR))
+            await self._kernel.cover(jail.init_pid, has_proc=False)
+            jail.proc_covers = proc_covers()
             if spec.mfs is None and order.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
             self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))
@@ -179,12 +183,12 @@ class StandingShim:
                 _log.error("standing.job_failed", extra={"pid": job.guest.spec.pid, "why": str(error)})
                 task.cancel()
 
-    def _enter_mount(self, cause: Cause, tid: int, end: Callable[[int], None]) -> None:
+    def _enter_mount(self, cause: Cause, tid: int, end: Callable[[int], None], path: str) -> None:
         with contextlib.suppress(ProcessGone):
             pid = int(read_status(tid)["Tgid"]) if tid > 0 else 0
             for job in self._jobs:
                 if job.has_process(pid):
-                    job.guest.recalls.enter_mount(tid, end, cause)
+                    job.guest.recalls.enter_mount(tid, end, path, cause)
                     return
         end(errno.ENOENT)
 
@@ -198,6 +202,7 @@ class StandingShim:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._hpc.close()
         self._mfs.close()
+        self._kernel.close()
         self._new_terminals.close()
         if self._jail is not None:
             self._jail.kill()

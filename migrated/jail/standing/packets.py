@@ -80,6 +80,7 @@ class JobSetting:
     devpts_fd: int | None = None
     terminal_path: bytes = b""
     parents_names: Mapping[str, bytes] = field(default_factory=dict)
+    proc_covers: Mapping[str, str] = field(default_factory=dict)
 
 
 class _Request:
@@ -182,6 +183,7 @@ def _header(start: ProgramStart, setting: JobSetting, request: _Request) -> list
     is_controlling = bool(start.tty_device and start.sid and setting.terminal_path)
     parent = setting.children.start if needs_launcher(start) else max(start.ppid, 1)
     descriptors = b"".join(_descriptor(one, start, setting, request) for one in start.descriptors)
+    covers = _proc_covers(setting, request) + (_covers(setting, request) if start.ppid > 1 else b"")
     slots = [request.slot(fd) for fd in (setting.go_fd, setting.cgroup_fd, setting.devpts_fd)]
     slots += len(request.fds), len(request.fds) + len(setting.tasks_fds)
     request.fds += setting.tasks_fds
@@ -201,7 +203,7 @@ def _header(start: ProgramStart, setting: JobSetting, request: _Request) -> list
         *request.strings(start.arguments),
         *request.strings(start.environment),
         *request.span(descriptors, _DESCRIPTOR.size),
-        *request.span(_covers(setting, request) if start.ppid > 1 else b"", _COVER.size),
+        *request.span(covers, _COVER.size),
         *request.version(start.program),
         *request.version(start.script),
         *(limit for pair in start.rlimits for limit in pair),
@@ -223,6 +225,14 @@ def _descriptor(one: Descriptor, start: ProgramStart, setting: JobSetting, reque
     _require(not one.flags & ~_OPEN_FLAGS, f"its descriptor {one.fd} has the flags {one.flags:#o}")
     inode = one.inode if one.kind == "file" else 0
     return _DESCRIPTOR.pack(one.fd, _NONE, _NONE, request.string(path), one.flags, one.position, inode)
+
+
+def _proc_covers(setting: JobSetting, request: _Request) -> bytes:
+    """Covers without a text, whose files exist."""
+    return b"".join(
+        _COVER.pack(request.string(os.fsencode(file)), request.string(os.fsencode(target)), 0, 0)
+        for target, file in setting.proc_covers.items()
+    )
 
 
 def _covers(setting: JobSetting, request: _Request) -> bytes:

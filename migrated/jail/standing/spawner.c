@@ -297,10 +297,12 @@ static __attribute__((noreturn)) void serve(int is_init, int is_parent) {
 static __attribute__((noreturn)) void be_parent(void) {
     int joins_group = job.pgid && job.pgid != job.sid;
     EACH(struct cover, one, job.covers) {
-        write_file(AT(one->file), O_CREAT | O_EXCL, one->text);
-        long result = CALL(mount, AT(one->file), AT(one->target), 0, MS_BIND);
-        CALL(unlink, AT(one->file));
-        must("show the parent's name", result);
+        if (one->text.start) write_file(AT(one->file), O_CREAT | O_EXCL, one->text);
+        long tree = CALL(open_tree, AT_FDCWD, AT(one->file), OPEN_TREE_CLONE | AT_SYMLINK_NOFOLLOW);
+        long result = tree < 0 ? tree : CALL(move_mount, tree, "", AT_FDCWD, AT(one->target), MOVE_MOUNT_F_EMPTY_PATH);
+        if (one->text.start) CALL(unlink, AT(one->file));
+        must(AT(one->target), result);
+        CALL(close, tree);
     }
     if (joins_group && job.pgid != 1 && job.pgid != job.pid) {
         /* The group's leader may exit at once: a zombie keeps its group until it is reaped. */

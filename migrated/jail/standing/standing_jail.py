@@ -84,6 +84,8 @@ class StandingJail:
         self._numbers = itertools.count()
         self.proc_fd = -1
         """After `build`: a /proc that shows the jail's PID namespace."""
+        self.proc_covers: Mapping[str, str] = {}
+        """Paths in each new job's /proc, and the paths that are mounted on them."""
 
     async def build(self, fuse_fd: int | None, on_mounted: Callable[[], None]) -> None:
         """Build the jail, and return when it can start jobs.  Raises MosixError.
@@ -159,6 +161,7 @@ class StandingJail:
                     devpts_fd=terminal.devpts_fd if terminal else None,
                     terminal_path=terminal.path if terminal else b"",
                     parents_names=parents_names or {},
+                    proc_covers=self.proc_covers,
                 )
                 request, fds = encode_request(start, setting)
                 _prepare_given(start, given)

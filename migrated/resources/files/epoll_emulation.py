@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 from collections.abc import Mapping
 from typing import Final
@@ -17,8 +18,17 @@ from migrated.core.devices import mount_point
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall
 
+_MOUNT_TABLE: Final = re.compile(r"/proc/\d+/mount(s|info)")
 _POLLABLE: Final = frozenset({"fuse", "fuseblk", "virtiofs", "sysfs", "cgroup", "cgroup2"})
 """The file systems that MFS serves, and whose regular files can be polled at home too."""
+
+
+def watches_mounts(call: InterceptedCall) -> bool:
+    """Whether the call concerns a mount table.  A host has only a copy of home's, which reports no changes."""
+    try:
+        return bool(_MOUNT_TABLE.fullmatch(os.readlink(f"/proc/{call.tid}/fd/{call.integer(2)}")))
+    except OSError:  # the descriptor is not open
+        return False
 
 
 def epoll_error(call: InterceptedCall, file_systems: Mapping[str, str]) -> int | None:

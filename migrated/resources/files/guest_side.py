@@ -8,11 +8,12 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from functools import partial
 
+from migrated.core.recall import Cause
 from migrated.linux.seccomp_notify import EPOLL_CTL, FSTATFS, InterceptedCall, answer
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.relay.guest_end import GuestRelay
-from migrated.resources.files.epoll_emulation import epoll_error
+from migrated.resources.files.epoll_emulation import epoll_error, watches_mounts
 from migrated.resources.files.fstatfs_emulation import FstatfsEmulator
 from migrated.resources.files.memfd import read_memfds
 from migrated.resources.files.messages import FilePlan, MemoryFiles, OffsetMoved
@@ -33,7 +34,7 @@ class GuestFiles(GuestSide):
         self._file_systems = FstatfsEmulator()
         self.emulators.append(self._file_systems)
         plan = arrival.prepare.section(FilePlan)
-        self._file_systems.kinds = plan.file_systems
+        self._file_systems.kinds, self._file_systems.facts = plan.file_systems, plan.mount_facts
         arrival.needs.tracked = plan.tracked
 
     async def before_body(self, arrival: Arrival) -> None:
@@ -55,9 +56,12 @@ class GuestFiles(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.number == FSTATFS:
             self._file_systems.take(listener, call)
+        elif self.guest.spec.root != "mfs":
+            answer(listener, call, None)
+        elif watches_mounts(call):
+            self.guest.recall(listener, call, Cause.SYSTEM_CALL, "watch the mount table")
         else:
-            is_served = self.guest.spec.root == "mfs"
-            answer(listener, call, epoll_error(call, self._file_systems.kinds) if is_served else None)
+            answer(listener, call, epoll_error(call, self._file_systems.kinds))
         return True
 
     def updates(self) -> Iterable[Message]:

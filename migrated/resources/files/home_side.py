@@ -12,6 +12,7 @@ from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
 from migrated.probe.mounts import kinds_of_mounts
 from migrated.resources.files.final_offsets import apply_final_offsets
+from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.kernel_files import KernelFiles
 from migrated.resources.files.messages import FilePlan, OffsetMoved
 from migrated.resources.files.renamed import FileNames, check_names, names_held, names_served
@@ -120,7 +121,7 @@ class HomeFiles(HomeSide):
         files = self._files
         tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
         file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
-        return FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems)
+        return FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems, mount_facts())
 
     def _names(self, source: Session | None) -> FileNames:
         """The files that the tree has open or mapped, by the names that they have at home now."""

@@ -7,9 +7,11 @@ from functools import cached_property
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.staying import Why
+from migrated.jail.served_paths import needs_home
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.other_holders import is_held_elsewhere
+from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey
 from migrated.resources.files.guest_side import GuestFiles
 from migrated.resources.files.home_side import HomeFiles
@@ -28,11 +30,19 @@ class FilesCheck(Check):
         return kernel_file_systems()
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
-        """Judge files of the kernel: those of sysfs and cgroups, and of debugfs and the others below /sys."""
+        """Judge files of the kernel: those of sysfs and cgroups, and all others that a jail lacks."""
         if entry.kind not in ("file", "deleted", "directory") or os.major(entry.device):  # on a disk
             return None
         file_system = self._kernel_file_systems.get(entry.device, "")
-        return kernel_file_reasons(pid, entry, file_system) if file_system or entry.target.startswith("/sys/") else None
+        is_of_kernel = file_system or entry.target.startswith("/sys/") or needs_home(entry.target)
+        return kernel_file_reasons(pid, entry, file_system) if is_of_kernel else None
+
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
+        try:
+            path = os.readlink(f"/proc/{facts.pid}/cwd")
+        except (FileNotFoundError, PermissionError):  # other checks report that
+            return []
+        return [Why.KERNEL_DIRECTORY(path=path)] if needs_home(path) else []
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         everything = [entry for one in tree for entry in one.descriptors]

@@ -37,6 +37,7 @@ class FilePlan(Section):
 
     `tracked`: the root's descriptors whose final offset home needs.  `followed`: inode and offset of the descriptors
     that shared_offsets.py synchronizes.  `file_systems`: the types of home's file systems, by mount point.
+    `mount_facts`: the id and the flags that statvfs(3) reports for the local ones.
     """
 
     carriers = (Prepare,)
@@ -44,6 +45,7 @@ class FilePlan(Section):
     followed: dict[int, tuple[int, int]] = {}
     has_tmpfiles: bool = False
     file_systems: dict[str, str] = {}
+    mount_facts: dict[str, tuple[int, int]] = {}
 
 
 class MemoryFiles(Section):

@@ -10,11 +10,11 @@ from migrated.resources.interface.standing_site import JobSides, StandingSite
 
 def set_up_files(site: StandingSite) -> JobSides:
     """The kind's `PlacedSetUp`."""
-    file_systems = site.shared.section(FilePlan).file_systems
+    shared = site.shared.section(FilePlan)
 
     def sides(guest: Guest, arrival: Arrival) -> list[GuestSide]:
         plan = arrival.prepare.section(FilePlan)
-        plan.file_systems = file_systems
+        plan.file_systems, plan.mount_facts = shared.file_systems, shared.mount_facts
         arrival.prepare.add(plan)
         return [GuestFiles(guest, arrival)]
 

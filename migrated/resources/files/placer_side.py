@@ -21,6 +21,7 @@ from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kinds_of_mounts
+from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.memfd import PREFIX
 from migrated.resources.files.messages import FilePlan, OffsetMoved
@@ -42,7 +43,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
 
     @classmethod
     def describe_jail(cls, prepare: Prepare, run_dir: Path) -> None:
-        prepare.add(FilePlan(file_systems=kinds_of_mounts(os.getpid())))
+        prepare.add(FilePlan(file_systems=kinds_of_mounts(os.getpid()), mount_facts=mount_facts()))
 
     def classify(self, descriptors: list[Descriptor]) -> list[Descriptor]:
         written: set[tuple[int, int, int]] = set()

@@ -21,6 +21,9 @@ from migrated.probe.maps import Mapping
 Read = Callable[[int, int], bytes]
 """Reads a process's memory: (address, size) -> bytes."""
 
+_STATFS: Final = 137
+TRANSLATED: Final = frozenset({*STATS, _STATFS})
+"""The calls that translate.c makes in place of the library."""
 MAY_BLOCK: Final = frozenset({2, 46, 72, 257, 307})
 """open, sendmsg, fcntl, openat and sendmmsg, for which translate.c can tell whether EINTR is possible at home."""
 _LEFT_ALONE: Final = re.compile(
@@ -113,7 +116,7 @@ def search(text: bytes) -> tuple[Excerpt, ...]:
     if (at := text.find(_BEFORE_ANY_CALL + ANY_CALL)) >= 0:
         found.append(Site(at + len(_BEFORE_ANY_CALL), STATX, ANY_CALL, b""))
     for site in sorted(found):
-        if site.number in STATS or site.number in NEVER_INTERRUPTED or (site.number in MAY_BLOCK and site.check):
+        if site.number in TRANSLATED or site.number in NEVER_INTERRUPTED or (site.number in MAY_BLOCK and site.check):
             if not groups or site.address - groups[-1][-1].address > PAGE_BYTES:
                 groups.append([])
             groups[-1].append(site)

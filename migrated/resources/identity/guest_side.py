@@ -21,6 +21,7 @@ from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
 from migrated.resources.identity.identities import HomeCopies, copied_devices, pair_with_home
 from migrated.resources.identity.messages import HomeNumbers, SeenDevices
+from migrated.resources.identity.mount_tables import show_mount_tables, store_mount_tables
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
 from migrated.resources.identity.stat_emulation import StatEmulator
 from migrated.resources.identity.untagged import translate_by_path
@@ -62,6 +63,7 @@ class GuestIdentity(GuestSide):
         jail = self.guest.jail
         assert isinstance(jail, Jail)
         self._identities = pair_with_home(home, jail, Path(self.guest.spec.run_dir))
+        store_mount_tables(home.mount_tables, jail.init_pid)
         if self._identities.asks:
             self._copies = self.guest.cleanup.enter_context(contextlib.closing(HomeCopies(jail)))
         else:
@@ -86,6 +88,8 @@ class GuestIdentity(GuestSide):
                 mappings = read_layout(pid)
                 if not update_table(main, self._identities, mappings) and self._translates and main.is_64_bit:
                     install_hooks(main, self._identities, mappings)
+                if self._translates:
+                    show_mount_tables(pid)
             except (OSError, ProcessGone) as error:
                 _log.info("identity.not_hooked", extra={"host_pid": pid, "why": str(error)})
 

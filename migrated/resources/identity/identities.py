@@ -22,6 +22,7 @@ from migrated.linux.libc import libc
 from migrated.mfs.dfsa.identical import identical, inode_fingerprints
 from migrated.mfs.dfsa.mount_point import mounted_here
 from migrated.resources.identity.messages import HomeNumbers
+from migrated.resources.identity.mount_tables import read_mount_tables
 
 _DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty", "ptmx", "fd", "stdin", "stdout", "stderr")
 _FILES: Final = ("/dev", *(f"/dev/{name}" for name in _DEVICES))
@@ -35,7 +36,8 @@ _ONLY_HERE: Final = 1 << 62
 def describe_home(run_dir: Path) -> HomeNumbers:
     """At home: the numbers that a guest shim needs."""
     numbered = inode_fingerprints(run_dir)
-    return HomeNumbers(_identities("", (*_file_systems(mounted_here(run_dir)), *_FILES, *numbered)), numbered)
+    places = _identities("", (*_file_systems(mounted_here(run_dir)), *_FILES, *numbered))
+    return HomeNumbers(places, numbered, read_mount_tables())
 
 
 def pair_with_home(home: HomeNumbers, jail: Jail, run_dir: Path) -> Identities:
@@ -121,7 +123,7 @@ def _uncovered_root(pid: int) -> int:
 
 def _file_systems(cluster_files: str | None) -> tuple[str, ...]:
     """The mount points whose files keep their inode numbers, if any can.  The root comes first."""
-    return "/", "/proc", "/sys", "/dev/pts", *filter(None, [cluster_files])
+    return "/", "/proc", "/sys", "/sys/devices/system", "/dev/pts", *filter(None, [cluster_files])
 
 
 def _identities(root: str, paths: Iterable[str]) -> dict[str, FileIdentity]:

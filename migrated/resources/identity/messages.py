@@ -7,11 +7,15 @@ from migrated.wire.messages import Captured, Dumped, Prepare, Section
 
 
 class HomeNumbers(Section):
-    """Home's numbers for "/" and for the `places` that a jail does not get from MFS.  Empty if home knows no tags."""
+    """Home's numbers for "/" and for the `places` that a jail does not get from MFS.  Empty if home knows no tags.
+
+    `mount_tables`: see mount_tables.py.
+    """
 
     carriers = (Prepare,)
     places: dict[str, FileIdentity] = {}
     inode_fingerprints: dict[str, str] = {}
+    mount_tables: dict[str, bytes] = {}
 
 
 class SeenDevices(Section):

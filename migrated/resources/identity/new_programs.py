@@ -21,6 +21,7 @@ from migrated.ptrace.seize import release_all
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, PatientTracee, Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.identity.call_hooks import install_hooks, update_table
+from migrated.resources.identity.mount_tables import show_mount_tables
 from migrated.resources.identity.privileged_programs import gains_privileges, start_again_at_home
 
 _log = logging.getLogger(__name__)
@@ -48,12 +49,12 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
         for tracee in traced:
             tracee.wait_stopped()
             mappings = read_layout(call.tid)
-            if update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
-                continue
-            if gains_privileges(call.tid):
-                start_again_at_home(tracee, mappings)
-            else:
+            if not update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
+                if gains_privileges(call.tid):
+                    start_again_at_home(tracee, mappings)
+                    return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
+            show_mount_tables(call.tid)
     except (OSError, ProcessGone) as error:
         _log.debug("identity.not_hooked", extra={"host_pid": call.tid, "why": str(error)})
     finally:

@@ -9,10 +9,9 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from migrated.linux.seccomp_notify import STATS
 from migrated.ptrace.code_pages import CALL, JUMP, JUMP_BYTES, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
-from migrated.resources.identity.call_sites import ANY_CALL, MAY_BLOCK, Site
+from migrated.resources.identity.call_sites import ANY_CALL, MAY_BLOCK, TRANSLATED, Site
 from migrated.resources.identity.translate import INTERRUPTED_OFFSET, STAT_CALL_OFFSET
 
 _IS_EINTR: Final = bytes.fromhex("4883f8fc")  # cmp rax, -EINTR
@@ -27,7 +26,7 @@ def trampoline(site: Site, at: int) -> tuple[int, bytes]:
     All addresses count from the start of the pages that hold translate.c.
     """
     behind, load_number = site.address + len(site.call), site.call[:JUMP_BYTES]
-    if site.number in STATS:
+    if site.number in TRANSLATED:
         code = site.call.removesuffix(SYSCALL_INSTRUCTION)
         if site.call == ANY_CALL:
             code += struct.pack("=2sI", _IS_NUMBER, site.number)

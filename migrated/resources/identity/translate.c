@@ -7,7 +7,8 @@
  * between any two instructions, so a call is repeated unless the table's generation has stayed the same.
  */
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, EINTR = 4 };
-enum { OPEN = 2, POLL = 7, SENDMSG = 46, FCNTL = 72, OPENAT = 257 };
+enum { STATFS = 137, FSTATFS = 138, FUSE_MAGIC = 0x65735546, O_PATH = 010000000, O_CLOEXEC = 02000000 };
+enum { OPEN = 2, CLOSE = 3, POLL = 7, SENDMSG = 46, FCNTL = 72, OPENAT = 257 };
 enum { O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, AT_FDCWD = -100 };
 enum { F_GETFL = 3, F_SETLKW = 7, F_OFD_SETLKW = 38, MSG_DONTWAIT = 0x40, POLLOUT = 4 };
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000 };
@@ -68,13 +69,26 @@ static int translate_result(const struct registers *asked) {
     return is_known;
 }
 
+/* statfs(2) is never intercepted, since every program with libselinux makes it. For a file of home, the guest shim's
+ * answer to fstatfs(2) replaces the result. */
+static long file_system_as_at_home(const struct registers *asked) {
+    if (*(long *)asked->rsi != FUSE_MAGIC) return 0;
+    long fd = call(&(struct registers){.rax = OPEN, .rdi = asked->rdi, .rsi = O_PATH | O_CLOEXEC}, PASS_MARK);
+    if (fd < 0) return fd == -EINTR ? fd : 0;
+    long result = call(&(struct registers){.rax = FSTATFS, .rdi = fd, .rsi = asked->rsi}, 0);
+    call(&(struct registers){.rax = CLOSE, .rdi = fd}, PASS_MARK);
+    return result;
+}
+
 __attribute__((used)) static long status_as_at_home(const struct registers *asked) {
     long result;
     word generation;
     do {
         generation = table.generation;
         result = call(asked, PASS_MARK);
-        if (!result && (table.count || table.asks) && !translate_result(asked)) result = call(asked, 0);
+        if (result || !(table.count || table.asks)) continue;
+        if (asked->rax == STATFS) result = file_system_as_at_home(asked);
+        else if (!translate_result(asked)) result = call(asked, 0);
     } while (result == -EINTR || generation != table.generation);
     return result;
 }
