@@ -11,6 +11,7 @@ import os
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -87,25 +88,11 @@ class Corpus:
             inputs = self._install(entry)
             result.unmoved = self._stored_unmoved(entry) or self._unmoved(entry, inputs)
             result.trial = self._trial(entry, inputs)
-            result.failure, result.unmoved = self._compare(entry, inputs, result.trial.run, result.unmoved)
+            run_again = partial(self._unmoved, entry, inputs)
+            result.failure, result.unmoved = results.compare(result.trial.run, result.unmoved, run_again)
         except (subprocess.SubprocessError, OSError, RuntimeError, MosixError) as error:
             result.failure = f"could not be run: {error}"
         return result
-
-    def _compare(self, entry: Entry, inputs: list[Path], run: runs.Run, unmoved: runs.Run) -> tuple[str, runs.Run]:
-        """The failure, if any, and the unmoved run that shows it.
-
-        A difference counts once two unmoved runs agree.  The stored one is outdated if a tool has been upgraded since.
-        """
-        if run.status is None:
-            return "HUNG: the deadline passed", unmoved
-        for _ in range(2):
-            if not run.difference(unmoved):
-                break
-            earlier, unmoved = unmoved, self._unmoved(entry, inputs)
-            if not unmoved.difference(earlier):
-                return f"DIFFERS: {run.difference(unmoved)}", unmoved
-        return "the unmoved run is not reproducible" if run.difference(unmoved) else "", unmoved
 
     def _install(self, entry: Entry) -> list[Path]:
         """Install what the entry needs, and return its input files."""

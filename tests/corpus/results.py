@@ -1,9 +1,9 @@
-"""The stored results, and the report that is made of them."""
+"""The verdict on a run, the stored results, and the report that is made of them."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
@@ -43,6 +43,22 @@ class Result(msgspec.Struct):
         verdict = (self.failure or "equal") + (f"; faults in the logs: {len(faults)}" if faults else "")
         columns = "{:>8} {:>8} {:>6} {:>5}".format(*numbers)
         return "\n    ".join([f"{self.entry:26} {self.commit:14} {columns}  {verdict}", *faults[:3]])
+
+
+def compare(run: Run, unmoved: Run, run_unmoved: Callable[[], Run]) -> tuple[str, Run]:
+    """The failure, if any, and the unmoved run that shows it.
+
+    A difference counts once two unmoved runs agree.  The stored one is outdated if a tool has been upgraded since.
+    """
+    if run.status is None:
+        return "HUNG: the deadline passed", unmoved
+    for _ in range(2):
+        if not run.difference(unmoved):
+            break
+        earlier, unmoved = unmoved, run_unmoved()
+        if not unmoved.difference(earlier):
+            return f"DIFFERS: {run.difference(unmoved)}", unmoved
+    return "the unmoved run is not reproducible" if run.difference(unmoved) else "", unmoved
 
 
 def load(directory: Path) -> Result | None:
