@@ -17,9 +17,11 @@ from typing import NamedTuple
 from migrated.core.stop_state import STOPS
 from migrated.core.x86 import Call
 from migrated.images.processes import signal_number
+from migrated.linux.syscalls import queue_signal, user_siginfo
 from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
 
 _SENDER = struct.Struct("=16xi")  # si_pid
+_SI_QUEUE = -1
 
 
 class BodyStop(NamedTuple):
@@ -32,6 +34,12 @@ class BodyStop(NamedTuple):
     signo: int
     is_told: bool
     is_followed: bool
+
+
+def repeat_sigcont(pid: int) -> None:
+    """Send a SIGCONT of another process again.  Its sender is 0, since one from this shim is only for a deputy."""
+    with contextlib.suppress(ProcessLookupError):
+        queue_signal(pid, signal.SIGCONT, user_siginfo(signal.SIGCONT, _SI_QUEUE, 0, 0))
 
 
 def stop_restored(threads: Sequence[Tracee], pid: int, parent: Tracee, *, is_told: bool) -> None:

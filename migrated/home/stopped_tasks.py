@@ -6,16 +6,13 @@ stopping again every process that it found stopped.  So the SIGCONT is sent a se
 
 from __future__ import annotations
 
-import contextlib
 import signal
 from collections.abc import Iterable
 
+from migrated.deputy.stops import repeat_sigcont
 from migrated.home.state import HomeState
-from migrated.linux.syscalls import queue_signal, user_siginfo
 from migrated.probe.status import state_of
 from migrated.probe.thread_activity import until_asleep
-
-_SI_QUEUE = -1
 
 
 def stopped_of(home: HomeState) -> list[int]:
@@ -31,7 +28,7 @@ def after_dump(stopped: Iterable[int]) -> None:
     for pid in stopped:
         until_asleep([pid])
         if state_of(pid) == "S":
-            _send_sigcont(pid)
+            repeat_sigcont(pid)
 
 
 def after_deputies_made(home: HomeState) -> None:
@@ -41,9 +38,4 @@ def after_deputies_made(home: HomeState) -> None:
         stop_states[pid].body(stopped=True)
         (home.pending if pid == home.pid else home.descendants.members[pid].pending).forget_stops()
         if not deputies[pid].was_stopped and signal.SIGCONT not in deputies[pid].pending:
-            _send_sigcont(pid)
-
-
-def _send_sigcont(pid: int) -> None:
-    with contextlib.suppress(ProcessLookupError):  # sender PID 0, since signals from this shim are not forwarded
-        queue_signal(pid, signal.SIGCONT, user_siginfo(signal.SIGCONT, _SI_QUEUE, 0, 0))
+            repeat_sigcont(pid)

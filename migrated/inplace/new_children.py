@@ -22,6 +22,7 @@ from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
+from migrated.deputy.stops import repeat_sigcont
 from migrated.inplace.fork_deputy import ANY_PID, fork_child_deputy, kill_child_deputy, outlive_parent
 from migrated.inplace.reserve_pids import ReservedPids
 from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
@@ -65,6 +66,9 @@ class NewChildren:
         """Send the new deputies in process group `group` the `signals` that the group got before they existed."""
         for pid in (pid for pid in self.deputies if self.groups[pid] == group):
             for signo in signals:
+                if signo == signal.SIGCONT:
+                    repeat_sigcont(pid)
+                    continue
                 with contextlib.suppress(ProcessLookupError):
                     signal.pidfd_send_signal(self._pidfds[pid], signo)
 

@@ -31,7 +31,8 @@ until [ -e stop ]; do
     n=$((n + 1)); word=$({command}); [ "$? $word" = "0 text $n" ] || {{ echo "wrong: '$word' in turn $n"; exit 1; }}
     echo $n >> log
 done
-trap '' {signo}; seq $n | cmp - log && echo ok
+{{ trap '' {signo}; :; }} 2> /dev/null  # bash warns if the signal is pending
+seq $n | cmp - log && echo ok
 """
 COMMANDS = {
     "dash": ["dash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="echo text $n")],
