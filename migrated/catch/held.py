@@ -264,6 +264,8 @@ class HeldProcess:
         stop = await self._halt(traced)
         traced.set_registers(waiting.calling(traced.registers()))
         traced.set_mask(ALL_SIGNALS)
+        if self.witness is not None and not self.witness.pid:
+            self.witness = None  # it will never be forked now, and the deputy's next child is another
         # Queued again, a stop signal would discard a SIGCONT that has come since.
         traced.detach(self._take_signal(traced, stop.arriving) if stop.arriving else 0)
 

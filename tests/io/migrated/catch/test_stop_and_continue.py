@@ -1,4 +1,4 @@
-"""A SIGCONT that follows a stop signal wins, although the placer has taken that stop signal in between."""
+"""A held process that is stopped and continued at the moment at which it is released or detached."""
 
 # ruff: noqa: F811 - the fixture is imported
 
@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from migrated.catch.waiting import wait_state
 from migrated.core.reasons.placing import NotPlaced
 from migrated.linux.procfs import pending_for_process
 from tests.io.migrated.catch.test_held import Catch, caught, shell, until  # noqa: F401
@@ -46,5 +47,20 @@ def test_a_detached_process_keeps_its_sigcont(shell: Path) -> None:
             await catch.held.detach()
             assert pending_for_process(catch.held.pid) == {signal.SIGCONT}
             assert [info[0] for info in catch.signals] == [signal.SIGWINCH, signal.SIGTSTP]
+
+    asyncio.run(check())
+
+
+def test_a_process_that_was_stopped_before_it_forked_has_no_witness(shell: Path) -> None:
+    async def check() -> None:
+        async with caught(shell) as catch:
+            catch.held.describe()
+            await until(lambda: wait_state(catch.held.pid))
+            os.kill(catch.held.pid, signal.SIGSTOP)
+            assert await catch.line() == f"stopped {signal.SIGSTOP}"
+            await catch.held.commit(catch.signals.append, catch.killed.set)
+            await until(lambda: catch.signals)
+            await catch.held.detach()
+            assert catch.held.witness is None
 
     asyncio.run(check())
