@@ -59,7 +59,7 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 soak: setup ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
 	$(BIN)/python -m tests.soak $(ARGS)
 
-stress: setup ## programs that make calls and take signals without pause, moved MOVES times; 15 minutes (root)
+stress: setup ## programs that make calls and take signals without pause, moved MOVES times; 17 minutes (root)
 	OPENMOSIX_STRESS_MOVES=$(MOVES) $(BIN)/pytest -s -o timeout=0 tests/e2e/test_restless_programs.py $(PYTEST_ARGS)
 
 fuzz: setup ## atheris on the parsers, five minutes of CPU time each; ARGS="--seconds N --only NAME" (installs)
