@@ -16,6 +16,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from migrated.core.commit_states import State
+from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
 from migrated.core.recovery.ending_signals import fatal_signal
 from migrated.deputy.core_dump import core_directory
@@ -323,6 +324,7 @@ class Supervisor:
             self._home.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
             await self._serve_orphans(dispatcher)
         elif self._home.session is not None:
+            self._home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
             self._home.session.link.post(Finish())
         self.ended.set()
 

@@ -16,6 +16,7 @@ import struct
 from typing import Final
 
 from migrated.catch.held import HeldProcess
+from migrated.core.reasons.losing import WhyLost
 from migrated.deputy.channel import ForwardedSignal
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
@@ -112,6 +113,7 @@ class HeldSupervisor:
     def on_killed(self) -> None:
         """The held process has died, and its parent knows."""
         self._is_killed = True
+        self._home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
         self._session.link.post(Finish())
         self.wake()
         if self._writing is not None and not self._writing.expired():

@@ -27,6 +27,7 @@ from migrated.wire.messages import (
     Capture,
     DescendantGone,
     DescendantStopped,
+    Finish,
     Go,
     LeaseGranted,
     Message,
@@ -41,7 +42,9 @@ from omprotocol.reason import Reason
 
 _CHANGING_DEPUTIES: Final = frozenset({*STOPS, signal.SIGCONT, signal.SIGKILL})
 _FLOW_CONTROL: Final = frozenset({Taken, InputAvailable, InputWanted, InputPeeked, AckRequest})
-_ORDERS: Final = frozenset({Go, Capture, WantPages, InspectMemory, StartRounds, Resume, WatchSleep, RecallDeclined})
+_ORDERS: Final = frozenset(
+    {Go, Capture, WantPages, InspectMemory, StartRounds, Resume, WatchSleep, RecallDeclined, Finish}
+)
 
 
 class Treatment(enum.Enum):

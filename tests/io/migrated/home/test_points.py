@@ -21,7 +21,7 @@ from migrated.relay.home_end import HomeRelay
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Data, Taken
 from migrated.resources.signals.messages import SendSignal
-from migrated.wire.messages import BodyAsleep, BodyEnded, Message, Orphaned, Signal, WatchSleep
+from migrated.wire.messages import BodyAsleep, BodyEnded, Finish, Message, Orphaned, Signal, WatchSleep
 
 INPUT, OUTPUT, SHARED = range(3)
 
@@ -117,8 +117,9 @@ def test_held_output_precedes_what_voids_the_point(job: Job, last: Message, code
         (Data(SHARED, b"taken from others"), "void-input"),
         (Signal(signal.SIGSTOP, b""), "void-stop"),
         (Orphaned(), "void-effect"),
+        (Finish(), ""),
     ],
-    ids=["input", "signal", "too much", "shared", "stop", "unknown"],
+    ids=["input", "signal", "too much", "shared", "stop", "unknown", "failed recall"],
 )
 def test_what_home_sends_is_logged_or_voids_the_point(job: Job, message: Message, code: str) -> None:
     job.link.on_post(message)

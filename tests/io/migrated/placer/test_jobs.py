@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import fcntl
 import signal
 
@@ -10,10 +11,12 @@ import pytest
 from migrated.catch.messages import RanAway, RunsAtHome, WasPlaced
 from migrated.core.commit_states import State
 from migrated.core.reasons.placing import NotPlaced
+from migrated.core.recovery.terms import RecoveryTerms
 from migrated.deputy.process_lock import is_free
 from migrated.home.journal import Journal
 from omprotocol.paths import Paths
 from tests.support.placer_rig import PlacerRig, placer_rig, until
+from tests.support.standing_lab import LIMIT_S
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 
@@ -65,3 +68,14 @@ async def test_a_recall_needs_neither_a_daemon_nor_a_writable_journal() -> None:
         assert isinstance(report := job.reports[1], RunsAtHome)
         assert report.has_run_away
         assert "FIFO" in str(report.reason["text"])
+
+
+async def test_the_held_output_of_a_killed_job_is_written() -> None:
+    async with placer_rig(recovery=RecoveryTerms(hold_s=600.0)) as rig:
+        job = await rig.place("echo said; : > busy; while :; do :; done")
+        await job.until_file("busy")
+        async with asyncio.timeout(LIMIT_S):
+            while (await job.status()).cpu_s < 0.2:  # its output has arrived before this report
+                await asyncio.sleep(0.05)
+        job.process.kill()
+        assert await job.finish() == (-signal.SIGKILL, b"said\n")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import signal
 
 import pytest
@@ -41,11 +42,16 @@ async def test_a_young_job_does_not_wait_for_a_silent_host() -> None:
             assert await job.finish(b"2\n") == (0, b"1\n2\n")
 
 
-async def until_last_point(rig: PlacerRig, job: RigJob) -> None:
-    """For a job whose exec is no longer a valid point.  Another job's file lock then prevents further ones."""
+async def until_new_point(job: RigJob) -> None:
+    """For a job whose exec is no longer a valid point."""
     async with asyncio.timeout(LIMIT_S):
         while (await job.status()).outlook.repeat_s is None:
             await asyncio.sleep(0.05)
+
+
+async def until_last_point(rig: PlacerRig, job: RigJob) -> None:
+    """The same.  Another job's file lock then prevents further points."""
+    await until_new_point(job)
     await (await rig.place(f"exec 9> lock; flock -n 9 && {WAIT}")).until_file("waits")
     assert job.is_placed
 
@@ -80,3 +86,31 @@ async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None
         await rig.lose_host()
         assert await job.finish() == (-signal.SIGKILL, b"")
         assert not (job.directory / "input").exists()
+
+
+@pytest.mark.slow
+async def test_a_job_that_cannot_come_home_for_a_call_starts_anew_there() -> None:
+    async with placer_rig() as rig:
+        blocked = "exec 1018<&0; exec 3<> fifo; echo through >&3; read word <&3; echo $word"  # a number of the deputy's
+        job = await rig.place(f"echo once >> log; bash -c '{blocked}'; cat log", "mkfifo fifo")
+        assert await job.finish() == (0, b"through\nonce\n")
+        assert [loss.is_recovered for loss in take_losses(rig.run_dir)] == [True]
+
+
+@pytest.mark.slow
+async def test_a_large_job_is_copied_in_rounds_and_recovered_with_its_last_writes() -> None:
+    program = (
+        "import sys, zlib; data = bytearray(b'x') * (200 << 20); print(flush=True); input()\n"
+        "data[::4096] = b'y' * (200 << 8); print(zlib.crc32(data), flush=True); input(); print(zlib.crc32(data))"
+    )
+    async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
+        job = await rig.place(f"exec python3 -IS -c {shlex.quote(program)}")
+        assert await job.line() == b"\n"
+        job.process.send_signal(signal.SIGCONT)
+        await until_new_point(job)
+        job.send(b"\n")
+        checksum = await job.line()
+        await until_last_point(rig, job)
+        await rig.lose_host()
+        await until(lambda: not job.is_placed)
+        assert await job.finish(b"\n") == (0, checksum)
