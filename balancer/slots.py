@@ -6,6 +6,7 @@ and takes from the gossip only the load that these do not explain.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container, Iterable
 from typing import Final
 
@@ -19,16 +20,19 @@ SERVING_SHARE: Final = 0.12
 """What home spends on files and messages for each second of CPU time that its placed jobs use."""
 GOSSIP_LAG_S: Final = 4.0
 FIRST_REST_S, LONGEST_REST_S = 0.5, 8.0
+KEPT_FREE_BYTES: Final = 192 << 20
+"""On a host.  It is more than that at which a host sends its guests home."""
 _NOISE: Final = 0.5
 
 
 class NodeSize(msgspec.Struct, frozen=True, array_like=True):
-    """A node that takes jobs.  `cpus` may be a quota; `speed` is 1 for the standard processor; `load` is gossiped."""
+    """A node that takes jobs.  `cpus` may be a quota; `speed` is 1 for the standard processor; the rest is gossiped."""
 
     node: int
     cpus: float
     speed: float
     load: float = 0.0
+    free_bytes: float = math.inf
 
 
 class _Host:
@@ -39,6 +43,13 @@ class _Host:
         self.others = 0.0
         self.peak, self.peak_at = 0, 0.0
         self.rest_s = self.rests_until = 0.0
+        self.reserved_bytes = 0
+        self.free_without_jobs_bytes = size.free_bytes
+
+    def has_memory_for(self, need_bytes: int) -> bool:
+        """The gossip shows only what the jobs use so far, so their needs count against what was free without them."""
+        free_bytes = min(self.size.free_bytes, self.free_without_jobs_bytes - self.reserved_bytes)
+        return need_bytes + KEPT_FREE_BYTES <= free_bytes
 
     def note_peak(self, now: float) -> None:
         if self.jobs >= self.peak or now - self.peak_at > GOSSIP_LAG_S:
@@ -72,12 +83,16 @@ class Slots:
     def offer(self, home: NodeSize, hosts: Iterable[NodeSize], now: float) -> None:
         """Take the latest gossip.  `hosts`: the nodes that accept placed jobs."""
         self.home = home
-        self._hosts = {node: host for node, host in self._hosts.items() if host.jobs or host.is_offered}
+        self._hosts = {
+            node: host for node, host in self._hosts.items() if host.jobs or host.reserved_bytes or host.is_offered
+        }
         for host in self._hosts.values():
             host.is_offered = False
         for size in hosts:
             host = self._hosts.setdefault(size.node, _Host(size))
             host.note_peak(now)
+            if not (host.peak or host.reserved_bytes) or size.free_bytes > host.free_without_jobs_bytes:
+                host.free_without_jobs_bytes = size.free_bytes
             others = size.load - host.peak
             host.size, host.is_offered, host.others = size, True, others if others >= _NOISE else 0.0
 
@@ -88,6 +103,11 @@ class Slots:
         host.jobs += change
         self.jobs_away += change
         self._serving = SERVING_SHARE * sum(min(one.jobs, one.size.cpus) for one in self._hosts.values())
+
+    def reserve(self, node: int, change_bytes: int) -> None:
+        """After `count`: add the memory that a job needs on a host, or subtract it when the job has left."""
+        if (host := self._hosts.get(node)) is not None:
+            host.reserved_bytes += change_bytes
 
     def failed(self, node: int, now: float) -> None:
         """Leave a host alone for a time that doubles with each failure.  Jobs that fail together count once."""
@@ -120,8 +140,11 @@ class Slots:
         host = self._hosts[node]
         return _has_free_cpu(host.size.cpus, host.load)
 
-    def better_hosts(self, now: float, allowed: Container[int] | None = None) -> list[int]:
-        """The hosts on which one more job would run faster than at home, best first.  None while home has room."""
+    def better_hosts(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> list[int]:
+        """The hosts with memory for one more job that would run it faster than home, best first.
+
+        None while home has room.
+        """
         if self.has_room_at_home:
             return []
         at_home = _rate(max(0.0, self.home.cpus - self._serving), self.home.speed, self.home_load)
@@ -129,6 +152,8 @@ class Slots:
         for node, host in self._hosts.items():
             size, load = host.size, host.load
             if not host.is_offered or now < host.rests_until or (allowed is not None and node not in allowed):
+                continue
+            if not host.has_memory_for(need_bytes):
                 continue
             if load < JOBS_PER_CPU_MAX * max(1.0, size.cpus) and (rate := _rate(size.cpus, size.speed, load)) > at_home:
                 found.append((-rate, load, hash((node, lot)), node))

@@ -20,6 +20,8 @@ POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
 ORPHANS_REVISION: Final = 3
 """The first revision that brings orphans home, and relays a tree's connection to its own listener for that."""
+MEMORY_REVISION: Final = 3
+"""The first revision that recalls a guest whose host is short of memory."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

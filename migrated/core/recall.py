@@ -36,6 +36,8 @@ class Cause(enum.StrEnum):
     """Of a placed job only: its exec no longer serves as its recovery point."""
     ORPHANS = "orphans"
     """The tree has a lasting orphan, or only orphans.  No call waits, but the deputy of a root that has ended does."""
+    MEMORY = "memory"
+    """No call waits, but the tree is frozen."""
     INSTRUCTION = "instruction"
     """The name is the address of the instruction."""
     NATIVE = "native"
@@ -91,6 +93,7 @@ RULES: Final = {
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
     Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", RUNS_AWAY),
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
+    Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
 }

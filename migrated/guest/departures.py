@@ -38,6 +38,8 @@ class GuestDepartures:
         self._captured: GuestCapture | None = None
         self._dump: GuestDump | None = None
         self.is_leased = True
+        self._is_stopping = self._lacks_memory = False
+        """A tree that is being stopped for a departure must be thawed first, even if it is held for memory."""
 
     async def dump(self, sink: SaveSink, *, leave_running: bool) -> Dumped:
         """Dump the tree by CRIU into `sink`, and return the state that the images lack.
@@ -68,19 +70,20 @@ class GuestDepartures:
     async def start_rounds(self, order: StartRounds) -> None:
         """Begin to copy the memory of the running tree."""
         try:
-            self.thaw_if_leased()
+            self._begin_stopping()
             await self.rounds.start(order)
         except Exception as error:
             self.resume()
             await self._report_failure(error, f"The memory of process {self._guest.spec.pid} cannot be copied")
             return
+        self._is_stopping = False
         self._calls.accept()
         self.thaw_if_leased()
 
     async def capture(self, *, is_for_point: bool) -> None:
         """Stop the tree and send its state, for a restore in place or a recovery point."""
         try:
-            self.thaw_if_leased()
+            self._begin_stopping()
             self._captured = await GuestCapture.take(self._guest, self._calls, with_orphans=not is_for_point)
             await self._guest.at("guest-captured")
             if is_for_point:
@@ -112,6 +115,7 @@ class GuestDepartures:
 
         For `keeps_tracking`, see Resume.
         """
+        self._is_stopping = False
         is_tracked = keeps_tracking and self.is_captured and self.rounds.precopy.begin_again()
         self._calls.accept()
         self._guest.reattach()
@@ -135,6 +139,17 @@ class GuestDepartures:
         self.is_leased = True
         self.thaw_if_leased()
 
+    def hold_for_memory(self, is_short: bool) -> None:
+        """Keep the tree from taking more memory, or stop doing so.  A departure that has begun is not disturbed."""
+        if is_short != self._lacks_memory:
+            self._lacks_memory = is_short
+            if not self._is_stopping:
+                self.thaw_if_leased()
+
+    def _begin_stopping(self) -> None:
+        self._is_stopping = True
+        self.thaw_if_leased()
+
     def hold(self) -> None:
         """Begin to freeze the tree, without waiting."""
         if self._dump is None:  # during a dump it is already frozen, and CRIU must be able to thaw it
@@ -142,9 +157,9 @@ class GuestDepartures:
             self._calls.recalls.restart(for_a_move=False)
 
     def thaw_if_leased(self) -> None:
-        """Thaw the tree, or keep it frozen if the lease has lapsed."""
+        """Thaw the tree, or keep it frozen if the lease has lapsed or the host lacks memory."""
         jail = self._guest.jail
-        if not self.is_leased:
+        if not self.is_leased or (self._lacks_memory and not self._is_stopping):
             self.hold()
         elif self._dump is None:
             thaw_and_resume(jail.pids() if jail.is_frozen else (), jail)

@@ -9,11 +9,17 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
+from migrated.core.compatibility import MEMORY_REVISION
+from migrated.core.errors import ProcessGone
+from migrated.core.recall import Cause
 from migrated.deputy.renice import apply_settings
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.dispatch import GuestDispatcher
 from migrated.guest.exit_reports import report
-from migrated.guest.standing.exec_report import report_running
+from migrated.guest.recall_request import recall_request
+from migrated.guest.standing.exec_report import report_running, until_running
 from migrated.guest.state import GuestState
 from migrated.guest.usage import usage_of
 from migrated.jail.messages import (
@@ -26,6 +32,9 @@ from migrated.jail.messages import (
     RootKilled,
 )
 from migrated.jail.signal_delivery import pass_signal
+from migrated.linux.clock import now
+from migrated.memory.free_memory import HostMemory
+from migrated.probe.status import ProcessVanished
 from migrated.probe.thread_activity import until_idle
 from migrated.resources.interface.guest_side import GuestSide
 from migrated.wire.memory_messages import InspectMemory, StartRounds
@@ -47,8 +56,12 @@ from migrated.wire.messages import (
 )
 from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallDeclined
+from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
+_MEMORY = HostMemory()
+_FROZEN_FOR_MEMORY_S = scaled(120.0)
+"""A guest that has not left by then runs on, since its own memory may be what the host lacks."""
 
 
 class GuestSupervisor:
@@ -78,6 +91,7 @@ class GuestSupervisor:
             asyncio.create_task(
                 self._guest.relays.shared_input.run(self._guest.jail.pids, self._link.post), name="shared input"
             ),
+            asyncio.create_task(self._leave_when_short_of_memory(), name="memory"),
             *(
                 asyncio.create_task(self._run_kind(kind), name=type(kind).__name__)
                 for kind in self._guest.kinds
@@ -108,6 +122,26 @@ class GuestSupervisor:
             await kind.run()
         except Exception:  # the body is better off without this task than killed
             _log.exception("guest.task_failed", extra={"pid": self._spec.pid, "kind": type(kind).__name__})
+
+    async def _leave_when_short_of_memory(self) -> None:
+        """Ask for a recall before the kernel would kill a process, and keep the tree frozen until it has left."""
+        guest, short_since_s = self._guest, None
+        if self._spec.root != "mfs" or guest.home_revision < MEMORY_REVISION:
+            return
+        with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # it has ended
+            while True:
+                is_short, pause_s = _MEMORY.look(guest.body)
+                if is_short and short_since_s is None:
+                    if self._on_lease is None:
+                        await until_running(guest.body)
+                    wanted, short_since_s = replace(recall_request(guest.body, Cause.MEMORY), tid=0), now()
+                    self._departures.hold_for_memory(True)
+                    self._link.post(wanted)
+                    _log.warning("guest.memory_short", extra={"pid": self._spec.pid, "home": self._spec.home})
+                elif short_since_s is not None and (not is_short or now() > short_since_s + _FROZEN_FOR_MEMORY_S):
+                    self._departures.hold_for_memory(False)
+                    short_since_s = short_since_s if is_short else None
+                await asyncio.sleep(pause_s)
 
     def tick(self) -> bool:
         """Between two lease renewals: report the body's resource usage.  Returns False if the guest must end."""

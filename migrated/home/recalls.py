@@ -24,6 +24,7 @@ from migrated.core.recall import ENDS_JOB, RULES, RUNS_AWAY, Cause
 from migrated.core.refusals import listed
 from migrated.home.recovery.notices import announce_failed_recall
 from migrated.home.state import HomeState
+from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
 from migrated.wire.link import Link
 from migrated.wire.messages import Finish
@@ -168,6 +169,8 @@ class HomeRecalls:
             return False
         if wanted.cause is Cause.INSTRUCTION:
             return bool(self._needed_features(wanted))
+        if wanted.cause is Cause.MEMORY:  # it may have left because home had none
+            return self._home.usage.rss_bytes < available_bytes()
         return not await self._home.may_stay_away(wanted)
 
     def _needed_features(self, wanted: RecallWanted) -> list[str]:

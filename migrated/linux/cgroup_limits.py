@@ -240,11 +240,16 @@ def _is_version_2(group: str) -> bool:
 
 
 def _memory_share() -> int:
-    return int(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") * MEMORY_SHARE)
+    return int(total_bytes() * MEMORY_SHARE)
 
 
 def _refusal(why: str) -> MosixError:
     return MosixError("no-limits", f"{why}.", EXIT_FAILED)
+
+
+def total_bytes() -> int:
+    """How much memory this machine has."""
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def swap_bytes() -> int:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from migrated.memory.free_memory import used_bytes
 from omdiscd.admin.machine import memory_bytes
 from omdiscd.balancing.cgroups import groups_of, read_file
 
@@ -28,10 +29,7 @@ class MemoryLimit(NamedTuple):
     @property
     def used_bytes(self) -> float:
         """Memory in use, excluding the page cache, which the kernel can reclaim."""
-        name, prefix = ("memory.usage_in_bytes", "total_") if self.version == 1 else ("memory.current", "")
-        counted = dict(line.split() for line in read_file(self.directory, "memory.stat").splitlines())
-        cache = sum(float(counted.get(f"{prefix}{kind}_file", 0)) for kind in ("active", "inactive"))
-        return max(0.0, float(read_file(self.directory, name) or 0) - cache)
+        return float(used_bytes(self.directory, self.version))
 
 
 class Capacity:

@@ -7,7 +7,7 @@ import os
 from typing import Final
 
 from balancer.lifetimes import BusyJob, Executable
-from migrated.probe.status import ProcessVanished, children_or_empty, stat_fields
+from migrated.probe.status import ProcessVanished, children_or_empty, parent_of, stat_fields
 from omdiscd.balancing.traffic import Traffic, traffic_of
 from omdiscd.io.program_keys import arguments_of, is_interpreter, script_checksum
 
@@ -27,6 +27,15 @@ def executable_of(pid: int) -> Executable:
     """The program that a process runs.  Raises OSError."""
     path = os.readlink(f"/proc/{pid}/exe")
     return Executable(path, script_checksum(os.path.basename(path), arguments_of(pid)))
+
+
+def own_and_parents_file(pid: int) -> tuple[str, ...]:
+    """The ELF files of a process and its parent, as far as they can be read."""
+    paths = []
+    with contextlib.suppress(OSError, ProcessVanished):
+        paths.append(os.readlink(f"/proc/{pid}/exe"))
+        paths.append(os.readlink(f"/proc/{parent_of(pid)}/exe"))
+    return tuple(dict.fromkeys(paths))
 
 
 def busy_job(pid: int, cpu_s: float, known: list[Executable]) -> BusyJob | None:

@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from balancer.lifetimes import Executable
+from balancer.memory_needs import UNKNOWN_BYTES
 from balancer.slots import Slots
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
 from migrated.catch.kill_timer import KillTimer
@@ -97,6 +98,7 @@ class Catcher:
         self._crowded_until = self._told_at = 0.0
         self._marks: tuple[list[ProgramFile], list[ProgramFile]] = [], []
         self._paths: dict[tuple[int, int], str] = {}
+        self._needs: dict[str, int] = {}
         self._delays = asyncio.Event()
 
     async def run(self) -> None:
@@ -130,6 +132,7 @@ class Catcher:
         match message:
             case CatchPrograms():
                 self._wanted = message
+                self._needs = {file.path: need for file, need in zip(message.files, message.needs, strict=False)}
             case CatchRules():
                 self._rules = message
             case CatchLoads():
@@ -207,7 +210,7 @@ class Catcher:
             if not path or not (order or self._may_place(now)) or not self._home.is_ours(pid):
                 raise NotWanted
             allowed = None if order else runnable_on(allowed_nodes(pid, self._rules), pid, path, self._loads)
-            if not order and not self._slots.better_hosts(now, allowed):
+            if not order and not self._slots.better_hosts(now, allowed, self._need_bytes(path)):
                 raise NotWanted
             caller = read_caller(pid)
             if not order:
@@ -225,6 +228,9 @@ class Catcher:
             self._queue.append(delayed)
             asyncio.get_running_loop().call_at(delayed.until, self._retry)
 
+    def _need_bytes(self, path: str) -> int:
+        return self._needs.get(path, UNKNOWN_BYTES)
+
     def _retry_soon(self) -> None:
         if self._queue:
             asyncio.get_running_loop().call_soon(self._retry)
@@ -238,7 +244,8 @@ class Catcher:
         """Start the program here or pass it to a placer.  False if it is to wait for a link."""
         owner, order = delayed.caller.owner, delayed.order
         placer = self._placers.of(owner)
-        better = [order.node] if order else self._slots.better_hosts(now, delayed.allowed)
+        need_bytes = self._need_bytes(delayed.path)
+        better = [order.node] if order else self._slots.better_hosts(now, delayed.allowed, need_bytes)
         if placer is not None and placer.is_late:
             better = []
         node = next((node for node in better if placer is not None and node in placer.nodes), 0)
@@ -247,7 +254,9 @@ class Catcher:
             until = min(delayed.until, max(delayed.since + LINK_WAIT_S, self._told_at + SILENT_S))
             if self._placers.open_some(owner, closed, now) and now < until - _TIMER_SLACK_S:
                 return False
-        attempt = ProgramAttempt(delayed.caller.pid, node, owner.uid, Executable(delayed.path), placer, bool(order))
+        attempt = ProgramAttempt(
+            delayed.caller.pid, node, owner.uid, Executable(delayed.path), placer, bool(order), need_bytes
+        )
         if node:
             self._catch(delayed, attempt)
         else:

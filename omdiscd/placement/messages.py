@@ -14,13 +14,17 @@ from omdiscd.balancing.automatic import NO_LISTS, Selection
 
 
 class CatchPrograms(msgspec.Struct, tag=True):
-    """What to place.  `resting`: by user, the programs that are excepted.  `may_all_fork`: not only compilers."""
+    """What to place.  `resting`: by user, the programs that are excepted.  `may_all_fork`: not only compilers.
+
+    `needs`: for each of `files`, the bytes of memory to reserve for a run.
+    """
 
     files: list[ProgramFile] = []
     programs: frozenset[Executable] = frozenset()
     resting: frozenset[tuple[int, Executable]] = frozenset()
     lists: Selection = NO_LISTS
     may_all_fork: bool = False
+    needs: list[int] = []
 
 
 class CatchLoads(msgspec.Struct, tag=True):

@@ -15,11 +15,13 @@ from typing import Any, Final
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
 from balancer.lifetimes import Lifetimes
+from balancer.memory_needs import MemoryNeeds, RunSize
 from balancer.slots import NodeSize
 from balancer.speed import relative_speed
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile, markable
 from migrated.catch.messages import BEAT_S
+from migrated.core.recall import RULES, Cause
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.balancing.programs import selection_of
 from omdiscd.cluster.node import MemberView, ThisNode
@@ -28,7 +30,7 @@ from omdiscd.control.registry import Registry
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.service import Migration
-from omdiscd.placement.busy_jobs import busy_job, executable_of
+from omdiscd.placement.busy_jobs import busy_job, executable_of, own_and_parents_file
 from omdiscd.placement.catcher_process import CatcherProcess
 from omdiscd.placement.history import StartHistory
 from omdiscd.placement.home_load import COUNTED_MAX
@@ -85,6 +87,7 @@ class PlacementService:
         known = load_programs(node.paths.state_dir, allows_all=self._allows_all)
         self._lifetimes = Lifetimes(known, allows_all=self._allows_all)
         self._stored = set(self._lifetimes.programs)
+        self._needs = MemoryNeeds()
         self._history = StartHistory(self._lifetimes)
         self._catcher = CatcherProcess(node.paths.run_dir, self._tell_all, self._heard)
         self._orders = OrderedStarts(migration, self._open_link, self._catcher.send)
@@ -145,10 +148,17 @@ class PlacementService:
         load, cpus = sum(self._busy.values()), self._core.settings.cpus
         cpu_s, delay_s = sum(one.cpu_s for one, _ in busy), sum(one.run_delay_s for one, _ in busy)
         self._lifetimes.observe_delivery(cpu_s, delay_s, min(1.0, cpus / max(1.0, load)))
+        if self._has_hosts.is_set():
+            self._note_sizes([one for one, _ in busy[:OBSERVED_MAX]])
         is_crowded = load > max(1.0, cpus) + _BUSY
         if is_crowded and not self._why_off() and self._hosts(now):
             self._learn([one for one, _ in busy if one.program and not one.locked][:OBSERVED_MAX], now)
         self._tell()
+
+    def _note_sizes(self, samples: list[ProcessSample]) -> None:
+        known = self._needs.paths_of
+        runs = {one.pid: RunSize(known(one.pid) or own_and_parents_file(one.pid), one.rss_bytes) for one in samples}
+        self._needs.observe(runs, {program.path for program in self._lifetimes.programs})
 
     def _learn(self, samples: list[ProcessSample], now: float) -> None:
         known = self._lifetimes.programs
@@ -178,7 +188,7 @@ class PlacementService:
         core = self._core
         crossing = self._balancing.portable_only
         peers = filter(_takes_jobs, core.peers.facts(core.gossip, core.trust, now, homes=crossing))
-        return [NodeSize(peer.node, peer.cpus, peer.speed, peer.load) for peer in peers]
+        return [NodeSize(peer.node, peer.cpus, peer.speed, peer.load, peer.mem_free) for peer in peers]
 
     def _tell_all(self) -> None:
         self._told.clear()
@@ -189,9 +199,9 @@ class PlacementService:
         if hosts := self._hosts(now):
             self._has_hosts.set()
         lifetimes, settings = self._lifetimes, self._core.settings
-        wanted = CatchPrograms(
-            self._files, frozenset(lifetimes.programs), frozenset(lifetimes.resting(now)), self._lists, self._allows_all
-        )
+        programs = self._files, frozenset(lifetimes.programs), frozenset(lifetimes.resting(now))
+        needs = [self._needs.need_bytes(file.path) for file in self._files]
+        wanted = CatchPrograms(*programs, self._lists, self._allows_all, needs)
         for message in (wanted, self._rules(hosts)):
             if self._told.get(type(message)) != message and self._catcher.send(message):
                 self._told[type(message)] = message
@@ -228,7 +238,8 @@ class PlacementService:
             if event.what == "placed":
                 for listener in self._start_listeners:
                     listener(event.path, event.node)
-            if event.is_ordered and not self._orders.settle(event) and event.what != "placed" and event.why:
+            is_worth_a_move = event.what != "placed" and event.why not in ("", RULES[Cause.MEMORY].text)
+            if event.is_ordered and not self._orders.settle(event) and is_worth_a_move:
                 self._spawn(self._orders.send_again(event.pid, event.node))
         for run in report.runs:
             if run.had_children and not run.program.is_compiler:

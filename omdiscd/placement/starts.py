@@ -51,6 +51,7 @@ class ProgramAttempt:
     program: Executable
     placer: PlacerEnd | None
     is_ordered: bool = False
+    need_bytes: int = 0
     began: float = 0.0
     share_at_home: float = 1.0
     is_counted: bool = False
@@ -86,6 +87,7 @@ class Starts:
         self._attempts[attempt.pid] = attempt
         self._home.remove(attempt.pid)
         self._slots.count(attempt.node, 1, attempt.began)
+        self._slots.reserve(attempt.node, attempt.need_bytes)
         attempt.share_at_home = self._slots.share_at_home
 
     def pass_on(self, attempt: ProgramAttempt, caught: Caught) -> None:
@@ -183,6 +185,7 @@ class Starts:
     def _forget(self, attempt: ProgramAttempt) -> None:
         if self._attempts.get(attempt.pid) is attempt:
             del self._attempts[attempt.pid]
+            self._slots.reserve(attempt.node, -attempt.need_bytes)
         if attempt.timer is not None:
             attempt.timer.cancel()
         self._uncount(attempt)

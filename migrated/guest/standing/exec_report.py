@@ -16,11 +16,16 @@ _PF_FORKNOEXEC: Final = 0x40
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
 
 
-async def report_running(guest: GuestState) -> None:
-    """Send Running once the body has left the spawner's code.  If it ends first, home hears of that instead."""
+async def until_running(body: int) -> None:
+    """Return once the body has left the spawner's code.  Raises ProcessVanished, OSError."""
     pause_s = _FIRST_PAUSE_S
+    while int(stat_fields(body)[_FLAGS]) & _PF_FORKNOEXEC:
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+
+
+async def report_running(guest: GuestState) -> None:
+    """Send Running then.  If the body ends first, home hears of that instead."""
     with contextlib.suppress(ProcessVanished, OSError):
-        while int(stat_fields(guest.body)[_FLAGS]) & _PF_FORKNOEXEC:
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+        await until_running(guest.body)
         guest.link.post(Running())
