@@ -167,6 +167,12 @@ class GuestRecalls:
             elif for_a_move:
                 self._held.pop(wanted)(errno.EINTR)
 
+    def before_kill(self, freeze: Callable[[], None]) -> None:
+        """Let go of the threads that are held in a mount, which not even SIGKILL would end.  They run no further."""
+        if any(wanted in self._in_mounts for wanted in self._held):
+            freeze()
+            self.restart(for_a_move=True)
+
     def _report_long_freeze(self) -> None:
         """Called every few milliseconds while a freeze is pending.  Home may be what the freeze waits for."""
         previous, self._freezing_at = self._freezing_at, now()

@@ -155,6 +155,7 @@ class GuestState:
         if self.started_events is not None:
             self.started_events.close()
         if self.started_jail is not None:
+            self.recalls.before_kill(self.started_jail.hold)
             self.started_jail.kill()
 
     def reattach(self) -> None:

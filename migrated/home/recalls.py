@@ -27,7 +27,6 @@ from migrated.home.state import HomeState
 from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
 from migrated.wire.link import Link
-from migrated.wire.messages import Finish
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 from migrated.wire.request_socket import send_request
 from migrated.wire.requests import MoveReport, RejoinRequest
@@ -209,7 +208,7 @@ class HomeRecalls:
         if error == ENDS_JOB:
             home.is_given_up = True
             announce_failed_recall(home, why, obstacle)
-            link.post(Finish())
+            link.close()
         return error
 
     async def _attempt(self, link: Link, why: str, wanted: RecallWanted) -> MosixError | None:

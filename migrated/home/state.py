@@ -185,7 +185,7 @@ class HomeState:
     is_root_killed: bool = False
     """Whether the root's deputy has been killed, while those of descendants live on."""
     is_given_up: bool = False
-    """Whether the host has been told to kill the body, because a recall has failed."""
+    """Whether the link has been closed, which kills the body, because a recall has failed."""
     precopies: int = 0
     """How many attempts of the current request have begun with rounds."""
 
