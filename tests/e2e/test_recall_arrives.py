@@ -17,22 +17,24 @@ from tests.e2e.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # 
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-STATES = [
-    "beside_orphans",
-    "in_orphan",
-    "root_ends",
-    "root_is_killed",
-    "late_session",
-    "main_thread_ends",
-    "unread_connections",
-    "workers",
-    "locked_twice",
-    "traced_child",
-    "thread_apart",
-    slow("lasting_orphan"),
-    "interfaces",
-    "removed_on_overlay",
-]
+STATES = {
+    "beside_orphans": ["moved", "placed"],
+    "in_orphan": ["placed"],
+    "root_ends": ["placed"],
+    "root_is_killed": ["moved"],
+    "late_session": ["placed"],
+    "main_thread_ends": ["moved", "placed"],
+    "unread_connections": ["moved"],
+    "workers": ["moved"],
+    "locked_twice": ["moved"],
+    "traced_child": ["moved"],
+    "thread_apart": [],
+    "lasting_orphan": [],
+    "interfaces": ["moved"],
+    "removed_on_overlay": ["moved"],
+}
+"""The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
+CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -58,8 +60,7 @@ def outcome(home: Node, state: str, way: str) -> tuple[list[str], int]:
         return sorted(iter(lambda: read_line(process), "")), process.wait()
 
 
-@pytest.mark.parametrize("way", ["moved", "placed"])
-@pytest.mark.parametrize("state", STATES)
+@pytest.mark.parametrize(("state", "way"), CASES)
 def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -> None:
     logged = len(home.log())
     expected = outcome(home, state, "at home")
