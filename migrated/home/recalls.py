@@ -217,11 +217,11 @@ class HomeRecalls:
         self.is_under_way, self.last_wanted = True, wanted
         try:
             needs = self._needed_features(wanted)
-            failure = None
-            if not self._home.is_root_killed:  # the daemon knows a tree by its root
+            failure, has_root = None, not self._home.is_root_killed and self._home.record.ending is None
+            if has_root:  # the daemon knows a tree by its root
                 failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
             has_no_daemon = failure is not None and failure.code == "no-daemon"
-            if self._home.is_root_killed or (has_no_daemon and self._can_do_without_daemon(wanted)):
+            if not has_root or (has_no_daemon and self._can_do_without_daemon(wanted)):
                 await self._rejoin()
                 failure = None
         except MosixError as error:

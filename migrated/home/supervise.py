@@ -246,10 +246,10 @@ class Supervisor:
     async def _body_ended(self, event: BodyEnded, dispatcher: HomeDispatcher) -> None:
         timeout_s = _LAST_OUTPUT_S if self._home.is_root_killed else None
         await _first_of(self._home.relays.written(timeout_s), self._killed.wait())
+        self._home.record.ending = Ending(event.how == "exit", event.status)
         if event.orphans:
             await self._recall_orphans(dispatcher)
         with self._ending(event):
-            self._home.record.ending = Ending(event.how == "exit", event.status)
             self._home.settle(State.DEAD)
         if not event.orphans:
             self._home.remote_children.close()

@@ -134,7 +134,7 @@ class JobAtHome:
                 self._phase = phase
                 self._has_deputy_or_ended.set()
                 await phase.until_over()
-        if home.state is State.HOME:
+        if home.state is State.HOME and home.record.ending is None:  # otherwise only its orphans have come home
             self._held.came_home(phase.why_recalled)
         else:
             await self._held.end(signal.SIGKILL, home.placement.cpu_s)  # it has ended, so this only tells the catcher

@@ -195,7 +195,7 @@ def test_the_keys_of_a_terminal_stop_continue_and_end_a_job(home: Node) -> None:
 
 def test_an_orphan_goes_on_at_home_after_the_job_has_ended(home: Node) -> None:
     orphan = f"(until test -e go; do sleep 0.05; done; {WHERE}) &"
-    assert run_at_home(home, f'{{ away "{orphan} exit 3"; echo $?; touch go; }} | cat') == "3\nhome\n"
+    assert shell(home, f'{{ away "{orphan} exit 3"; echo $?; touch go; }} | cat') == "3\nhome\n"
 
 
 def test_the_time_command_counts_the_cpu_time_on_the_host(home: Node) -> None:
