@@ -19,7 +19,7 @@ _THREAD: Final = struct.Struct("=I")
 _THREAD_AT: Final = 32
 _SLOTS: Final = 1 << 16
 """The kernel gives a namespace the lowest free inode number, so two rarely share a slot."""
-_ALSO_NUMBERED: Final = frozenset({Opcode.OPEN, Opcode.SETLK, Opcode.SETLKW})
+_ALSO_NUMBERED: Final = frozenset({Opcode.OPEN, Opcode.OPENDIR, Opcode.SETLK, Opcode.SETLKW})
 _UNKNOWN: Final = 0
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 from typing import NamedTuple
 
 
@@ -42,5 +43,10 @@ def path_of(fd: int) -> bytes:
 
 
 def version_of(status: os.stat_result) -> tuple[int, ...]:
-    """The ctime alone would miss a change within the same tick of the kernel's clock."""
+    """The ctime alone would miss a change within the same tick of the kernel's clock.
+
+    The names in a directory do not count: a job may list one in which others work.
+    """
+    if stat.S_ISDIR(status.st_mode):
+        return status.st_mode, status.st_uid, status.st_gid
     return status.st_ctime_ns, status.st_mtime_ns, status.st_size, status.st_nlink, status.st_mode

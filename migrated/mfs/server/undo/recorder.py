@@ -39,7 +39,7 @@ from migrated.mfs.server.undo.rollback import Rollback
 
 _log = logging.getLogger(__name__)
 UNKNOWN_JOB: Final = 0
-_NOTICED: Final = frozenset({Opcode.LOOKUP, Opcode.OPEN, Opcode.SETLK, Opcode.SETLKW, Opcode.RELEASE})
+_NOTICED: Final = frozenset({Opcode.LOOKUP, Opcode.OPEN, Opcode.OPENDIR, Opcode.SETLK, Opcode.SETLKW, Opcode.RELEASE})
 """The requests that change nothing, and matter nevertheless.  A RELEASE only must not run during an order."""
 _OPENS: Final = frozenset({Opcode.OPEN, Opcode.CREATE})
 _CHECK_S, _CHECK_SHARE = 1.0, 0.005
@@ -100,6 +100,8 @@ class UndoRecorder:
                 is_done = perform(header, body)
             if is_done and opcode in _OPENS and _is_read(file := last_opened(session)):
                 self._read(job, file.node.origin)
+            elif is_done and opcode == Opcode.OPENDIR and not session.is_arriving:
+                self._attempt(job, partial(self._read_from_now, job, next(reversed(session.directories.values())).fd))
         return True
 
     def opened_under_lease(self, job: int, node_id: int) -> None:
@@ -292,10 +294,10 @@ class UndoRecorder:
             self._void(job, NotUndone.UNDO_CLUSTER_FILES)
         for file in files:
             if file.node.origin is not None and _is_read(file):
-                self._attempt(job, partial(self._read_from_now, job, file))
+                self._attempt(job, partial(self._read_from_now, job, file.fd))
 
-    def _read_from_now(self, job: int, file: ServedFile) -> None:
-        self._read(job, FileOrigin.of(file.fd))
+    def _read_from_now(self, job: int, fd: int) -> None:
+        self._read(job, FileOrigin.of(fd))
 
     def _verified(self, job: int) -> UndoLog | None:
         """The job's log, if it has changes that could be undone now."""

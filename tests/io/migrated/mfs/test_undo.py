@@ -104,6 +104,7 @@ def test_random_changes_are_undone_or_left_alone(tmp_path: Path) -> None:
         ("cp a new", "rm a", NotUndone.UNDO_INPUT_CHANGED),
         ("cp a new", "echo y >> a", NotUndone.UNDO_INPUT_CHANGED),
         ("cp long new", "ln -sf b long", NotUndone.UNDO_INPUT_CHANGED),
+        ("ls d1 > new", "rm -r d1", NotUndone.UNDO_INPUT_CHANGED),
         ("cp d1/a new", "mv d1 d2", NotUndone.UNDO_INPUT_CHANGED),
         ("gzip -c d1/a > new; rm d1/a", "rmdir d1", NotUndone.UNDO_DIRECTORY_CHANGED),
         ("echo x > d1/new", "mv d1 d2", NotUndone.UNDO_DIRECTORY_CHANGED),
