@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from migrated.core.lease import GuestLease, LeaseAction, renew_after_s
 from migrated.linux.clock import now
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import LeaseRequest
 from omprotocol.errors import MosixError
 
@@ -27,7 +27,7 @@ class LeaseKeeper:
     """
 
     def __init__(
-        self, pid: int, lease: GuestLease, link: Link, hold: Callable[[], None], thaw: Callable[[], None]
+        self, pid: int, lease: GuestLease, link: MessageLink, hold: Callable[[], None], thaw: Callable[[], None]
     ) -> None:
         self._pid = pid
         self._lease = lease

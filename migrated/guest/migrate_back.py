@@ -47,8 +47,8 @@ from migrated.ptrace.process_state import encode_state
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Departure
-from migrated.wire.link import Link
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import Captured, Failed, Pages, PagesEnd, WantPages
 from omprotocol.timeouts import scaled
 
@@ -115,7 +115,7 @@ class GuestCapture:
         async with self._guest.saving(departure):
             return answer
 
-    async def send_pages(self, link: Link, order: WantPages, precopy: Precopy, listener: socket.socket) -> None:
+    async def send_pages(self, link: MessageLink, order: WantPages, precopy: Precopy, listener: socket.socket) -> None:
         """Send the memory, or Failed.  `listener`: where home has connected for the page stream.  Raises LinkLost."""
         told: set[tuple[int, int]] = set()
         end = PagesEnd()

@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator, Coroutine, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
-from migrated.wire.link import Link, LinkLost, ReservationCancelled
+from migrated.wire.link import LinkLost, ReservationCancelled
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BadMessage, ImageFiles, LeaseRequest, Message, Prepare, Refuse
 from omprotocol.timeouts import scaled
 
@@ -17,7 +18,7 @@ PREPARE_TIMEOUT_S = scaled(180.0)
 _Order = TypeVar("_Order", Prepare, ImageFiles)
 
 
-async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
+async def next_order(link: MessageLink, kind: type[_Order], images: Path) -> _Order:
     """Receive home's next order, which must be a `kind`.  Images that arrive meanwhile are written to `images`.
 
     Raises LinkLost, TimeoutError, and what `write_images` raises.
@@ -34,7 +35,7 @@ async def next_order(link: Link, kind: type[_Order], images: Path) -> _Order:
     return order
 
 
-async def send_heartbeats(link: Link) -> None:
+async def send_heartbeats(link: MessageLink) -> None:
     """Send heartbeats until cancelled, so that home does not keep the process frozen for a dead host."""
     with contextlib.suppress(LinkLost):
         while True:
@@ -42,7 +43,7 @@ async def send_heartbeats(link: Link) -> None:
             await asyncio.sleep(HEARTBEAT_S)
 
 
-async def while_linked(link: Link, work: Coroutine[Any, Any, None]) -> asyncio.Task[Message]:
+async def while_linked(link: MessageLink, work: Coroutine[Any, Any, None]) -> asyncio.Task[Message]:
     """Run `work`, and return a task that receives home's next message.
 
     If that task ends first, home has cancelled the move or is gone: `work` is cancelled and LinkLost is raised.  Errors
@@ -64,7 +65,7 @@ async def while_linked(link: Link, work: Coroutine[Any, Any, None]) -> asyncio.T
     return decision
 
 
-async def until_hung_up(link: Link, timeout_s: float) -> None:
+async def until_hung_up(link: MessageLink, timeout_s: float) -> None:
     """Discard messages until home closes the link, for at most `timeout_s`.  Closing first could lose our last one."""
     with contextlib.suppress(LinkLost, BadMessage, TimeoutError):
         async with asyncio.timeout(timeout_s):

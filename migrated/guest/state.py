@@ -26,7 +26,7 @@ from migrated.relay.guest_table import GuestRelays
 from migrated.relay.messages import Data
 from migrated.resources.interface.guest_side import Departure, GuestSide, Severity
 from migrated.wire.fault_points import fault_point
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import Message
 from omprotocol.timeouts import scaled
 
@@ -40,7 +40,7 @@ class GuestState:
     """
 
     def __init__(
-        self, spec: GuestSpec, link: Link, directory: Path, root: GuestRoot, table: CallTable = entry_for
+        self, spec: GuestSpec, link: MessageLink, directory: Path, root: GuestRoot, table: CallTable = entry_for
     ) -> None:
         self.spec = spec
         self.link = link

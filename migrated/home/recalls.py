@@ -26,7 +26,7 @@ from migrated.home.recovery.notices import announce_failed_recall
 from migrated.home.state import HomeState
 from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 from migrated.wire.request_socket import send_request
 from migrated.wire.requests import MoveReport, RejoinRequest
@@ -154,7 +154,7 @@ class HomeRecalls:
             if error != ENDS_JOB and wanted.tid and wanted.cause is not Cause.MAPPED and await self._is_current(link):
                 link.post(RecallDeclined(wanted, error))
 
-    async def _is_current(self, link: Link) -> bool:
+    async def _is_current(self, link: MessageLink) -> bool:
         """Wait for any move in progress, and return whether the body is still at the other end of `link`."""
         if self._moving.locked():
             async with self._moving:
@@ -163,7 +163,7 @@ class HomeRecalls:
         is_alive = self._home.state is not State.HOME and not self._home.is_given_up
         return is_alive and session is not None and session.link is link
 
-    async def _needs_recall(self, link: Link, wanted: RecallWanted) -> bool:
+    async def _needs_recall(self, link: MessageLink, wanted: RecallWanted) -> bool:
         if not await self._is_current(link):
             return False
         if wanted.cause is Cause.INSTRUCTION:
@@ -181,7 +181,7 @@ class HomeRecalls:
         history.note_fault(site := FaultSite(wanted.pid, int(wanted.name, 16)), session.destination.processor)
         return history.needs(site)
 
-    async def _recall(self, link: Link, wanted: RecallWanted, asked_at: float) -> int:
+    async def _recall(self, link: MessageLink, wanted: RecallWanted, asked_at: float) -> int:
         """Bring the process home.  Returns 0, or what `_give_up` does."""
         rule, why = RULES[wanted.cause], _text_of(wanted)
         retry_s = OPTIONAL_RETRY_TIMEOUT_S if rule.is_optional else RETRY_TIMEOUT_S
@@ -199,7 +199,7 @@ class HomeRecalls:
         obstacle = await self._retry(recall, now() if rule.error == ENDS_JOB else asked_at)
         return self._give_up(link, wanted, obstacle) if obstacle else 0
 
-    def _give_up(self, link: Link, wanted: RecallWanted, obstacle: str) -> int:
+    def _give_up(self, link: MessageLink, wanted: RecallWanted, obstacle: str) -> int:
         """Returns the `error` of the recall's rule."""
         home, error, why = self._home, RULES[wanted.cause].error, _text_of(wanted)
         outcome = _OUTCOMES.get(error) or f"the call fails: {os.strerror(error)}"
@@ -211,7 +211,7 @@ class HomeRecalls:
             link.close()
         return error
 
-    async def _attempt(self, link: Link, why: str, wanted: RecallWanted) -> MosixError | None:
+    async def _attempt(self, link: MessageLink, why: str, wanted: RecallWanted) -> MosixError | None:
         if now() < self._failed_at + _CALL_PAUSE_S:  # for another call
             return MosixError("too-soon", "an attempt has just failed")
         self.is_under_way, self.last_wanted = True, wanted

@@ -26,8 +26,8 @@ _log = logging.getLogger(__name__)
 
 def survive_outages(home: HomeState, session: HostSession) -> None:
     """Reconnect the link whenever it breaks from now on.  Call this just before sending Go."""
-    arguments = session.link, session.destination, session.control_port, home.identity, home.lease, home.pid
-    session.link.survive_outages(lambda: restore_link(*arguments))
+    arguments = session.own_link, session.destination, session.control_port, home.identity, home.lease, home.pid
+    session.own_link.survive_outages(lambda: restore_link(*arguments))
 
 
 async def restore_link(

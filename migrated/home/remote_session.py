@@ -145,7 +145,7 @@ def clear_directory(directory: Path) -> None:
 
 
 def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPart]) -> int:
-    facts, where = home.tree.facts, (session.destination, session.files_port, home.identity, session.link)
+    facts, where = home.tree.facts, (session.destination, session.files_port, home.identity, session.own_link)
     stream = ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True)
     credentials = Credentials(*facts.file_ids, facts.groups)
     # Until it is frozen the process may open files and fork.  The first request arrives after the freeze.

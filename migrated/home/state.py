@@ -57,6 +57,7 @@ from migrated.resources.interface.home import JobControl, RecallJudge, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.wire.fault_points import fault_point
 from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import (
     BodyContinued,
     BodyEnded,
@@ -119,6 +120,12 @@ class HostSession(Session):
     undo: UndoControl | None = field(default=None, init=False)
 
     @property
+    def own_link(self) -> Link:
+        """The link of a session that a move has opened."""
+        assert isinstance(self.link, Link)
+        return self.link
+
+    @property
     def is_open(self) -> bool:
         """Whether home still serves the guest, or will again after an outage."""
         return not self.link.is_closed and (self.file_server is None or not self.file_server.ended())
@@ -173,7 +180,7 @@ class HomeState:
     """The supervisor's queue.  It is not read during a move."""
     recall_needed: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when input has arrived that cannot be relayed, so that the process must come home to read it."""
-    recalls: asyncio.Queue[tuple[Link, RecallWanted, float]] = field(default_factory=asyncio.Queue)
+    recalls: asyncio.Queue[tuple[MessageLink, RecallWanted, float]] = field(default_factory=asyncio.Queue)
     """Recall requests from guest shims, each with its link and time of arrival."""
     hints: Hints = NO_HINTS
     """Data from the balancer that requested this move, for the balancer at the destination."""

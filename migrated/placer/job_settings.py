@@ -8,7 +8,7 @@ from migrated.catch.description import ProgramStart
 from migrated.core.x86 import WORD
 from migrated.deputy.renice import SettingsWatch
 from migrated.probe.sched_attributes import SchedulerSettings
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import LeaseGranted
 
 
@@ -16,11 +16,11 @@ class JobSettings(SettingsWatch):
     """The jobs of one host."""
 
     def __init__(self) -> None:
-        self._links: dict[int, Link] = {}
+        self._links: dict[int, MessageLink] = {}
         self._processors = sorted(os.sched_getaffinity(0))  # a process that is bound to fewer is not placed
         super().__init__(self._links.keys)
 
-    def add(self, program: ProgramStart, link: Link) -> None:
+    def add(self, program: ProgramStart, link: MessageLink) -> None:
         """Watch a job that has been sent Go."""
         limits = {number: (soft & WORD, hard & WORD) for number, (soft, hard) in enumerate(program.rlimits)}
         self._known[program.pid] = SchedulerSettings(program.nice, {program.pid: self._processors}, limits)

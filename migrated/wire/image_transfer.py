@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import ImageFiles
 
 _PART_BYTES = 4 << 20
 
 
-async def send_images(link: Link, images: Mapping[str, bytes]) -> None:
+async def send_images(link: MessageLink, images: Mapping[str, bytes]) -> None:
     """Send the images, and then a message that marks them complete.  Raises LinkLost."""
     for part in _parts(images):
         await link.send(ImageFiles(part, are_complete=False))

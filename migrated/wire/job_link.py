@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable, Iterable
 
 from migrated.wire.framing import unpack
-from migrated.wire.link import Handle, Link, LinkLost, Recover
+from migrated.wire.link import Link, LinkLost
+from migrated.wire.message_link import Handle, MessageLink
 from migrated.wire.messages import Message
 from migrated.wire.placement_messages import ForJob, enclose
 
@@ -37,19 +39,19 @@ class JobLinks:
             link.end(why)
 
 
-class JobLink(Link):
+class JobLink(MessageLink):
     """One job's share of a standing link.  Outages and the write barrier are left to that link.
 
     Messages that the job has not received yet are kept, so that it holds up no other job.  Relays limit their amount.
     """
 
-    def __init__(self, links: JobLinks, job: int) -> None:  # has no connection, so Link's state is not set up
-        self.hello = links.link.hello
-        self.updates, self.on_post = tuple, None
-        self.bytes_sent = self.bytes_received = self.received = 0
+    def __init__(self, links: JobLinks, job: int) -> None:
+        self.updates: Callable[[], Iterable[Message]] = tuple
+        self.on_post = None
+        self.bytes_sent = self.bytes_received = 0
         self._links, self._standing, self._job = links, links.link, job
         self._arrived: deque[bytes] = deque()
-        self._next = None
+        self._next: Message | Exception | None = None
         self._receiver: tuple[Handle | None, asyncio.Future[None]] | None = None
         self._why_ended: str | None = None
 
@@ -68,12 +70,6 @@ class JobLink(Link):
     @property
     def is_behind(self) -> bool:
         return self._standing.is_behind
-
-    def survive_outages(self, recover: Recover) -> None:
-        """Does nothing: the standing link recovers for all jobs."""
-
-    def interrupt(self) -> None:
-        self._standing.interrupt()
 
     async def send(self, message: Message) -> None:
         if self.is_closed:
@@ -148,7 +144,6 @@ class JobLink(Link):
         try:
             while self._next is None and self._arrived:
                 message = unpack(self._arrived.popleft())
-                self.received += 1
                 if handle is None or not handle(message):
                     self._next = message
         except Exception as error:

@@ -19,6 +19,7 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.wire.connection import Connection, dial
 from migrated.wire.framing import pack, unpack
 from migrated.wire.link_messages import AckRequest, Goodbye, Received
+from migrated.wire.message_link import Handle, MessageLink
 from migrated.wire.messages import BadMessage, Hello, LeaseGranted, LeaseRequest, Message, Running
 from migrated.wire.tls_streams import notice_outages, other_machine, tune
 from migrated.wire.write_barrier import WriteBarrier
@@ -36,8 +37,6 @@ _NEVER_HELD = (LeaseRequest, LeaseGranted, Running)
 """The messages that do not wait for file operations.  Home cannot release a deputy's lock until it has Running."""
 Recover = Callable[[], Coroutine[Any, Any, str]]
 """Runs while the link is disconnected, and is cancelled on reconnection.  Returns the reason to give up, if any."""
-Handle = Callable[[Message], bool]
-"""Handles a message without waiting and returns True, or leaves it and returns False.  May run outside any task."""
 
 
 class LinkLost(MosixError):
@@ -52,7 +51,7 @@ class ReservationCancelled(LinkLost):
     """Home has cancelled its reservation, because the process turned out to be unable to move."""
 
 
-class Link:
+class Link(MessageLink):
     """One end of a link.  Several tasks may send, but only one may receive.
 
     `hello`: the connection's first message.  `order`: the progress of file operations; nearly every message waits

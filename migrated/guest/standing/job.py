@@ -28,7 +28,8 @@ from migrated.jail.standing.syscalls import entries_of
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.resources.interface.guest_side import Arrival
 from migrated.resources.interface.standing_site import JobSides
-from migrated.wire.link import Link, LinkLost
+from migrated.wire.link import LinkLost
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import AtBarrier, Failed, Go
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.placement_messages import StartJob, enclosed_prepare
@@ -53,7 +54,7 @@ class JobSite(NamedTuple):
 class StandingJob:
     """Starts, serves and finally removes the job that `order` describes."""
 
-    def __init__(self, site: JobSite, order: StartJob, link: Link) -> None:
+    def __init__(self, site: JobSite, order: StartJob, link: MessageLink) -> None:
         self._site = site
         self._order = order
         spec = msgspec.structs.replace(site.spec, pid=order.program.pid)

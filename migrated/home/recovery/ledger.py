@@ -26,7 +26,7 @@ from migrated.linux.clock import now
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Data
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BodyAsleep, Message, WatchSleep
 from omprotocol.reason import NO_REASON, Reason
 
@@ -48,7 +48,7 @@ class PendingPoint:
 class _Stay:
     """One stay on a host.  `job`: the number by which the file server knows it."""
 
-    link: Link
+    link: MessageLink
     undo: UndoControl
     job: int
     schedule: PointSchedule
@@ -73,7 +73,9 @@ class PointLedger:
 
     # The stay on a host.
 
-    def arrive(self, link: Link, undo: UndoControl, job: int, rss_bytes: int, first: RecoveryPoint | None) -> None:
+    def arrive(
+        self, link: MessageLink, undo: UndoControl, job: int, rss_bytes: int, first: RecoveryPoint | None
+    ) -> None:
         """The body is about to run at the other end of `link`.  For a `first` point, the undo log must have begun."""
         self.leave(WhyLost.NO_POINT_YET())
         self._stay = _Stay(link, undo, job, PointSchedule(self.terms, now(), expected_cost_s(rss_bytes)))
@@ -242,7 +244,7 @@ class PointLedger:
             self.void(_reason(treatment, WhyLost.VOID_OUTPUT))
         return False
 
-    def _sent(self, link: Link, message: Message) -> None:
+    def _sent(self, link: MessageLink, message: Message) -> None:
         if self._stay is None or self._stay.link is not link:
             return
         if (treatment := treatment_to_body(message, self._relays)) is Treatment.PASS:

@@ -33,7 +33,7 @@ from migrated.resources.inet.namespaces import BodyNetwork, configure_body_netwo
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.shortcuts import DIRECTIONS_MAX, Direction, Shortcuts
 from migrated.resources.inet.unread import take_datagrams, take_unaccepted
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
 
@@ -56,7 +56,7 @@ _OPEN = {1, 8}
 class GuestNetwork:
     """The network of one guest.  It forwards nothing until `configure` has been called."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: MessageLink) -> None:
         self._network: BodyNetwork | None = None
         self._shortcuts = Shortcuts()
         self._link = link

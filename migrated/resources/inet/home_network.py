@@ -40,7 +40,7 @@ from migrated.resources.inet.proxy_namespace import ProxyNamespace, normalize_ad
 from migrated.resources.inet.splice import SplicedConnection, ends_of
 from migrated.resources.inet.unread import discard_unread_after_close
 from migrated.resources.inet.user_sockets import is_in_use, start_connect
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from omprotocol.timeouts import scaled
 
 STREAMS_MAX = 4096
@@ -69,7 +69,7 @@ class HomeNetwork:
 
     def __init__(self) -> None:
         self._user = Credentials(0, 0)
-        self._link: Link | None = None
+        self._link: MessageLink | None = None
         self._namespace: ProxyNamespace | None = None
         self._connecting: dict[tuple[Address, Address], socket.socket] = {}
         self._listeners: dict[Address, _ProxyListener] = {}
@@ -106,7 +106,7 @@ class HomeNetwork:
             (kept.found.protocol, *normalize_address(kept.found.local)) for kept in self._inherited if kept.is_shared
         ]
 
-    def attach(self, user: Credentials, link: Link) -> None:
+    def attach(self, user: Credentials, link: MessageLink) -> None:
         """Serve the body at the other end of `link` as `user`.  It gets no input before `resume`.  Raises OSError."""
         self._user = user
         self._link = link

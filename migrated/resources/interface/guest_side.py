@@ -17,7 +17,7 @@ from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.guest_table import GuestRelays
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BodyEnded, Captured, Dumped, Message, Prepare
 
 
@@ -29,7 +29,7 @@ class Guest(Protocol):
         """The guest's specification, from the daemon that admitted it."""
 
     @property
-    def link(self) -> Link:
+    def link(self) -> MessageLink:
         """The connection to home."""
 
     @property

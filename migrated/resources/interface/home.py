@@ -15,7 +15,7 @@ from migrated.linux.credentials import Credentials
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.probe.tree import Survey
 from migrated.relay.home_table import HomeRelays
-from migrated.wire.link import Link
+from migrated.wire.message_link import MessageLink
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.reason import Reason
 
@@ -36,7 +36,7 @@ class Session:
     """
 
     node: int
-    link: Link
+    link: MessageLink
     is_local: bool
     has_file_server: bool
     file_server_pid: int | None = field(default=None, init=False)
@@ -143,7 +143,7 @@ class Home(Protocol):
         """Set it to have the process brought home, for input that cannot reach its host."""
 
     @property
-    def recalls(self) -> asyncio.Queue[tuple[Link, RecallWanted, float]]:
+    def recalls(self) -> asyncio.Queue[tuple[MessageLink, RecallWanted, float]]:
         """Requests for a recall that is retried, each with the link of the session that it concerns, and the time."""
 
     def local_pids(self) -> list[int]:

@@ -1,0 +1,36 @@
+"""What the code that serves a job needs of its link: a `Link` of its own, or a `JobLink` on a standing link."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+from migrated.wire.messages import Message
+
+Handle = Callable[[Message], bool]
+"""Handles a message without waiting and returns True, or leaves it and returns False.  May run outside any task."""
+
+
+class MessageLink(Protocol):
+    """An ordered stream of messages between a job's two shims.  `Link` documents the members."""
+
+    updates: Callable[[], Iterable[Message]]
+    on_post: Callable[[Message], None] | None
+    bytes_sent: int
+    bytes_received: int
+
+    @property
+    def is_closed(self) -> bool: ...
+    @property
+    def is_connected(self) -> bool: ...
+    @property
+    def is_full(self) -> bool: ...
+    @property
+    def is_behind(self) -> bool: ...
+    async def send(self, message: Message) -> None: ...
+    def post(self, message: Message) -> None: ...
+    async def receive(self, handle: Handle | None = None) -> Message: ...
+    async def caught_up(self) -> None: ...
+    async def delivered(self) -> None: ...
+    def close(self) -> None: ...
+    async def finish(self, timeout_s: float) -> None: ...
