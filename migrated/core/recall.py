@@ -33,7 +33,7 @@ class Cause(enum.StrEnum):
     MOUNTS = "mounts"
     """Of a placed job only."""
     NO_POINT = "no-point"
-    """Of a placed job only: its exec no longer serves as its recovery point."""
+    """Only from a placer of c3951ee9, whose jobs get no recovery point after their exec."""
     ORPHANS = "orphans"
     """The tree has a lasting orphan, or only orphans.  No call waits, but the deputy of a root that has ended does."""
     MEMORY = "memory"
@@ -91,7 +91,7 @@ RULES: Final = {
     Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal"),
     Cause.PRECAUTION: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
-    Cause.NO_POINT: RecallRule("it needed a new recovery point, which only a moved process gets", RUNS_AWAY),
+    Cause.NO_POINT: RecallRule("it needed a new recovery point", RUNS_AWAY),
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
