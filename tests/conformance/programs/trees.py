@@ -221,15 +221,16 @@ def executed_at_limit() -> None:
 
 
 @row(
-    "a set-user-ID program begun away has no more rights when it comes home",
+    "a set-user-ID program that is begun away gets its rights",
     "before=cp /usr/bin/python3 privileged && chmod 4755 privileged",
 )
 def executed_privileged() -> None:
     if len(sys.argv) == 2:
-        at_home = os.readlink("/proc/self/ns/uts")
-        if step() and os.readlink("/proc/self/ns/uts") != at_home:  # there it would get them
+        if step():
             os.execv("privileged", [sys.executable, *sys.argv, "begun"])
         return
+    equal(os.getresuid(), (1000, 0, 0))
+    os.setresuid(1000, 1000, 1000)  # or its user could not move it
     for _ in turns():
         equal((os.getresuid(), os.path.basename(os.readlink("/proc/self/exe"))), ((1000,) * 3, "privileged"))
 
