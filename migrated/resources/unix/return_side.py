@@ -16,7 +16,14 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 from migrated.resources.unix.datagram_return import fits, put_back
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
-from migrated.resources.unix.unread_return import SHIM_END, can_join, join, join_unaccepted, pair_with_unread
+from migrated.resources.unix.unread_return import (
+    SHIM_END,
+    can_join,
+    copy_shutdown,
+    join,
+    join_unaccepted,
+    pair_with_unread,
+)
 from omprotocol.reason import Reason
 
 
@@ -60,6 +67,8 @@ class ReturningUnix(ReturnSide):
     def requeue(self) -> None:
         if not put_back(self._others, self.back.captured.unread, self.home.work_dir / "names"):
             raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
+        for link, pair in self._pairs.items():
+            copy_shutdown(self._relays[link], pair)
         # Last, because a relay cannot read a socket that has SO_PASSCRED or SO_PEEK_OFF.
         for link, options in self.back.captured.section(SocketOptions).options.items():
             if (relay := self._relays.get(link)) is not None and relay.fd >= 0 and link not in self._pairs:

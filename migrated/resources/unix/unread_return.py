@@ -18,7 +18,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.poll import until_readable, until_writable
 from migrated.linux.socket_options import Option
 from migrated.probe.socket_state import polled
-from migrated.relay.home_end import HomeRelay, peer_of, type_of
+from migrated.relay.home_end import HomeRelay, peer_of, socket_of, type_of
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.listen_home import BACKLOG_PAUSE_S, connect_to
 from migrated.resources.unix.messages import InternalSocket
@@ -45,6 +45,15 @@ def pair_with_unread(
         InternalSocket(SHIM_END, link, socket.SOCK_STREAM, [], 0, [], peer),
     )
     return RecreatedSockets(ends, Credentials(*peer_of(relay.fd)), names)
+
+
+def copy_shutdown(relay: HomeRelay, pair: RecreatedSockets) -> None:
+    """If the old connection can send no more, make the new one fail in the same way before the process runs."""
+    with socket_of(relay.fd) as old, pair.copy_of(SHIM_END) as new:
+        try:
+            old.send(b"", socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+        except ConnectionError:
+            new.shutdown(socket.SHUT_RD)
 
 
 async def join(old: socket.socket, new: socket.socket) -> None:

@@ -175,7 +175,10 @@ def unread_connections() -> None:
         late.send(b"unaccepted")
         select.select([early], [], [])
         select.select([server], [], [])
+        early.shutdown(socket.SHUT_WR)
         need_home()
+        with contextlib.suppress(BrokenPipeError):
+            say("sent after shutdown", early.send(b"x"))
         socket.send_fds(accepted, [b", later"], [1])
         accepted.close()
         late.shutdown(socket.SHUT_WR)
