@@ -13,6 +13,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -42,7 +43,7 @@ COMMANDS = {
     "children": ["/tmp/restless", "children"],
 }
 MOVES = -(-int(os.environ.get("OPENMOSIX_STRESS_MOVES", "25")) // len(COMMANDS))
-MOVES_PER_RUN = 20
+MOVES_PER_RUN, RUNS_AT_ONCE = 20, 4
 _PS = ["ps", "-Lu", "om", "-o", "pid,tid,ppid,stat,wchan:20,pending,comm"]
 REFUSALS_IN_A_ROW_MAX = 20
 """A move may be refused because of what the program does at that moment."""
@@ -109,13 +110,14 @@ def harm_in_one_run(cluster: Cluster, command: list[str], moves: int, chance: ra
             outcome: object = (*process.communicate(b"%d\n" % len(sent), 60), process.wait())
         except subprocess.TimeoutExpired:
             outcome = ["it hangs", *(node.run(_PS, check=False).stdout for node in cluster.nodes.values())]
-    print(outcome, *history)
+    print(f"{outcome} after {history}\n", end="")
     return "" if outcome == (b"ok\n", b"", 0) else f"{outcome} after {history}"
 
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_no_move_harms_it(lab: Cluster, name: str) -> None:
-    chance = random.Random(name)
-    runs = [min(MOVES_PER_RUN, MOVES - done) for done in range(0, MOVES, MOVES_PER_RUN)]
-    harmed = [harm for moves in runs if (harm := harm_in_one_run(lab, COMMANDS[name], moves, chance))]
-    assert harmed == []
+    def run(done: int) -> str:
+        return harm_in_one_run(lab, COMMANDS[name], min(MOVES_PER_RUN, MOVES - done), random.Random(f"{name} {done}"))
+
+    with ThreadPoolExecutor(RUNS_AT_ONCE) as pool:
+        assert list(filter(None, pool.map(run, range(0, MOVES, MOVES_PER_RUN)))) == []
