@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 from migrated.core.errors import CaptureFailed, ProcessGone
 from migrated.core.stop_state import STOPS
 from migrated.core.x86 import Call
+from migrated.deputy.pending_signals import is_timer
 from migrated.images.processes import signal_number
 from migrated.inplace.confinement import read_confinement
 from migrated.inplace.replace_exe import read_program
@@ -191,7 +192,8 @@ class BodySnapshot:
     def _timers_and_signals(self, main: Tracee, scratch: int) -> tuple[list[bytes], list[Timer], list[list[bytes]]]:
         """Read the interval timers, POSIX timers and pending signals (see `_signals`) consistently.
 
-        Retries if a timer expires between the reads, because its signal would be duplicated or lost.
+        Retries if a timer expires between the reads, because its signal would be duplicated or lost.  Other signals
+        may keep arriving.
         """
         signals = self._signals()
         while True:
@@ -201,7 +203,7 @@ class BodySnapshot:
                 interval_timers.append(main.read(scratch, 32))
             timers = capture_timers(main, scratch)
             before, signals = signals, self._signals()
-            if signals == before:
+            if _from_timers(signals) == _from_timers(before):
                 return interval_timers, timers, signals
 
     def _signals(self) -> list[list[bytes]]:
@@ -298,3 +300,7 @@ def _own_pages(memory: int, pagemap: int, mapping: Mapping) -> Iterator[tuple[in
                 raise ProcessGone(0)
             yield address, data
             address += len(data)
+
+
+def _from_timers(queues: list[list[bytes]]) -> list[bytes]:
+    return [info for queue in queues for info in queue if is_timer(*struct.unpack_from("=i4xi", info))]

@@ -36,11 +36,11 @@ done
 seq $n | cmp - log && echo ok
 """
 COMMANDS = {
-    "dash": ["dash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="echo text $n")],
-    "bash": ["bash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="/bin/echo text $n | cat")],
     "calls": ["/tmp/restless"],
     "threads": ["/tmp/restless", "threads"],
     "children": ["/tmp/restless", "children"],
+    "dash": ["dash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="echo text $n")],
+    "bash": ["bash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="/bin/echo text $n | cat")],
 }
 MOVES = -(-int(os.environ.get("OPENMOSIX_STRESS_MOVES", "25")) // len(COMMANDS))
 MOVES_PER_RUN, RUNS_AT_ONCE = 20, 4

@@ -325,6 +325,21 @@ def test_no_signal_is_lost_when_the_channel_is_full(pairs: list[Pair]) -> None:
     assert pair.tell("len(list(iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None)))") == "1000"
 
 
+def test_signals_that_keep_arriving_do_not_delay_a_snapshot(pairs: list[Pair], monkeypatch: pytest.MonkeyPatch) -> None:
+    pair, sent = Pair(alone=True), []
+    pairs.append(pair)
+    pair.tell("signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])")
+
+    def signal_meanwhile(main, scratch):
+        if len(sent) < 20:
+            sent.append(os.kill(main.tid, signal.SIGRTMIN))
+        return []
+
+    monkeypatch.setattr("migrated.inplace.snapshot.capture_timers", signal_meanwhile)
+    state, _ = pair.capture()
+    assert len(sent) == len(state.pending) == 1
+
+
 def test_unread_input_is_put_before_the_original_pipe(pairs: list[Pair]) -> None:
     pair = Pair(alone=True)
     pairs.append(pair)
