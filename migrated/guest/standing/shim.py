@@ -164,6 +164,9 @@ class StandingShim:
 
     def _tick(self, jail: StandingJail) -> bool:
         """Between two lease renewals.  Returns False if the jail is unusable, and all that it can report is sent."""
+        for job, task in self._jobs.items():
+            if job.guest.link.is_closed:  # it may be in a capture, which cannot end without a lease
+                task.cancel()
         self._for_each_job(StandingJob.tick)
         if self._root.has_ended or (readable([jail.fileno()], 0) and not self._jobs):
             _log.error("standing.jail_lost", extra={"home": self._spec.home, "uid": self._owner.uid})
