@@ -79,9 +79,17 @@ def placed(lab: PlacedLab, script: str, before: str = ":", redirect: str = "", i
 
 
 def end_standing_jail(lab: PlacedLab) -> None:
-    """The host's daemon then says that the jail is gone, as it does after a reboot."""
-    for pid in processes_named(lab.host, "om-standing"):
-        send_signal(lab.host, pid, signal.SIGKILL)
+    """The host's daemon then says that the jail is gone, as it does after a reboot.
+
+    The FUSE proxy goes first, since a host that crashes does not close the files of its jobs.
+    """
+    for name, number in (
+        ("om-standing", signal.SIGSTOP),
+        ("om-files", signal.SIGKILL),
+        ("om-standing", signal.SIGKILL),
+    ):
+        for pid in processes_named(lab.host, name):
+            send_signal(lab.host, pid, number)
 
 
 @contextlib.contextmanager

@@ -26,6 +26,7 @@ import msgspec
 from migrated.catch.messages import Caught, FromPlacer, placer_socket
 from migrated.catch.packets import PacketChannel
 from migrated.core.recovery.terms import RecoveryTerms
+from migrated.probe.status import children_or_empty, state_of
 from migrated.wire.placed_records import GATE, STANDING, placer_directory
 from migrated.wire.request_socket import send_request
 from migrated.wire.requests import Destination, MoveReport, NoResult, ShimStatus, ShutOutRequest
@@ -167,7 +168,16 @@ class PlacerRig:
             self.standing.send_signal(signal.SIGCONT)
 
     async def lose_host(self) -> None:
-        """Kill the standing shim, and with it the jail.  The host's port then says that it has ended."""
+        """Kill the standing shim, and with it the jail.  The host's port then says that it has ended.
+
+        Its FUSE proxy goes first, since a host that crashes does not close the files of its jobs.
+        """
+        self.standing.send_signal(signal.SIGSTOP)
+        children = children_or_empty(self.standing.pid)
+        (proxy,) = (pid for pid in children if Path(f"/proc/{pid}/comm").read_text() == "om-files\n")
+        await until(lambda: state_of(self.standing.pid) == "T")
+        os.kill(proxy, signal.SIGKILL)
+        await until(lambda: state_of(proxy) == "Z")
         await _kill(self.standing)
 
     async def _start_standing(self, _: PeerCaller, offer: dict[str, Any]) -> dict[str, Any]:
