@@ -271,6 +271,12 @@ class HomeState:
         return {self.pid: self.stop_state} | {pid: one.stop_state for pid, one in self.descendants.members.items()}
 
     @property
+    def channels(self) -> list[DeputyChannel]:
+        """The channels to all its deputies."""
+        channels = self.channel, *(one.channel for one in self.descendants.members.values())
+        return [one for one in channels if one is not None]
+
+    @property
     def deputies(self) -> dict[int, Deputy]:
         """The deputies by PID, the root's first.  That is left out once it has been killed, unless it is the last."""
         others = {pid: one.deputy for pid, one in self.descendants.members.items() if one.deputy is not None}

@@ -82,6 +82,18 @@ def _open_state_files(lab: FaultLab, shim: int) -> bytes:
     return stored
 
 
+def test_a_handled_signal_that_arrives_during_a_recovery_is_delivered(rare: FaultLab) -> None:
+    with Chain(rare.home, "late") as chain:
+        chain.move()
+        chain.goes_on()
+        with held(rare.home, "home-recovering") as reached:
+            crash_guests(rare.host)
+            reached()
+            chain.say("late")
+        chain.until_home()
+        chain.ends()
+
+
 def test_the_shim_of_the_last_return_does_not_count_as_a_reader_of_the_input(rare: FaultLab) -> None:
     with Chain(rare.home, "again") as chain:
         chain.move()

@@ -117,8 +117,7 @@ def _refuse_if_signalled(home: HomeState, session: HostSession, point: RecoveryP
 
 def _why_not_now(home: HomeState, point: RecoveryPoint) -> Reason | None:
     """Signals wait in the deputies meanwhile.  The supervisor forwards them, and the next attempt finds them logged."""
-    channels = [home.channel, *(one.channel for one in home.descendants.members.values())]
-    is_signalled = any(point.is_ended_by(one.pid, one.pending()) for one in channels if one is not None)
+    is_signalled = any(point.is_ended_by(one.pid, one.pending()) for one in home.channels)
     return WhyLost.RECOVERY_SIGNALLED() if is_signalled or readable([home.pidfd], 0) else home.points.why_none
 
 

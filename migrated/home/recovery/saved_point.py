@@ -12,6 +12,7 @@ from typing import Final
 
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.ending_signals import Disposition, may_end
+from migrated.home.descendants import is_ours
 from migrated.home.migrate_back import planned_return
 from migrated.home.recovery.obstacles import NoPoint, as_return, check_restore
 from migrated.home.recovery.page_log import StoredPages
@@ -111,6 +112,10 @@ class SavedPoint(RecoveryPoint):
         assert self.tree is not None
         self._session.file_server_pid = None
         back = self._thawed()
+        for channel in self._home.channels:  # the restore finds only those that the shim has not read
+            received = [one.raw for one in channel.receive() if not is_ours(one)]
+            for state in back.states:
+                state.pending += received if state.pid == channel.pid else []
         with planned_return(self._home, back, with_new_children=True) as planned:
             planned.begin({})
             await self._home.at("home-restoring")
