@@ -26,6 +26,7 @@ import msgspec
 from migrated.catch.messages import Caught, FromPlacer, placer_socket
 from migrated.catch.packets import PacketChannel
 from migrated.core.recovery.terms import RecoveryTerms
+from migrated.linux import guest_cgroup
 from migrated.probe.status import children_or_empty, state_of
 from migrated.wire.placed_records import GATE, STANDING, placer_directory
 from migrated.wire.request_socket import send_request
@@ -100,14 +101,12 @@ class PlacerRig:
         self.reports: list[FromPlacer] = []
         self._shell = Path(shutil.copy("/bin/dash", top / "sh"))
         self._shims: dict[str, Process] = {}
+        self._is_ending = False
 
     async def start(self, **terms: Any) -> None:
-        """Start the host's port, and the placer with these fields of its spec."""
-        verbs, ready = PeerRegistry(), asyncio.Event()
-        verbs.add(STANDING_VERB, self._start_standing)
-        verbs.add("guest-fate", self._fate)
-        self._port = PeerServer(ADDRESS, 0, server_context(Identity.create(_KEY, HOST)), verbs)
-        self._cleanup.callback(asyncio.create_task(self._port.run(ready)).cancel)
+        """Start the ports of both nodes, and the placer with these fields of its spec."""
+        self._port = await self._listen(HOST, {STANDING_VERB: self._start_standing, "guest-fate": self._fate})
+        self._home_port = await self._listen(HOME, {"guest-wanted": self._wanted})
         spec = PlacerSpec(
             owner=OWNER,
             node=HOME,
@@ -124,8 +123,16 @@ class PlacerRig:
         )
         self._catcher = PacketChannel(catcher, msgspec.msgpack.Decoder(FromPlacer), self.reports.append, lambda: None)
         self._cleanup.callback(self._catcher.close)
-        await ready.wait()
         await self.ask(LinkRequest(OWNER, Destination(HOST, ADDRESS, self._port.port)), NoResult)
+
+    async def _listen(self, node: int, handlers: dict[str, Any]) -> PeerServer:
+        verbs, ready = PeerRegistry(), asyncio.Event()
+        for verb, handler in handlers.items():
+            verbs.add(verb, handler)
+        port = PeerServer(ADDRESS, 0, server_context(Identity.create(_KEY, node)), verbs)
+        self._cleanup.callback(asyncio.create_task(port.run(ready)).cancel)
+        await ready.wait()
+        return port
 
     async def ask(self, request: PlacerRequest, result: type[_Result]) -> _Result:
         """Raises the placer's MosixError."""
@@ -186,7 +193,7 @@ class PlacerRig:
             owner=OWNER,
             home=HOME,
             home_address=ADDRESS,
-            home_port=self._port.port,
+            home_port=self._home_port.port,
             node=HOST,
             address=ADDRESS,
             ports=(21000, 21999),
@@ -203,11 +210,17 @@ class PlacerRig:
     async def _fate(self, _: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return {"fate": "running" if self._shims[args["migration_id"]].returncode is None else "ran"}
 
+    async def _wanted(self, _: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
+        """A shim asks this if home has closed its link while it was silent."""
+        return {"wanted": not self._is_ending}
+
     async def _end(self) -> None:
+        self._is_ending = True
         with contextlib.suppress(MosixError, AssertionError):  # the test has killed the placer
             await self.ask(ShutOutRequest(frozenset(), frozenset({HOST})), NoResult)
-        for shim in self._shims.values():
+        for migration_id, shim in self._shims.items():
             await asyncio.wait_for(shim.wait(), LIMIT_S)
+            assert await asyncio.to_thread(guest_cgroup.end, migration_id, LIMIT_S)  # those of a killed shim
         await _kill(self.placer)
 
 
