@@ -144,7 +144,8 @@ def test_the_tracer_does_not_show(home: Node, route: tuple[int | str, ...]) -> N
         process.send_signal(signal.SIGSTOP)
         home.wait_for(lambda: status_field(home, process, "State")[0] in "Tt", "the stop")
         move(home, process, "home", 2, *route[1:])
-        assert status_field(home, process, "State")[0] in "Tt"
+        # A change of tracer makes a stopped process runnable, until it gets a processor and stops again.
+        home.wait_for(lambda: status_field(home, process, "State")[0] in "Tt", "the stop after the moves")
         process.send_signal(signal.SIGCONT)
         assert ask(process, "ping") == "pong"
         assert where(home, process) == (2 if route == (2,) else 0)
