@@ -19,6 +19,19 @@ CC = gcc
 CFLAGS = {LUA_FLAGS}
 all: $(patsubst %.c,%.o,$(sort $(wildcard */*.c)))
 """
+_CXX_DIRECTORIES, _CXX_HEADERS = 12, 300
+CXX_FLAGS = " ".join(["-O1", *(f"-Iinc{number}" for number in range(_CXX_DIRECTORIES))])
+_MAKE_CXX = f"""\
+mkdir -p cxx/src; cd cxx; mkdir $(seq -f inc%g 0 {_CXX_DIRECTORIES - 1})
+for n in $(seq {_CXX_HEADERS}); do
+    printf '#pragma once\\n#include <cstddef>\\ninline int f%s(int x) {{ return x * %s; }}\\n' $n $n \\
+        >inc$((n % {_CXX_DIRECTORIES}))/h$n.h
+done
+for n in $(seq 0 $(($1 - 1))); do
+    printf '#include <%s>\\n' vector string map algorithm iostream memory $(seq -f h%g.h {_CXX_HEADERS}) >src/u$n.cc
+    echo "int u$n(std::vector<int> v) {{ std::sort(v.begin(), v.end()); return f1(v[$n]); }}" >>src/u$n.cc
+done
+"""
 _CRATE_FUNCTION = """\
 pub fn f{0}(words: &[u64]) -> u64 {{
     let mut pairs: Vec<(u64, u64)> = words.iter().map(|w| (w.wrapping_mul({0}) % 1009, *w)).collect();
@@ -43,6 +56,11 @@ def install_lua(node: Node, copies: int = 1) -> None:
     unpack = "mkdir -p lua/1; tar -xzf - -C lua/1 --strip-components=2 --wildcards '*/src/*.[ch]'"
     shell(node, unpack, source_of("lua5.4").read_bytes())
     shell(node, f"cd lua; cat >Makefile; for n in $(seq 2 {copies}); do cp -r 1 $n; done", _LUA_MAKEFILE.encode())
+
+
+def install_cxx(node: Node, units: int) -> None:
+    """`cxx`: the C++ files src/u0.cc and so on.  Each reads many small headers, which CXX_FLAGS find."""
+    shell(node, f"bash -es {units}", _MAKE_CXX.encode())
 
 
 def install_hello(node: Node) -> None:
