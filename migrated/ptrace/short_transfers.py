@@ -23,7 +23,7 @@ from migrated.probe.fd_kinds import PTY_MAJORS
 from migrated.probe.fds import open_flags
 from migrated.probe.maps import read_threads
 from migrated.probe.relatives import waits_in_vfork
-from migrated.probe.status import read_syscall
+from migrated.probe.status import SyscallState, read_syscall, syscalls_of_threads
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.resume_syscall import resume_interrupted_call
 from migrated.ptrace.seize import Freezable, has_foreign_tracer, release_all, seize_all, seize_tree
@@ -45,7 +45,7 @@ def finish_transfers(pids: Sequence[int], freezer: Freezable) -> bool:
     which is a PermissionError if another program traces one of the processes.
     """
     in_vdso = {pid for pid in pids if _is_in_vdso(pid)}
-    is_cut = bool(in_vdso) or any(_may_be_cut(pid, call) for pid, call in _calls(pids))
+    is_cut = bool(in_vdso) or any(_may_be_cut(pid, state) for pid, state in _thread_states(pids))
     if is_cut:
         _repair_calls(pids, freezer, in_vdso=in_vdso)
     return is_cut
@@ -66,7 +66,8 @@ def prepare_resume(pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait
     A process that another program traces, such as one that a placer holds, is left to that program.
     """
     with contextlib.suppress(ProcessGone, OSError, TimeoutError):  # the tree must be thawed regardless
-        if any(_calls(pids)):
+        # A thread that a tracer has just released is shown as running, although it is frozen and may be in a call.
+        if any(state.is_in_call or state.is_running for _, state in _thread_states(pids)):
             _repair_calls([pid for pid in pids if not has_foreign_tracer(pid)], freezer, waits)
 
 
@@ -146,21 +147,16 @@ def _is_in_vdso(pid: int) -> bool:
     return False
 
 
-def _calls(pids: Sequence[int]) -> Iterator[tuple[int, list[int]]]:
-    """Yield (PID, [number, *arguments]) for each frozen thread that is in a system call."""
-    for pid in pids:
-        with contextlib.suppress(ProcessGone, OSError):
-            for tid in read_threads(pid):
-                with contextlib.suppress(ProcessGone, OSError):
-                    if (state := read_syscall(tid)).is_in_call:
-                        yield pid, [state.number, *state.arguments]
+def _thread_states(pids: Sequence[int]) -> Iterator[tuple[int, SyscallState]]:
+    """Yield the PID and the system call state of each thread of the processes."""
+    return ((pid, state) for pid in pids for _, state in syscalls_of_threads(pid))
 
 
-def _may_be_cut(pid: int, call: Sequence[int]) -> bool:
+def _may_be_cut(pid: int, state: SyscallState) -> bool:
     """Whether the call may have returned a short count. Only a tracer can see the actual result."""
-    number, first, second, third, flags = call[:5]
-    if number not in _CALLS:
+    if not state.is_in_call or (number := state.number) not in _CALLS:
         return False
+    first, second, third, flags = state.arguments[:4]
     if number == _GETRANDOM:
         return second > PAGE_BYTES
     if number in (_READ, _WRITE) and third <= PAGE_BYTES:

@@ -18,6 +18,7 @@ import pytest
 from migrated.home.freeze import freeze_settled
 from migrated.home.tree_locks import TreeLocks
 from migrated.probe.maps import read_layout
+from migrated.probe.status import SyscallState
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
@@ -118,6 +119,15 @@ def test_a_write_is_whole_although_another_process_of_the_tree_is_traced() -> No
         freezer.freeze()
         thaw_and_resume(tree, freezer)
         os.kill(tree[1], signal.SIGKILL)  # it has the pipe open too
+        assert (len(writer.stdout.read()), writer.wait()) == (1 << 18, 0)
+
+
+def test_a_write_is_whole_although_its_frozen_thread_is_shown_as_running(monkeypatch: pytest.MonkeyPatch) -> None:
+    with writer_with_a_traced_child() as (writer, tree, freezer):
+        freezer.freeze()
+        monkeypatch.setattr("migrated.probe.status.read_syscall", lambda _: SyscallState("running", -1, ()))
+        thaw_and_resume(tree, freezer)
+        os.kill(tree[1], signal.SIGKILL)
         assert (len(writer.stdout.read()), writer.wait()) == (1 << 18, 0)
 
 
