@@ -17,9 +17,9 @@ import msgspec
 from migrated.clusterfs.client_main import ClientSpec
 from migrated.clusterfs.server_main import ServerSpec
 from migrated.linux.credentials import Credentials
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from omprotocol import cluster_key
 from tests.support.mfs_lab import Lab, eventually, make_certificate
 
@@ -39,7 +39,7 @@ def away(base: Path) -> Iterator[Path]:
         away=base / "away",
         view=Export(credentials=Credentials(NOBODY, NOBODY)),
         tls=make_certificate(base / "certificate"),
-        options=ServerOptions(watch=True, ahead=True),
+        options=ServerConfig(ServerMode.BODY),
         locks=Locks(),
     )
     try:

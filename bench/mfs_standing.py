@@ -23,12 +23,12 @@ from bench.mfs_mounts import NOBODY
 from bench.projects import source_of
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import Lab, make_certificate
 
-OPTIONS = ServerOptions(watch=True, ahead=True, standing=True)
+OPTIONS = ServerConfig(ServerMode.STANDING)
 BUILD = Path("/mnt/lua")
 JOBS_AT_ONCE = 2
 

@@ -22,9 +22,9 @@ from migrated.clusterfs.inode_numbers import GREETING, GREETING_MAGIC, MAX_WRITE
 from migrated.linux.fork_child import Child, fork_child
 from migrated.linux.spawn import tell_pid
 from migrated.linux.syslog import log_to_syslog
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.server import serve
-from migrated.mfs.server.session import ServerOptions
 from omprotocol.certificates import Identity, server_context
 from omprotocol.cluster_key import load
 from omprotocol.timeouts import scaled
@@ -71,7 +71,7 @@ def main() -> int:
 
 
 def _serve(client: FilesClient, first_id: int, own: int) -> int:
-    options = ServerOptions(max_write=MAX_WRITE_BYTES, first_id=first_id, node=own, ahead=True)
+    options = ServerConfig(ServerMode.CLUSTER, max_write=MAX_WRITE_BYTES, first_id=first_id, node=own)
     end = serve(client.stream, Export(for_everybody=True), options)
     log.info("mfs.client_gone", extra={"node": client.node, "why": end.value})
     return 0

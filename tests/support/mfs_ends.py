@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from migrated.mfs.client.connection import ProxyConnection
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, ENTRY_HEAD, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, request
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.impersonation import Impersonator
-from migrated.mfs.server.session import ServerOptions, ServerSession
+from migrated.mfs.server.session import ServerSession
 
 _BYTES = 1 << 20
 
@@ -41,7 +42,7 @@ class Ends:
     """Exports `root` as to a guest or, with `for_everybody`, as for /mfs. `top` is the FUSE node ID of `root`."""
 
     def __init__(self, root: Path, *, for_everybody: bool = False, believed_s: float = 600.0) -> None:
-        options = ServerOptions(believed_s, believed_s, watch=not for_everybody)
+        options = ServerConfig(ServerMode.BODY if not for_everybody else ServerMode.PLAIN, cache_s=believed_s)
         self.session = ServerSession(
             os.open(root, os.O_PATH), options, flush=False, asker=Impersonator() if for_everybody else None
         )

@@ -26,13 +26,13 @@ from cryptography.x509.oid import NameOID
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_inner_root
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.undo.control import UndoControl
 from tests.support.mfs_processes import fork_pump, fork_server
@@ -67,7 +67,7 @@ class Lab:
         view: Export | None = None,
         user: int = 0,
         tls: Path | None = None,
-        options: ServerOptions | None = None,
+        options: ServerConfig | None = None,
         stall_s: float | None = None,
         locks: Locks | None = None,
         socket_files: socket.socket | None = None,
@@ -79,7 +79,7 @@ class Lab:
         credentials = Credentials(user, user, (user,)) if user else None
         at_home, at_guest = _tls_pair(tls) if tls else _pair()
         view = view or Export(root=str(HOME), credentials=credentials)
-        is_standing = options is not None and options.standing
+        is_standing = options is not None and options.is_standing
         self.news = InvalidationOrder(DEADLINE_S) if is_standing else None
         self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
@@ -94,9 +94,11 @@ class Lab:
             away,
             fsname="mosix",
             subtype="mosix",
-            max_read=(options or ServerOptions()).max_write,
+            max_read=(options or ServerConfig()).max_write,
         )
-        self.order = RequestOrder() if is_standing else Order() if options is not None and options.ahead else None
+        self.order = (
+            RequestOrder() if is_standing else Order() if options is not None and options.writes_behind else None
+        )
         self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order, host_root=host_root, jobs=jobs)
         os.close(fuse_fd)
         at_guest.close()

@@ -19,6 +19,7 @@ from migrated.mfs.client.connection import ProxyEndReason, Stream
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.proxy import STALL_S, run_proxy
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -26,7 +27,6 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
-from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.undo.control import UndoControl
 
@@ -42,7 +42,7 @@ _STATUS: Final = {
 def fork_server(
     stream: Stream,
     view: Export,
-    options: ServerOptions | None = None,
+    options: ServerConfig | None = None,
     locks: Locks | None = None,
     socket_files: socket.socket | None = None,
     news: InvalidationOrder | None = None,

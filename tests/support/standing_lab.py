@@ -20,9 +20,9 @@ from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.credentials import Credentials
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.mount import open_device
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.session import ServerOptions
 from migrated.probe.fds import Descriptor
 from tests.support.mfs_processes import fork_pump, fork_server
 
@@ -45,7 +45,7 @@ def descriptor(fd: int, kind: Any, flags: int = os.O_WRONLY, target: str | Path 
 class Standing:
     """The jail, its file server and its FUSE proxy.  `directory` belongs to the jobs' user."""
 
-    def __init__(self, options: ServerOptions | None = None, owner: JobOwner = OWNER) -> None:
+    def __init__(self, options: ServerConfig | None = None, owner: JobOwner = OWNER) -> None:
         self.directory = Path(tempfile.mkdtemp())
         os.chown(self.directory, owner.uid, owner.gid)
         home_end, host_end = socket.socketpair()

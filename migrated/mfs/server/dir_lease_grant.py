@@ -24,6 +24,7 @@ from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.dir_leases import ANY_USER, User, caching_allowed, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
 from migrated.mfs.protocol.fuse_wire import pack_entry, split_seconds
@@ -50,23 +51,11 @@ _UNLISTED: Final = (b".", b"..", *map(str.encode, (INNER_ROOT, KERNEL_DIRECTORY,
 
 
 class GrantOptions(Protocol):
-    """The server options that granting a directory lease depends on; see `session.ServerOptions`."""
+    """What `session.ServerOptions` has for directory leases."""
 
-    @property
-    def entry_timeout_s(self) -> float:
-        """How long the host's kernel may cache a name."""
-
-    @property
-    def attr_timeout_s(self) -> float:
-        """How long the host's kernel may cache attributes."""
-
-    @property
-    def standing(self) -> bool:
-        """Whether the connection is a standing one."""
-
-    @property
-    def posix_acl(self) -> bool:
-        """Whether the host's kernel checks access control lists."""
+    entry_timeout_s: float = 1.0
+    attr_timeout_s: float = 1.0
+    posix_acl: bool = True
 
 
 class GrantSession(Protocol):
@@ -76,10 +65,7 @@ class GrantSession(Protocol):
     attr_leases: Leases
     watch: Invalidator | None
     has_labels: bool
-
-    @property
-    def options(self) -> GrantOptions:
-        """The server's options."""
+    options: ServerConfig
 
     @property
     def user(self) -> int:
@@ -126,20 +112,20 @@ class DirLeaseGranter:
 
     def missed(self, directory: Inode, user: User, name: bytes, now: float) -> None:
         """Count a failed lookup that the kernel will not cache, and grant a lease if that is worthwhile."""
-        user = ANY_USER if self._session.options.standing else user
+        user = ANY_USER if self._session.options.is_standing else user
         tally = self._tally(directory, user, now)
         if not tally.has_names:
             tally.missing.add(name)
             if _is_worthwhile(
-                tally, directory, len(tally.missing), 0 if self._session.options.standing else _MISSES_MIN
+                tally, directory, len(tally.missing), 0 if self._session.options.is_standing else _MISSES_MIN
             ):
                 self._grant(directory, user, tally, now, may_have_files=False)
-        elif self._session.options.standing and name not in _UNLISTED:
+        elif self._session.options.is_standing and name not in _UNLISTED:
             self.table.is_missing(directory, name)
 
     def cached_as_missing(self, directory: Inode, name: bytes, now: float) -> None:
         """Count a failed lookup that the kernel will cache. A standing connection has the proxy answer further ones."""
-        if not self._session.options.standing or (tally := self._tally(directory, ANY_USER, now)).has_names:
+        if not self._session.options.is_standing or (tally := self._tally(directory, ANY_USER, now)).has_names:
             return
         tally.missing.add(name)
         if _is_worthwhile(tally, directory, len(tally.missing), 1):
@@ -147,7 +133,7 @@ class DirLeaseGranter:
 
     def found(self, directory: Inode, user: User, now: float) -> None:
         """Count the lookup of a file that is new to the kernel, and grant a lease if that is worthwhile."""
-        if self._session.options.standing:
+        if self._session.options.is_standing:
             return
         tally = self._tally(directory, user, now)
         tally.found += 1
@@ -221,8 +207,8 @@ class DirLeaseGranter:
         session, held_s, now = self._session, self.table.held_s, time.monotonic()
         options, leases, may_promise = session.options, session.attr_leases, session.may_lease(directory)
         # The kernel's timeout starts when the proxy hands it the reply, up to `held_s` from now.
-        entry, attr = split_seconds(options.entry_timeout_s - held_s), split_seconds(options.attr_timeout_s - held_s)
-        cached, leased = (entry[0], attr[0], entry[1], attr[1]), (int(ATTR_LEASE_S - held_s),) * 2 + (0, 0)
+        seconds, nanoseconds = split_seconds(options.cache_s - held_s)
+        cached, leased = (seconds, seconds, nanoseconds, nanoseconds), (int(ATTR_LEASE_S - held_s),) * 2 + (0, 0)
         entries, ids, checked, user = {}, {}, [], session.user
         for name in names:
             slot = directory.id, name
@@ -244,8 +230,7 @@ class DirLeaseGranter:
                     checked.append((node, session.cache_s(node)))
         if session.watch is not None:
             session.watch.listed(ids)
-        if options.posix_acl:
-            self.table.tell(lacking(checked, has_labels=session.has_labels))
+        self.table.tell(lacking(checked, has_labels=session.has_labels))
         return entries
 
 

@@ -78,6 +78,7 @@ _OPTIONAL: Final = {
 _SLACK_BYTES: Final = 64 << 10
 """Room for the headers of a request or reply, and for the longest xattr."""
 REQUESTS_AHEAD: Final = 4
+_READAHEAD_BYTES: Final = 256 << 10
 _USERLESS: Final = UNANSWERED | {Opcode.RELEASE, Opcode.RELEASEDIR}
 """Requests that the kernel makes on behalf of no user, and that need no permissions."""
 _REVEALING_NOTHING: Final = _USERLESS | {Opcode.FLUSH}
@@ -295,18 +296,14 @@ class ServedConnection:
 
     def _init(self, body: memoryview) -> bytes:
         options = self.session.options
-        flags = FLAGS
-        if options.writeback:
-            flags |= InitFlag.WRITEBACK_CACHE
+        flags = FLAGS | InitFlag.POSIX_ACL
         if self.session.locks is not None:
             flags |= InitFlag.POSIX_LOCKS | InitFlag.FLOCK_LOCKS
-        if options.posix_acl:
-            flags |= InitFlag.POSIX_ACL
         offer = parse_init(body)
         self.session.tags_devices = options.may_tag_devices and asks_for_tags(body)
         if not offered_extensions(body) & HAS_COPIES:
             self.session.offers = None
-        if options.standing:
+        if options.is_standing:
             if not offered_extensions(body) & KNOWS_STANDING:
                 raise OSError(errno.EPROTO, "the host's proxy cannot serve a standing connection")
             self.session.after_reply += notification(LATE_WRITES)
@@ -316,17 +313,9 @@ class ServedConnection:
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)
         self.session.attr_leases.expiry.has_expire_only = bool(offer.flags & InitFlag.HAS_EXPIRE_ONLY)
-        agreement = agree(
-            offer,
-            InitChoice(
-                flags,
-                max_write=options.max_write,
-                max_readahead=options.max_readahead,
-                request_timeout_s=options.request_timeout_s,
-            ),
-        )
+        agreement = agree(offer, InitChoice(flags, max_write=options.max_write, max_readahead=_READAHEAD_BYTES))
         self.session.maps_uncached = InitFlag.DIRECT_IO_ALLOW_MMAP in agreement.flags
-        if options.ahead and not self.session.close_reports_errors:
+        if options.writes_behind and not self.session.close_reports_errors:
             self.session.after_reply += notification(LOCAL_CLOSE)
         if options.foretold:
             prefetch_paths(self.session, options.foretold)

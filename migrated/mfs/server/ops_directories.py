@@ -56,16 +56,16 @@ def _caching(session: ServerSession, node: Inode) -> int:
 
     A cached listing must not outlive its entries' attributes, or the kernel would request those one by one.
     """
-    if not session.options.keep_cache:
+    if not session.options.cache_s:
         return 0
     now, status = time.monotonic(), os.stat(node.fd)
     if node.listed[0] == status.st_ctime_ns and now < node.listed[1]:
         return OpenReply.KEEP_CACHE | OpenReply.CACHE_DIR
     is_lasting = session.attr_leases.are_enabled and is_settled(status)
-    if session.options.standing and not is_lasting:
+    if session.options.is_standing and not is_lasting:
         node.listed = 0, 0.0
         return 0
-    node.listed = status.st_ctime_ns, now + (ATTR_LEASE_S if is_lasting else session.options.attr_timeout_s)
+    node.listed = status.st_ctime_ns, now + (ATTR_LEASE_S if is_lasting else session.options.cache_s)
     return OpenReply.CACHE_DIR
 
 
@@ -95,7 +95,7 @@ def readdirplus(session: ServerSession, header: Header, body: memoryview) -> byt
     args, directory = _parse_read(session, body)
     parent, walk = session.nodes.get(directory.node.id), session.walk
     # Every lease of a standing connection is checked before each job, and few of a listing's would be used.
-    may_promise = session.may_lease(parent) and not session.options.standing
+    may_promise = session.may_lease(parent) and not session.options.is_standing
     if session.watch is not None:
         session.watch.enter(parent)
     if args.offset == 0 and (made := walk.enters(parent, args.size, time.monotonic(), may_promise=may_promise)):
@@ -115,7 +115,7 @@ def readdirplus(session: ServerSession, header: Header, body: memoryview) -> byt
         parent.listed = parent.listed[0], min(parent.listed[1], time.monotonic() + believed_s)
     if len(directory.inner) < GUESSES_MAX:
         directory.inner += [node for node in listing.nodes if node.kind == DIRECTORY]
-    if is_end and not session.options.standing:
+    if is_end and not session.options.is_standing:
         walk.leaves(parent, directory.inner)
         directory.inner = []
     return listing.body

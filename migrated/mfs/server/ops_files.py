@@ -70,13 +70,6 @@ COPY_MAX_BYTES: Final = 64 << 20
 """One COPY_FILE_RANGE request copies at most this much, so that it ends in a reasonable time."""
 
 
-def _home_flags(session: ServerSession, flags: int) -> int:
-    flags &= ~_DROPPED
-    if session.options.writeback and flags & os.O_ACCMODE == os.O_WRONLY:
-        flags = flags & ~os.O_ACCMODE | os.O_RDWR
-    return flags
-
-
 def _add_file(session: ServerSession, fd: int, node: Inode) -> tuple[int, ServedFile]:
     """Give an open file its handle. Takes ownership of `fd`."""
     try:
@@ -103,7 +96,7 @@ def open_ahead(session: ServerSession, directory: Inode, node: Inode, status: os
     contents = b""
     with contextlib.suppress(OSError):  # the guest's own open or read will get the error
         status = os.fstat(fd)
-        keeps_pages = session.options.keep_cache and standing.keeps_pages(node, status, time.monotonic())
+        keeps_pages = standing.keeps_pages(node, status, time.monotonic())
         if keeps_pages and standing.grants_lease(fd, node, status, os.O_RDONLY, len(session.files)):
             contents = os.pread(fd, status.st_size, 0)
     if not contents or len(contents) != status.st_size:
@@ -120,7 +113,7 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
         file.log = common
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
-    keeps_pages = session.options.keep_cache and (standing is None or standing.keeps_pages(node, status, now))
+    keeps_pages = session.options.cache_s > 0 and (standing is None or standing.keeps_pages(node, status, now))
     if flags & os.O_ACCMODE != os.O_RDONLY:
         _grant_credit(session, handle, file)
     elif not node.handles and (keeps_pages or standing is None):
@@ -171,7 +164,7 @@ def _push_contents(session: ServerSession, fd: int, node: Inode, status: os.stat
     version = status.st_mtime_ns, status.st_size
     if version == node.sent or not 0 < status.st_size <= min(PUSH_MAX_BYTES, session.options.max_write):
         return
-    if session.watch is None and time.time() - status.st_ctime < 2 * session.options.attr_timeout_s:
+    if session.watch is None and time.time() - status.st_ctime < 2 * session.options.cache_s:
         return  # the kernel may still have another size cached
     data = os.pread(fd, status.st_size, 0)
     if len(data) == status.st_size:
@@ -214,7 +207,7 @@ def _grant_credit(session: ServerSession, handle: int, file: ServedFile) -> None
 
 def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = OPEN_IN.unpack(body)
-    flags = _home_flags(session, args.flags)
+    flags = args.flags & ~_DROPPED
     asked = flags | args.flags & (FMODE_EXEC | os.O_APPEND)
     if args.flags & FMODE_EXEC and os.statvfs(session.nodes.get(header.nodeid).fd).f_flag & os.ST_NOEXEC:
         raise OSError(errno.EACCES, "its file system is mounted noexec")
@@ -250,7 +243,7 @@ def create(session: ServerSession, header: Header, body: memoryview) -> bytes:
     name, _ = checked_name(body, CREATE_IN.size)
     parent = session.nodes.get(header.nodeid)
     session.create_as(header, args.umask)
-    flags = _home_flags(session, args.flags) | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
+    flags = args.flags & ~_DROPPED | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
     fd = session.open_retrying(name, flags | args.flags & os.O_EXCL, args.mode & 0o7777, parent.fd)
     answer = _created(session, fd, parent, name, flags | args.flags & os.O_APPEND)
     is_restored = header.uid == 0 != session.uid and session.impersonator is None and args.flags & os.O_EXCL
@@ -274,7 +267,7 @@ def tmpfile(session: ServerSession, header: Header, body: memoryview) -> bytes:
     if session.socket_files is not None and parent is session.socket_files.directory:
         return _tmpfile_again(session, parent)
     session.create_as(header, args.umask)
-    flags = _home_flags(session, args.flags) | os.O_TMPFILE | args.flags & os.O_EXCL
+    flags = args.flags & ~_DROPPED | os.O_TMPFILE | args.flags & os.O_EXCL
     fd = session.open_retrying(str(parent.fd), flags, args.mode & 0o7777)
     return _created(session, fd, parent, b"", flags)
 

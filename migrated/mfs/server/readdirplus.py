@@ -26,8 +26,8 @@ def look_up_all(
     """Look up the entries in the open node `directory`. Those that fail are listed without attributes."""
     table, now = session.nodes, time.monotonic()
     lookup, lease, attributes = table.lookup, session.attr_leases.record, session.attributes
-    entry_s, attr_s = split_seconds(session.options.entry_timeout_s), split_seconds(session.options.attr_timeout_s)
-    cached, uncached = (entry_s[0], attr_s[0], entry_s[1], attr_s[1]), (0, attr_s[0], 0, attr_s[1])
+    seconds, nanoseconds = split_seconds(session.options.cache_s)
+    cached, uncached = (seconds, seconds, nanoseconds, nanoseconds), (0, seconds, 0, nanoseconds)
     parts: list[bytes] = []
     ids, nodes, statuses = {}, [], []
     is_crowded = table.crowded

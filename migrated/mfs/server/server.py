@@ -21,6 +21,7 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import Stream, pending
 from migrated.linux.syscalls import keeping_parent_death_signal
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.fuse_structs import WireError
@@ -34,7 +35,7 @@ from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.open_fd_access import Grants
-from migrated.mfs.server.session import ServerOptions, ServerSession
+from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
@@ -63,7 +64,7 @@ class ServeEnd(enum.Enum):
 def serve(
     stream: Stream,
     view: Export,
-    options: ServerOptions | None = None,
+    options: ServerConfig | None = None,
     before_change: Callable[[], None] | None = None,
     grants: Grants | None = None,
     locks: Locks | None = None,
@@ -93,7 +94,7 @@ def serve(
     * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
       invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
     """
-    options = options or ServerOptions()
+    options = options or ServerConfig()
     _make_room_for_descriptors(stream.fileno())
     gc.freeze()  # otherwise a collection would copy every page shared with the parent
     gc.set_threshold(_NEW_OBJECTS_MAX)
@@ -108,8 +109,7 @@ def serve(
     stream.settimeout(None)
     if stream.family in (socket.AF_INET, socket.AF_INET6):
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    flush = flush_matters if options.flush is None else options.flush
-    session = ServerSession(root_fd, options, flush=flush, asker=asker, locks=locks)
+    session = ServerSession(root_fd, options, flush=flush_matters, asker=asker, locks=locks)
     session.common = {file.key: file for file in common}
     session.add_kernel_files(kernel_files)
     if grants is not None:
@@ -194,7 +194,7 @@ class _Poller:
 
     def __init__(self, stream: Stream, session: ServerSession) -> None:
         self._poller = _poller(stream, session)
-        self._pausing_fd = session.watch.fd if session.watch is not None and session.options.standing else -1
+        self._pausing_fd = session.watch.fd if session.watch is not None and session.options.is_standing else -1
         self._leases = session.standing_leases
         self._paused_s = 0.0
 

@@ -14,10 +14,12 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final
 
 from migrated.core.devices import mix_in_device, tag_atime
 from migrated.linux import fs_syscalls
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
 from migrated.mfs.protocol.file_origin import FileOrigin
@@ -59,22 +61,11 @@ Entry = tuple[int, int, int, bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class ServerOptions:
-    """The policy of a file server. Times are in seconds, sizes in bytes.
+class _Flags:
+    """A `ServerConfig` that is given by flags.
 
-    * entry_timeout_s, attr_timeout_s: how long the host's kernel may cache names and attributes without a lease.
-    * keep_cache: cached pages survive an open while size and mtime are unchanged.
-    * writeback: use the kernel's writeback cache. Only for trees that have no other writer.
-    * flush: whether close() can report errors. None enables this if a network file system is exported.
-    * max_fds: limit on O_PATH descriptors. None derives it from the process's limit.
-    * heartbeat_s: interval of heartbeats during a long request.
-    * first_id, node: for a mount that shows several nodes, this root's id and the node number that makes inode numbers
-      unique.
-    * watch: invalidate the kernel's cache when files change at home.
-    * foretold: paths to prefetch (see lookup_prefetch).
-    * ahead: allow write-behind, and closes without a round trip (see local_close).
-    * may_tag_devices: report each file's device if the proxy asks for that (see core/devices.py).
-    * standing: jobs keep starting on this connection (see standing/leases). It needs `watch`.
+    `writeback`, `posix_acl`, `flush`, `max_readahead` and `request_timeout_s` are ignored: the server has no writeback
+    cache, always reports access control lists, and finds out itself whether a close can fail.
     """
 
     entry_timeout_s: float = 1.0
@@ -95,6 +86,25 @@ class ServerOptions:
     ahead: bool = False
     may_tag_devices: bool = False
     standing: bool = False
+
+    @property
+    def mode(self) -> ServerMode:
+        """The nearest mode."""
+        if self.watch:
+            return ServerMode.STANDING if self.standing else ServerMode.BODY
+        return ServerMode.CLUSTER if self.ahead else ServerMode.PLAIN
+
+    @property
+    def cache_s(self) -> float:
+        """The shorter timeout."""
+        return min(self.entry_timeout_s, self.attr_timeout_s) if self.keep_cache else 0.0
+
+    writes_behind = property(attrgetter("ahead"))
+    watches = property(attrgetter("watch"))
+    is_standing = property(attrgetter("standing"))
+
+
+ServerOptions: Any = _Flags
 
 
 class OpenDirectory:
@@ -120,7 +130,7 @@ class ServerSession:
     def __init__(
         self,
         root_fd: int,
-        options: ServerOptions,
+        options: ServerConfig,
         *,
         flush: bool,
         asker: Impersonator | None = None,
@@ -128,7 +138,7 @@ class ServerSession:
     ) -> None:
         self.options = options
         self.close_reports_errors = flush
-        self.flush = flush or options.ahead or locks is not None
+        self.flush = flush or options.writes_behind or locks is not None
         self.maps_uncached = False
         """Whether the kernel can mmap a file that was opened for direct I/O (Linux 6.6)."""
         self.tags_devices = False
@@ -139,20 +149,19 @@ class ServerSession:
         self.impersonator = asker
         self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
         self.has_labels = keeps_labels(self.nodes.root)
-        period_s = min(options.entry_timeout_s, options.attr_timeout_s)
-        self.standing_leases = StandingLeases(self.nodes, period_s) if options.standing else None
+        period_s = options.cache_s
+        self.standing_leases = StandingLeases(self.nodes, period_s) if options.is_standing else None
         self.standing_opens = None if self.standing_leases is None else StandingOpens(self.standing_leases)
         self.attr_leases: Leases = self.standing_leases or AttrLeases(self.nodes, period_s)
-        believed_s = max(options.entry_timeout_s, options.attr_timeout_s)
-        self.watch = watch(believed_s, self.attr_leases) if options.watch else None
-        if options.standing and self.watch is None:
+        self.watch = watch(period_s, self.attr_leases) if options.watches else None
+        if options.is_standing and self.watch is None:
             raise OSError(errno.EMFILE, "a standing file server needs inotify; raise fs.inotify.max_user_instances")
         self.offers: ContentOffers | None = None
         kept_s = period_s / 2
         self.walk = TreeWalk(self.nodes, kept_s)
         keeper = None
         if kept_s and self.watch is not None:
-            held_s = self.attr_leases.held_s if options.standing else kept_s
+            held_s = self.attr_leases.held_s if options.is_standing else kept_s
             keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, held_s, owns_fd=False)
         elif kept_s and asker is not None:
             keeper = multi_user_table(kept_s)
@@ -190,11 +199,10 @@ class ServerSession:
         """The nodes whose missing xattrs are to be reported next."""
         self.directory_prefetch_budget = 0
         """How many more times the attributes of a changed directory are prefetched. Reset when the kernel asks."""
-        self.credits = Credits() if options.ahead else None
+        self.credits = Credits() if options.writes_behind else None
         self.write_behind_done = self.write_behind_reported = 0
         """Write-behind bytes carried out, and how many of them have been reported to the proxy."""
-        self._entry = split_seconds(options.entry_timeout_s)
-        self._attr = split_seconds(options.attr_timeout_s)
+        self._timeout = split_seconds(period_s)
 
     def close(self) -> None:
         """Close everything the guest had open."""
@@ -337,11 +345,11 @@ class ServerSession:
         """
         # Every lookup must check whether a socket is bound.
         if is_passing or node.kind == SOCKET or node.key in self.uncached_names:
-            entry, attr, slot = (0, 0), self._attr, None
+            entry, attr, slot = (0, 0), self._timeout, None
         elif node.is_inherited:
             entry = attr = 0, 0
         else:
-            entry, attr = self._entry, self._attr
+            entry = attr = self._timeout
         if self.attr_leases.record(node, st, slot, time.monotonic()):
             entry = attr = self.attr_leases.held_s, 0
         # The kernel checks no ACL for a file's owner.
@@ -364,7 +372,7 @@ class ServerSession:
 
     def missing(self) -> bytes:
         """Build the LOOKUP reply that makes the kernel cache a name as missing."""
-        return pack_entry(0, 0, self._entry[0], 0, self._entry[1], *(0,) * 17)
+        return pack_entry(0, 0, self._timeout[0], 0, self._timeout[1], *(0,) * 17)
 
     def cached_as_missing(self, directory: Inode, name: bytes) -> bytes:
         """Record a failed lookup. Returns the reply that makes the kernel cache it, or empty if it must not."""
@@ -380,7 +388,7 @@ class ServerSession:
         """Track `node` for invalidation because it is in the current reply, and report which xattrs it lacks."""
         if self.watch is not None:
             self.watch.record(node)
-        if with_lacking and self.options.posix_acl:
+        if with_lacking:
             self.after_reply += lacking([(node, self.cache_s(node))], has_labels=self.has_labels)
 
     def expect_xattr_requests(self, directory: Inode | None) -> None:
@@ -394,19 +402,18 @@ class ServerSession:
     def report_missing_xattrs(self) -> None:
         """Report the missing xattrs of the next batch of queued nodes. Batching lets the first reports arrive early."""
         some = [self.xattr_queue.popleft() for _ in range(min(len(self.xattr_queue), _XATTR_BATCH))]
-        now, least_s = time.monotonic(), self.options.attr_timeout_s
+        now, least_s = time.monotonic(), self.options.cache_s
         files = []
         for node in filter(None, map(self.nodes.known, some)):
             if (believed_s := self.attr_leases.left_s(node, now)) <= least_s:
                 believed_s = least_s
                 self.track(node, with_lacking=False)  # a leased node is tracked through its lease
             files.append((node, believed_s))
-        if self.options.posix_acl:
-            self.after_reply += lacking(files, has_labels=self.has_labels)
+        self.after_reply += lacking(files, has_labels=self.has_labels)
 
     def cache_s(self, node: Inode) -> float:
         """How long the kernel may cache what it is sent about `node` now."""
-        return max(self.options.attr_timeout_s, self.attr_leases.left_s(node, time.monotonic()))
+        return max(self.options.cache_s, self.attr_leases.left_s(node, time.monotonic()))
 
     def passing_attr_out(self, node: Inode) -> bytes:
         """Like `attr_out` for the open `node`, without a lease."""
@@ -420,7 +427,7 @@ class ServerSession:
         if node is not None and node.is_inherited:
             return pack_attr_out(0, 0, *self.attributes(st))
         is_leased = node is not None and self.attr_leases.record_attributes(node, st, time.monotonic())
-        return pack_attr_out(*((self.attr_leases.held_s, 0) if is_leased else self._attr), *self.attributes(st))
+        return pack_attr_out(*((self.attr_leases.held_s, 0) if is_leased else self._timeout), *self.attributes(st))
 
 
 class AnsweredLater(Exception):

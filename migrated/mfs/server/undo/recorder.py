@@ -61,7 +61,7 @@ class UndoRecorder:
         self._links = Inputs()
         """The host's kernel caches symbolic links, so each one that it has read counts as an input of all jobs."""
         self._fenced: set[int] = set()
-        self._open_at_point: dict[int, set[Key]] = {} if session.options.standing else {SOLE_JOB: set()}
+        self._open_at_point: dict[int, set[Key]] = {} if session.options.is_standing else {SOLE_JOB: set()}
         """By job.  One whose point is its exec has no entry."""
         self._lock = threading.Lock()
         self._ends, self._check_at_s = 0, 0.0
@@ -87,7 +87,7 @@ class UndoRecorder:
         if not changes and (opcode not in _NOTICED or (opcode == Opcode.LOOKUP and not self._is_entry(header, body))):
             perform(header, body)
             return True
-        job = header.pid if session.options.standing else SOLE_JOB
+        job = header.pid if session.options.is_standing else SOLE_JOB
         with self._lock:
             if self._fenced and opcode != Opcode.RELEASE and self._is_fenced(job, changes=changes):
                 return False
@@ -155,7 +155,7 @@ class UndoRecorder:
 
     def _enters_cluster_files(self, job: int) -> None:
         self._void(job, NotUndone.UNDO_CLUSTER_FILES)
-        if not self._session.options.standing:  # its directory or an open file may stay there
+        if not self._session.options.is_standing:  # its directory or an open file may stay there
             self._is_in_cluster_files = True
             self._session.uncached_names.clear()
 
@@ -285,7 +285,7 @@ class UndoRecorder:
         self._drop(job)
         self._void_used()  # so that no old event counts against the new log
         files = list(self._session.files.values())
-        if self._session.options.standing:
+        if self._session.options.is_standing:
             files = [file for file in files if file.job == job or file.node.key in in_use]
         self._open_at_point = {one: keys for one, keys in self._open_at_point.items() if self._table.has(one)}
         self._open_at_point[job] = {file.node.key for file in files}

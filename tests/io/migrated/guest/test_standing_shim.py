@@ -25,8 +25,8 @@ from migrated.core.compatibility import FIRST_PROTOCOL, REVISION
 from migrated.core.reasons.placing import NotPlaced
 from migrated.linux.clock import uptimes_ns
 from migrated.linux.credentials import Credentials
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.session import ServerOptions
 from migrated.registry import table  # noqa: F401 - defines the messages of all kinds
 from migrated.relay.messages import Data
 from migrated.relay.termios import read_state
@@ -163,7 +163,7 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
         server = fork_server(
             stream,
             Export(credentials=Credentials(OWNER.uid, OWNER.gid, OWNER.groups)),
-            ServerOptions(may_tag_devices=True),
+            ServerConfig(ServerMode.BODY),
         )
     link = await connect(ADDRESS, ports["control"], IDENTITY, 1, hello, None)
     with tempfile.TemporaryDirectory() as directory, open(records / GATE, "wb") as gate:

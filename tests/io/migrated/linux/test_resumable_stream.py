@@ -11,12 +11,12 @@ import pytest
 from migrated.linux.poll import readable
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.linux.syscalls import set_parent_death_signal
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Notify, Opcode
 from migrated.mfs.protocol.fuse_structs import REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import request
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.server import serve
-from migrated.mfs.server.session import ServerOptions
 from omprotocol.certificates import Identity, client_context, node_name, server_context
 from tests.support.mfs_lab import HOME, in_lab
 
@@ -85,7 +85,7 @@ def test_a_file_server_goes_on_with_its_own_work_after_a_reconnection(tmp_path):
         if os.fork() == 0:
             try:
                 set_parent_death_signal(signal.SIGKILL)
-                serve(home, Export(root=str(HOME)), ServerOptions(600.0, 600.0, watch=True, posix_acl=False))
+                serve(home, Export(root=str(HOME)), ServerConfig(ServerMode.BODY, cache_s=600.0))
             finally:
                 os._exit(0)
 

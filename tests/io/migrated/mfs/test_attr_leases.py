@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, invalidate_attributes, invalidate_name, request
@@ -23,7 +24,7 @@ from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.inode_table import NodeTable
-from migrated.mfs.server.session import ServerOptions, ServerSession
+from migrated.mfs.server.session import ServerSession
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, eventually, in_child, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -46,7 +47,7 @@ def promised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Work]
         AT_HOME.parent.mkdir()
         AT_HOME.write_text("text")
         os.link(AT_HOME, HOME / "other name")
-        with mounted(options=ServerOptions(PERIOD_S, PERIOD_S)) as lab:
+        with mounted(options=ServerConfig(cache_s=PERIOD_S)) as lab:
             FILE.stat()
             work(lab)
 
@@ -184,7 +185,7 @@ def test_a_multi_user_server_grants_no_lease_where_groups_decide(
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        connection = ServedConnection(ServerSession(root_fd, ServerOptions(), flush=False, asker=Impersonator()))
+        connection = ServedConnection(ServerSession(root_fd, ServerConfig(), flush=False, asker=Impersonator()))
         connection.answer(memoryview(request(Opcode.LOOKUP, 1, 1, b"file\0")))
         _, _, name_s, attributes_s, _, _ = ENTRY_HEAD.unpack(connection.take(), REPLY_HEADER_BYTES)
         assert name_s == attributes_s == (ATTR_LEASE_S if is_promised else 1)

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, OPEN_OUT
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import attr_leases, dir_lease_grant
-from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_ends import Ends
 from tests.support.mfs_lab import AWAY, HOME, USER, eventually, in_lab, mounted
 
@@ -66,7 +66,7 @@ def ask_something_else(ends: Ends) -> None:
 
 def test_home_is_not_asked(run: Run) -> None:
     def work() -> None:
-        with mounted(options=ServerOptions(600.0, 600.0, watch=True)) as lab:
+        with mounted(options=ServerConfig(ServerMode.BODY, cache_s=600.0)) as lab:
             for number in range(ENOUGH):
                 (AWAY / f"file{number}").stat()
             os.kill(lab.server_pid, signal.SIGSTOP)
@@ -83,7 +83,7 @@ def test_home_is_not_asked(run: Run) -> None:
 def test_the_guest_sees_what_it_has_done(run: Run) -> None:
     def work() -> None:
         (HOME / "inner").mkdir()
-        with mounted(options=ServerOptions(600.0, 600.0, watch=True)):
+        with mounted(options=ServerConfig(ServerMode.BODY, cache_s=600.0)):
             assert not any((AWAY / f"no{number}").exists() for number in range(ENOUGH))
             (AWAY / "made").touch()
             (AWAY / "directory").mkdir()

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import AWAY, HOME, USER, as_user, eventually, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -357,7 +357,7 @@ def test_descriptors_at_home_follow_what_the_guest_uses(tmp_path: Path) -> None:
 
 def test_more_inodes_than_descriptors(tmp_path: Path) -> None:
     def work() -> None:
-        with mounted(options=ServerOptions(max_fds=24)) as lab:
+        with mounted(options=ServerConfig(max_fds=24)) as lab:
             for top in range(6):
                 for number in range(20):
                     where = AWAY / f"top-{top}" / f"dir-{number}"

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.open_fd_access import served_files
-from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, Lab, eventually, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -21,7 +21,7 @@ HOST = NATIVE
 @contextlib.contextmanager
 def connected(*, standing: bool = False) -> Iterator[Lab]:
     time.sleep(2.1)  # a file that has just changed gets no digest
-    with mounted(options=ServerOptions(watch=True, ahead=True, standing=standing), host_root=HOST) as lab:
+    with mounted(options=ServerConfig(ServerMode.STANDING if standing else ServerMode.BODY), host_root=HOST) as lab:
         yield lab
 
 

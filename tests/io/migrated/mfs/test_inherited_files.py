@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.inherited_paths import inherited_number, inherited_path
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, eventually, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
-STANDING = ServerOptions(watch=True, ahead=True, standing=True)
+STANDING = ServerConfig(ServerMode.STANDING)
 
 
 def inherit(lab: Lab, fd: int, *, is_log: bool = True) -> tuple[int, int]:

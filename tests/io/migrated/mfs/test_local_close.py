@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import AWAY, HOME, eventually, in_lab, mounted
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
-AS_FOR_A_GUEST = ServerOptions(watch=True, ahead=True)
+AS_FOR_A_GUEST = ServerConfig(ServerMode.BODY)
 
 
 def test_closing_needs_no_answer_and_still_reaches_home(tmp_path: Path) -> None:

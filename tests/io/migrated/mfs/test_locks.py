@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 from migrated.core.file_locks import TO_THE_END
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import LK_FLOCK, Opcode
 from migrated.mfs.protocol.fuse_structs import LOCK_IN, REPLY_HEADER
 from migrated.mfs.protocol.fuse_wire import request
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from tests.support.mfs_lab import AWAY, HOME, USER, as_user, eventually, in_lab, mounted
 from tests.support.mfs_processes import fork_server
 
@@ -124,7 +124,7 @@ def test_home_sends_heartbeats_while_a_lock_request_waits(tmp_path: Path) -> Non
     def work() -> None:
         (HOME / "file").touch()
         ours, theirs = socket.socketpair()
-        fork_server(theirs, Export(root=str(HOME)), ServerOptions(heartbeat_s=0.05, posix_acl=False), Locks())
+        fork_server(theirs, Export(root=str(HOME)), ServerConfig(heartbeat_s=0.05), Locks())
         theirs.close()
         stream = ours.makefile("rwb")
 
@@ -159,7 +159,7 @@ def test_a_file_seems_unchanged_while_it_is_locked_for_writing(tmp_path: Path) -
 
     def work() -> None:
         (HOME / "file").write_text("before")
-        options = ServerOptions(attr_timeout_s=0)  # no attribute caching
+        options = ServerConfig(cache_s=0)  # no attribute caching
         with mounted(locks=Locks(), options=options), (AWAY / "file").open("r+b", buffering=0) as file:
             for lock in (fcntl.flock, fcntl.lockf):
                 lock(file, fcntl.LOCK_EX)
@@ -257,7 +257,7 @@ def test_a_lock_refreshes_other_files_too(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "lock").touch()
         (HOME / "count").write_text("0".rjust(9))
-        with mounted(locks=Locks(), options=ServerOptions(watch=True)):
+        with mounted(locks=Locks(), options=ServerConfig(ServerMode.BODY)):
             words = [sys.executable, "-c", COUNT_IN_FILE]
             places = (HOME, AWAY, AWAY)
             runs = [subprocess.Popen([*words, place / "lock", place / "count", "200"]) for place in places]

@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import InitFlag, Opcode
 from migrated.mfs.protocol.fuse_wire import invalidate_name, request
 from migrated.mfs.server.dispatch import ServedConnection
-from migrated.mfs.server.session import ServerOptions, ServerSession
+from migrated.mfs.server.session import ServerSession
 from tests.support.mfs_lab import in_child
 
 
@@ -18,7 +19,7 @@ def test_a_directory_that_was_renamed_and_renamed_back(tmp_path: Path, has_expir
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        session = ServerSession(root_fd, ServerOptions(600.0, 600.0, watch=True), flush=False)
+        session = ServerSession(root_fd, ServerConfig(ServerMode.BODY, cache_s=600.0), flush=False)
         connection = ServedConnection(session)
         high_flags = (InitFlag.HAS_EXPIRE_ONLY >> 32) * has_expire_only
         connection.answer(

@@ -9,12 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.empty_xattrs import XattrCache
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode, OpenReply
 from migrated.mfs.protocol.fuse_structs import OPEN_OUT
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, message_length, notification, request
 from migrated.mfs.server.dispatch import ServedConnection
-from migrated.mfs.server.session import ServerOptions, ServerSession
+from migrated.mfs.server.session import ServerSession
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_child, in_lab, mounted, wait_for
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -29,7 +30,7 @@ def in_mounted(tmp_path: Path, work: Callable[[Lab], None]) -> None:
         (HOME / "directory").mkdir()
         for name in ("file", "other"):
             (HOME / "directory" / name).write_text(name)
-        with mounted(options=ServerOptions(60.0, 60.0, watch=True, foretold=FORETOLD)) as lab:
+        with mounted(options=ServerConfig(ServerMode.BODY, cache_s=60.0, foretold=FORETOLD)) as lab:
             os.statvfs(AWAY)  # home replies to this after all prefetched replies
             work(lab)
 
@@ -72,7 +73,7 @@ def test_a_missing_name_in_a_system_directory_is_cached_until_it_appears(tmp_pat
     def work() -> None:
         (HOME / "include").mkdir(0o755)
         os.utime(HOME / "include", (0, 0))
-        with mounted(user=USER, options=ServerOptions(600.0, 600.0, watch=True)) as lab:
+        with mounted(user=USER, options=ServerConfig(ServerMode.BODY, cache_s=600.0)) as lab:
             assert not (AWAY / "include/first.h").exists()  # from here on the directory is watched
             assert not (AWAY / "include/new.h").exists()
             os.kill(lab.server_pid, signal.SIGSTOP)
@@ -94,7 +95,7 @@ def test_other_missing_names_are_asked_for_each_time(tmp_path: Path, owner: int,
         os.chown(HOME, owner, owner)
         HOME.chmod(mode)
         os.utime(HOME, (0, 0) if is_old else None)
-        lab = Lab(user=USER, options=ServerOptions(600.0, 600.0, watch=True))
+        lab = Lab(user=USER, options=ServerConfig(ServerMode.BODY, cache_s=600.0))
         assert not (AWAY / "first").exists()
         assert not (AWAY / "ready").exists()
         os.kill(lab.server_pid, signal.SIGKILL)
@@ -130,7 +131,7 @@ def test_an_xattr_request_prefetches_only_for_the_same_directory(tmp_path: Path)
         (tmp_path / path).touch()
 
     def work() -> None:
-        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerConfig(), flush=False)
         os.chdir("/proc/self/fd")
         nodes = session.nodes
         here, there = (nodes.lookup(nodes.root, name)[0] for name in (b"here", b"there"))
@@ -200,7 +201,7 @@ def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        session = ServerSession(root_fd, ServerOptions(watch=True, posix_acl=False), flush=False)
+        session = ServerSession(root_fd, ServerConfig(ServerMode.BODY), flush=False)
         connection = ServedConnection(session)
 
         def told(opcode: int, node: int, body: bytes) -> bytes:
@@ -226,7 +227,7 @@ def test_a_small_file_comes_ahead_of_the_answer_to_its_opening(tmp_path: Path) -
 @pytest.mark.parametrize(("believed_s", "is_kept"), [(600.0, True), (0.0, False)])
 def test_a_listing_is_kept_no_longer_than_its_attributes(tmp_path: Path, believed_s: float, is_kept: bool) -> None:
     def work() -> None:
-        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(believed_s, believed_s), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerConfig(cache_s=believed_s), flush=False)
         os.chdir("/proc/self/fd")
         connection = ServedConnection(session)
         for expected in (False, is_kept):
@@ -257,7 +258,7 @@ def test_a_change_at_home_invalidates_when_the_guest_changes_a_name_with_the_sam
         (tmp_path / name).touch()
 
     def work() -> None:
-        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(watch=True), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerConfig(ServerMode.BODY), flush=False)
         os.chdir("/proc/self/fd")
         connection = ServedConnection(session)
         connection.answer(memoryview(request(Opcode.LOOKUP, 1, 1, b"file\0")))

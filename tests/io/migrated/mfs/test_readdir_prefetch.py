@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, DIRENT_HEAD, ENTRY_HEAD, REPLY_HEADER, Attr
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent_bytes, request
 from migrated.mfs.server import attr_leases
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.ops_directories import prefetch_listing
-from migrated.mfs.server.session import ServerOptions, ServerSession
+from migrated.mfs.server.session import ServerSession
 from tests.support.mfs_lab import eventually, in_child
 
 NAMES = (b"f0", b"f1", b"f2")
@@ -23,7 +24,11 @@ class Guest:
     """A simulated guest that has listed the root, and so knows the directories a to d."""
 
     def __init__(self, root: Path, read_bytes: int, *, watch: bool) -> None:
-        self.session = ServerSession(os.open(root, os.O_PATH), ServerOptions(19.0, 19.0, watch=watch), flush=False)
+        self.session = ServerSession(
+            os.open(root, os.O_PATH),
+            ServerConfig(ServerMode.BODY if watch else ServerMode.PLAIN, cache_s=19.0),
+            flush=False,
+        )
         os.chdir("/proc/self/fd")
         self._connection = ServedConnection(self.session)
         self._read_bytes = read_bytes

@@ -15,6 +15,7 @@ import pytest
 from migrated.linux import fs_syscalls
 from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.proxy import run_proxy
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.empty_xattrs import LACKS_ACL, lacks
 from migrated.mfs.protocol.fuse_constants import Notify, Opcode
 from migrated.mfs.protocol.fuse_structs import Header, WireError
@@ -24,7 +25,7 @@ from migrated.mfs.server import ops_files, server
 from migrated.mfs.server.dispatch import _OPERATIONS, ServedConnection
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import AnsweredLater, ServerOptions, ServerSession
+from migrated.mfs.server.session import AnsweredLater, ServerSession
 from migrated.probe.status import state_of
 from tests.support.mfs_lab import AWAY, HOME, Lab, eventually, in_child, in_lab, mounted, wait_for
 from tests.support.mfs_processes import pump_reason
@@ -277,7 +278,7 @@ def test_nonsense_from_the_guest_never_breaks_the_server(tmp_path: Path) -> None
     def work() -> None:
         root_fd = os.open(tmp_path, os.O_PATH)
         os.chdir("/proc/self/fd")
-        session = ServerSession(root_fd, ServerOptions(max_write=4096), flush=True, locks=Locks())
+        session = ServerSession(root_fd, ServerConfig(max_write=4096), flush=True, locks=Locks())
         connection = ServedConnection(session)
         rng = random.Random(7)
         for number in range(20_000):
@@ -308,7 +309,7 @@ def test_slow_request_does_not_look_like_a_hung_home(tmp_path: Path) -> None:
 
     def in_server(at_home: socket.socket) -> None:
         _OPERATIONS[Opcode.FSYNC] = slow
-        server.serve(at_home, Export(), ServerOptions(heartbeat_s=0.01))
+        server.serve(at_home, Export(), ServerConfig(heartbeat_s=0.01))
 
     def work() -> None:
         at_home, at_guest = socket.socketpair()

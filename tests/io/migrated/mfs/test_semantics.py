@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.modes import ServerConfig
+from migrated.mfs.server import export
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, as_user, in_lab, make_certificate, mounted
 from tests.support.mfs_script import Script, picture
 
@@ -15,17 +16,19 @@ pytestmark = [pytest.mark.root, pytest.mark.fuse]
 @pytest.mark.parametrize(
     ("seed", "user", "tls", "options"),
     [
-        (1, 0, False, ServerOptions()),
-        (2, USER, False, ServerOptions()),
-        (3, USER, True, ServerOptions()),
-        (4, USER, False, ServerOptions(max_fds=16, posix_acl=False)),
-        (5, 0, True, ServerOptions(flush=True, keep_cache=False, max_write=16384)),
+        (1, 0, False, ServerConfig()),
+        (2, USER, False, ServerConfig()),
+        (3, USER, True, ServerConfig()),
+        (4, USER, False, ServerConfig(max_fds=16)),
+        (5, 0, True, ServerConfig(cache_s=0, max_write=16384)),
     ],
 )
-def test_random_operations_as_native(tmp_path: Path, seed: int, user: int, tls: bool, options: ServerOptions) -> None:
+def test_random_operations_as_native(tmp_path: Path, seed: int, user: int, tls: bool, options: ServerConfig) -> None:
     certificate = make_certificate(tmp_path / "pem") if tls else None
 
     def work() -> None:
+        if not options.cache_s:  # as on a network file system, each close asks home for errors
+            export.NETWORK_TYPES = {"tmpfs"}
         with mounted(user=user, tls=certificate, options=options):
             script = Script(seed)
 

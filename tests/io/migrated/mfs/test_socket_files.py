@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.socket_files import ANSWER, DIRECTORY, RENAMED, REQUEST
 from migrated.resources.unix.listen_guest import bind_at_home
 from tests.support.mfs_lab import AWAY, HOME, USER, as_user, in_lab, mounted
@@ -58,7 +58,7 @@ def bound(kind: int, path: Path) -> socket.socket:
 def test_a_proxy_socket_is_found_by_the_path_of_the_socket(tmp_path: Path, user: int) -> None:
     def work() -> None:
         keeper = Keeper()
-        with mounted(user=user, socket_files=keeper.far, options=ServerOptions(watch=True)):
+        with mounted(user=user, socket_files=keeper.far, options=ServerConfig(ServerMode.BODY)):
             keeper.far.close()
             keeper.start()
             (HOME / "below").mkdir()
@@ -99,7 +99,7 @@ def test_a_working_directory_follows_a_rename_at_home(tmp_path: Path) -> None:
     def work() -> None:
         ours, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.settimeout(TIMEOUT_S)
-        with mounted(socket_files=far, options=ServerOptions(watch=True)):
+        with mounted(socket_files=far, options=ServerConfig(ServerMode.BODY)):
             far.close()
             (HOME / "one").mkdir()
             (HOME / "unknown").mkdir()
@@ -121,7 +121,7 @@ def test_a_working_directory_follows_a_rename_at_home(tmp_path: Path) -> None:
 def test_a_socket_is_bound_where_another_is_at_home(tmp_path: Path) -> None:
     def work() -> None:
         keeper = Keeper()
-        with mounted(socket_files=keeper.far, options=ServerOptions(watch=True)):
+        with mounted(socket_files=keeper.far, options=ServerConfig(ServerMode.BODY)):
             keeper.far.close()
             (HOME / "below").mkdir()
             (HOME / "link").symlink_to("below")

@@ -15,15 +15,15 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing import leases
 from omlab.kernel import MS_SHARED
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, eventually, in_lab, mounted
 from tests.support.mfs_script import Script, picture
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
-STANDING = ServerOptions(watch=True, ahead=True, standing=True)
+STANDING = ServerConfig(ServerMode.STANDING)
 SETTLED_S = 1.1
 IN_Q_OVERFLOW = 0x4000
 
@@ -220,7 +220,7 @@ def test_a_warm_job_needs_no_answer_from_home(tmp_path: Path) -> None:
             for _ in range(3):
                 job()
                 lab.before_job()
-            time.sleep(2.5 * STANDING.attr_timeout_s)
+            time.sleep(2.5 * STANDING.cache_s)
             with without_home(lab):
                 job()
             os.chdir("/")

@@ -17,9 +17,9 @@ from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.undoing import NotUndone
 from migrated.linux import fs_syscalls
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.inherited_paths import inherited_path
 from migrated.mfs.server.attr_leases import is_settled
-from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.undo import control
 from migrated.mfs.server.undo.control import UndoControl, Undone
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore
@@ -29,7 +29,7 @@ from tests.support.mfs_script import Script, picture
 from tests.support.undo_lab import SET_ASIDE, STATE, contents, logged, mapper, roll_back, sh, undone
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
-STANDING = ServerOptions(watch=True, ahead=True, standing=True)
+STANDING = ServerConfig(ServerMode.STANDING)
 OLD_FILES = "mkdir d1 mfs; seq 30000 > a; echo b > b; ln b c; ln -s a long; echo e > d1/a; touch -d 2001-01-01 a b d1/a"
 
 
@@ -143,7 +143,7 @@ def test_nothing_is_undone(tmp_path: Path, by_job: str, at_home: str, why: NotUn
 
 def test_a_reader_that_had_the_file_open_voids_the_point_soon(tmp_path: Path) -> None:
     def work() -> None:
-        with (HOME / "d1/a").open() as reader, logged(options=ServerOptions(watch=True)) as (_, undo):
+        with (HOME / "d1/a").open() as reader, logged(options=ServerConfig(ServerMode.BODY)) as (_, undo):
             sh("echo x > d1/a")
             assert undo.why_void() is None
             assert reader.read() == "x\n"

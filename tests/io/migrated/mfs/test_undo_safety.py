@@ -20,9 +20,9 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.mount import detach
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.undo import control
 from migrated.mfs.server.undo.control import UndoControl, UndoFailed
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, in_lab, wait_for
@@ -30,7 +30,7 @@ from tests.support.undo_lab import SET_ASIDE, STATE, contents, mapper, roll_back
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 SEEDS = range(int(os.environ.get("OPENMOSIX_UNDO_SEEDS", "120")))
-UNCACHED = ServerOptions(entry_timeout_s=0, attr_timeout_s=0, keep_cache=False)
+UNCACHED = ServerConfig(cache_s=0)
 STEPS = "fsync", "ftruncate", "link", "rename", "rmdir", "sendfile", "symlink", "truncate", "unlink"
 """The calls of a rollback at which a fault can strike."""
 DIRECTORIES = "in", "out", "new"

@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import WRITE_IN
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.protocol.write_behind import ANSWERED, CREDIT, SMALL_BYTES, WriteBehind, done
 from migrated.mfs.server.dispatch import ServedConnection
-from migrated.mfs.server.session import ServerOptions, ServerSession
+from migrated.mfs.server.session import ServerSession
 from migrated.wire.write_barrier import WriteBarrier
 from tests.support.mfs_lab import AWAY, HOME, Lab, in_child, in_lab, mounted
 
@@ -43,7 +44,7 @@ def test_writes_do_not_wait_for_home(tmp_path: Path, uid: int, mode: int) -> Non
         assert (HOME / "file").stat().st_mode & 0o7777 == mode
 
     def inside() -> None:
-        with mounted(options=ServerOptions(watch=True, ahead=True)) as lab:
+        with mounted(options=ServerConfig(ServerMode.BODY)) as lab:
             work(lab)
 
     in_lab(tmp_path, inside)
@@ -110,7 +111,7 @@ def test_a_failure_is_reported_later(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("text")
 
     def work() -> None:
-        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerOptions(ahead=True, posix_acl=False), flush=False)
+        session = ServerSession(os.open(tmp_path, os.O_PATH), ServerConfig(ServerMode.CLUSTER), flush=False)
         os.chdir("/proc/self/fd")
         connection = ServedConnection(session)
 

@@ -12,7 +12,7 @@ import pytest
 from migrated.jail.needs import JailNeeds
 from migrated.jail.standing.terminal import JobTerminal
 from migrated.linux.seccomp_notify import STATS
-from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.probe.maps import read_layout
 from migrated.relay.threaded_syscalls import CallThreads
 from migrated.resources.identity import call_hooks
@@ -24,7 +24,7 @@ from tests.support.standing_lab import OWNER, Standing
 
 @pytest.fixture
 def standing() -> Iterator[Standing]:
-    built = Standing(ServerOptions(may_tag_devices=True))
+    built = Standing(ServerConfig(ServerMode.BODY))
     yield built
     built.close()
 
