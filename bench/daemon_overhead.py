@@ -2,8 +2,7 @@
 
     python bench/daemon_overhead.py [N] [SECONDS]
 
-Reports per node the CPU time of the daemon and its helpers, the bytes sent and the private memory. The measurement
-starts after the one-time fingerprinting of /usr. Needs root.
+Reports per node the CPU time of the daemon and its helpers, the bytes sent and the private memory. Needs root.
 """
 
 from __future__ import annotations
@@ -53,17 +52,6 @@ def wait_for_map(node: Node, count: int) -> None:
     node.wait_for(known, f"{count} nodes in the map", 300.0)
 
 
-def wait_for_fingerprints(node: Node) -> None:
-    """Wait until the node has fingerprinted its system directories, which it does once."""
-
-    told = node.path_of("/run/openmosix/mfs/identical.json")
-
-    def known() -> bool:
-        return told.exists() and told.read_bytes() != b"{}"
-
-    node.wait_for(known, "the fingerprint of /usr", 600.0)
-
-
 def main() -> int:
     """Start the cluster, let it settle, measure, print one JSON object."""
     count = int(sys.argv[1]) if len(sys.argv) > 1 else 2
@@ -80,8 +68,6 @@ def main() -> int:
                 node.wait_for_daemon(300.0)
         for node in nodes:
             wait_for_map(node, count)
-        for node in nodes:
-            wait_for_fingerprints(node)
         time.sleep(SETTLE_S)
         daemons = [node.daemon.host_pid for node in nodes if node.daemon is not None]
         trees = [process_tree(pid) for pid in daemons]

@@ -32,7 +32,6 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from migrated.criu.locate import find_criu
-from migrated.mfs.dfsa.identical import fingerprints
 from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node import Node
@@ -209,12 +208,11 @@ def wait_for_no_guest(node: Node) -> None:
 
 
 def acquaint(cluster: Cluster) -> None:
-    """Take a process on a tour, which makes the nodes fingerprint their directories, and wait for the fingerprints."""
+    """Take a process on a tour, so that no measured move is a node's first."""
     with job(cluster.nodes[1], 1, 1) as (process, _):
         for _, _, target in TOUR:
             migrate(cluster, process.pid, target)
     for node in cluster.nodes.values():
-        node.wait_for(partial(fingerprints, node.path_of("/run/openmosix")), "its fingerprints", TIMEOUT_S)
         wait_for_no_guest(node)
 
 

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
-from bench.daemon_overhead import process_tree, wait_for_fingerprints, wait_for_map
+from bench.daemon_overhead import process_tree, wait_for_map
 from migrated.criu.locate import find_criu
 from migrated.linux.procfs import innermost_id, status_fields
 from omlab import cgroups
@@ -179,7 +179,6 @@ def prepare(cluster: Cluster) -> None:
         node.path_of(SOURCE).write_text("".join(map(_FUNCTION.format, range(3000))))
     for node in cluster.nodes.values():
         wait_for_map(node, len(cluster.nodes))
-        wait_for_fingerprints(node)
 
 
 def main() -> int:

@@ -11,7 +11,7 @@ import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from bench.daemon_overhead import wait_for_fingerprints, wait_for_map
+from bench.daemon_overhead import wait_for_map
 from bench.spread_jobs import SPEED, give_precedence
 from omlab.cluster import Cluster
 from omlab.node import Node
@@ -40,15 +40,12 @@ def shell(node: Node, command: str, data: bytes = b"") -> str:
 def daemons(cluster: Cluster, config: str) -> Iterator[None]:
     """Run a daemon on each node, with `config` as its openmosix.toml.  Blocks until all have finished starting."""
     nodes = cluster.nodes.values()
-    settings = tomllib.loads(config)
     for node in nodes:
         node.path_of(_CONFIG).write_text(config)
         node.start_daemon(wait=False)
     for node in nodes:
         node.wait_for_daemon(TIMEOUT_S)
     for node in nodes:
-        if settings.get("mfs", {}).get("identical") != []:
-            wait_for_fingerprints(node)
         node.run(["mosctl", "setspeed", SPEED])  # the nodes share the processors, whatever speed each has measured
     wait_for_map(cluster.nodes[1], len(nodes))
     yield

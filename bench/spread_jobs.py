@@ -91,9 +91,6 @@ class Bench:
             node.wait_for(lambda node=node: _nodes_in_map(node) == len(shares), "the map")
             # all nodes use the same CPU, whatever speed each measured at startup
             node.run(["mosctl", "setspeed", SPEED])
-        for node in cluster.nodes.values():
-            fingerprints = node.path_of("/run/openmosix/mfs/identical.json")
-            node.wait_for(lambda known=fingerprints: "/usr" in known.read_text(), "its fingerprint of /usr", 120)
 
     def run(self, way: str, jobs: list[Job]) -> Outcome:
         """Run the jobs to completion. `way` is the placement: "even", "none", "by hand" or "automatic"."""

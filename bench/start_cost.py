@@ -40,8 +40,8 @@ _KNOWN, _UNKNOWN = "/tmp/known", "/tmp/unknown"
 _PROGRAM, _ERRORS = "/tmp/start_cost_job.py", "/tmp/start_cost_job.errors"
 _SOURCES = f"{ORDINARY_HOME}/lua/1"
 _ORDERING = ("omdiscd", Path(sys.executable).name)
-_SETTINGS = '[balancing]\nplace_at_exec = "all"\n[mfs]\nidentical = []\n'
-"""By default `true` and `sleep` would be moved instead.  A standing jail needs no fingerprint of /usr."""
+_SETTINGS = '[balancing]\nplace_at_exec = "all"\n'
+"""By default `true` and `sleep` would be moved instead."""
 _GOSSIP_S = 3.0
 _LEAST_PLACED = 0.9
 """The share of the jobs without which the figures say little.  A process that is caught late runs at home."""

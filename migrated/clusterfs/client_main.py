@@ -21,7 +21,7 @@ from migrated.clusterfs.router import Router
 from migrated.linux import fs_syscalls
 from migrated.linux.spawn import RELOAD_SIGNAL, tell_pid
 from migrated.linux.syslog import log_to_syslog
-from migrated.mfs.dfsa.mount_point import detach_ours, record_mount_point
+from migrated.mfs.mount_point import detach_ours, record_mount_point
 from migrated.mfs.protocol.mount import mount_fuse, open_device, show_inner_root
 from omprotocol.certificates import Identity, client_context
 from omprotocol.cluster_key import load

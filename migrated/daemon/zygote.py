@@ -31,7 +31,6 @@ from migrated.home import main as home_main
 from migrated.linux.cgroups import leave_service, remove_unmanaged
 from migrated.linux.process_title import set_title
 from migrated.linux.spawn import IDENTITY, REFUSED
-from migrated.mfs.dfsa import identical
 from migrated.placer import main as placer_main
 from omprotocol.certificates import Identity, client_context, server_context
 from omprotocol.errors import MosixError
@@ -45,7 +44,6 @@ SHIMS: dict[str, Callable[[], int]] = {
     "hold": suspend_main.main,
     "mfs-client": client_main.main,
     "mfs-server": server_main.main,
-    "mfs-digests": identical.main,
 }
 _REQUEST_BYTES = 8192
 

@@ -21,7 +21,6 @@ from migrated.guest.dump import offsets_of
 from migrated.guest.freeze import freeze_for_capture
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
-from migrated.inplace.dfsa_files import read_dfsa_files
 from migrated.inplace.point_contents import lacking_in
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
@@ -106,8 +105,6 @@ class GuestCapture:
         departure = Departure(list(states), answer, states=states)
         await self._guest.detach(departure)
         find_shared(states)
-        for pid, state in states.items():
-            state.dfsa_files = read_dfsa_files(pid, state, self._guest.jail.spec.dfsa)
         answer.state, *answer.members = map(encode_state, states.values())
         answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
         answer.offsets = offsets_of(departure.pids[0])

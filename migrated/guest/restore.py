@@ -87,7 +87,7 @@ class CriuBodyMaker(BodyMaker):
 
     def check(self, arrival: Arrival) -> None:
         jail = self._guest.jail
-        check_files(self._images, arrival.host_pids, self._guest.served_jail, jail.spec.dfsa)
+        check_files(self._images, arrival.host_pids, self._guest.served_jail)
         for pid in jail.pids():
             complete_proxy(pid)
             if arrival.prepare.had_other_layout and not enlarge_save_area(pid, save_area_bytes(this_processor())):

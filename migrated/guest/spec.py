@@ -13,8 +13,7 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.jail.needs import JailNeeds
 from migrated.jail.spec import JailSpec
 from migrated.linux.clock import uptimes_ns
-from migrated.mfs.dfsa.identical import fingerprints, identical
-from migrated.mfs.dfsa.mount_point import mounted_for
+from migrated.mfs.mount_point import mounted_for
 from migrated.wire.messages import JailFacts
 
 
@@ -29,9 +28,7 @@ def jail_spec(spec: GuestSpec, facts: JailFacts, needs: JailNeeds, work_dir: str
         "lacks_state": needs.adjusting,
     }
     if spec.root == "mfs":
-        run_dir, theirs = Path(spec.run_dir), facts.get("identical", {}) if needs.allows_dfsa else {}
-        own["mfs"] = None if spec.has_other_account else mounted_for(run_dir, facts.get("mfs_at_home"))
-        own["dfsa"] = identical(theirs, fingerprints(run_dir))
+        own["mfs"] = None if spec.has_other_account else mounted_for(Path(spec.run_dir), facts.get("mfs_at_home"))
     from_home = {name: value for name, value in facts.items() if name in JailFacts.__annotations__}
     built = msgspec.convert(from_home | own, JailSpec)
     built.check()

@@ -8,8 +8,7 @@ from migrated.core.compatibility import REVISION
 from migrated.home.state import HomeState
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
-from migrated.mfs.dfsa.identical import fingerprints
-from migrated.mfs.dfsa.mount_point import recorded_mount_point
+from migrated.mfs.mount_point import recorded_mount_point
 from migrated.probe.job_limits import limits_of
 from migrated.probe.sched_attributes import read_attributes
 from migrated.probe.status import personality_of
@@ -49,7 +48,6 @@ def _jail_facts(home: HomeState) -> JailFacts:
         "parents_names": read_names(facts.ppid, facts.uid),
         "personality": personality_of(facts.pid),
         "foreground_pgid": facts.foreground_pgid if facts.foreground_pgid in groups else 0,
-        "identical": fingerprints(home.run_dir),
         "mfs_at_home": recorded_mount_point(home.run_dir),
         "clocks_ns": uptimes_ns(),
         "children_from": home.remote_pids.start,

@@ -37,7 +37,6 @@ from migrated.deputy.outbox import OUTBOX_OFFSET
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
-from migrated.inplace.dfsa_files import follow_upgrades, replaced_file, upgrade_reasons
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
 from migrated.inplace.replace_exe import (
     become_program,
@@ -138,7 +137,6 @@ class InPlaceRestore:
         home = [entry for entry in read_open_files(self.pid) if entry.fd not in deputy.own_fds]
         follow_renames(home, state.files, self._inode_at)
         self.is_other_program = is_other_program(deputy, state.program)
-        follow_upgrades(self.pid, state, [] if self.is_other_program else self._present_mappings(), home)
         self._epoll_sets = [entry for entry in home if entry.link == SET]
         self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
         reasons = list(self._descriptors.reasons)
@@ -147,7 +145,6 @@ class InPlaceRestore:
         is_lost = state.cwd.endswith(DELETED) and state.cwd not in self._mapped
         if is_lost and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
             reasons.append(WhyNotBack.REMOVED_DIRECTORY())
-        reasons += upgrade_reasons(self.pid, state)
         if self.is_other_program:
             state.program = with_names_at_home(state.program, state.mappings)
             reasons += program_reasons(self.pid, state.program)
@@ -293,8 +290,6 @@ class InPlaceRestore:
             restore_process_state(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
             self._enter_removed_directory()
             self._inject_descriptors()
-            if path := replaced_file(self.pid, self._state, self._present_mappings()):
-                raise InPlaceRestoreFailed(self.pid, f"{path} has just been replaced")
             set_status_flags(self._tracees[0], self._state.files)
             restore_mlocks(self._tracees[0], self._state.locked)
             restore_credentials(self._tracees, self._state, self._deputy.stack)

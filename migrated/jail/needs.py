@@ -13,8 +13,6 @@ class JailNeeds:
 
     adjusting: bool = False
     """Whether the body must start frozen, so that system calls can be injected before it runs."""
-    allows_dfsa: bool = True
-    """Whether the jail may use the host's copies of directories that are identical to home's."""
     intercepts_stats: bool = False
     intercepts_polls: bool = False
     tracked: dict[str, int] = field(default_factory=dict)

@@ -60,7 +60,6 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
         os.close(fuse_fd)  # while it is open here, requests to a home that is gone would block forever
         on_mounted()  # before the first access, which blocks until the FUSE proxy runs
         syscalls.mount(os.path.join(new_root, INNER_ROOT), new_root, None, syscalls.MS_BIND)
-    sources = {path: _open_path(path) for path in spec.dfsa}
     mfs = _open_path(spec.mfs) if spec.mfs is not None else None
     for_criu = None if runtime_dir is None else _open_for_criu(spec, runtime_dir)
     old_root = os.open("/", os.O_RDONLY | os.O_DIRECTORY)
@@ -74,9 +73,6 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
     _make_dev()
     if shared is not None:
         _bind(shared, "/dev/shm", _SAFE_FLAGS)  # home's /dev/shm, so that named shared memory follows the process tree
-    for path, fd in sources.items():
-        _bind(fd, path, _SAFE_FLAGS)
-        syscalls.restrict_mounts(path, _SAFE_FLAGS | syscalls.MS_RDONLY)  # a write would go to this node, not home
     if mfs is not None and spec.mfs is not None:
         if os.path.isdir(spec.mfs):
             _bind(mfs, spec.mfs, _SAFE_FLAGS)

@@ -39,7 +39,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     hostname: str = ""
     domainname: str = ""
     root: Literal["mfs", "local", "bind"] = "mfs"
-    dfsa: list[str] = []  # absolute paths of directories that are bind-mounted from the host
+    dfsa: list[str] = []  # released, and ignored: MFS finds the host's equal files itself
     mfs: str | None = None  # the host's mount point of /mfs, if the jail gets that mount
     mfs_at_home: str = ""  # home's mount point of /mfs, if it has one
     ctty: bool = False  # whether the terminal becomes the session's controlling terminal
@@ -67,12 +67,10 @@ class JailSpec(msgspec.Struct, kw_only=True):
         return self.leads_terminal or self.lacks_state
 
     def check(self) -> None:
-        """Raise ValueError if an ID or a path is invalid."""
+        """Raise ValueError if an ID is invalid."""
         if not MID_PATTERN.fullmatch(self.mid):
             raise ValueError("the id of the migration is not hexadecimal")
         if self.pid < 2 or min(self.ppid, self.pgid, self.sid, self.uid, self.gid) < 0:
             raise ValueError("a process id of the guest is out of range")
         if self.tty_index is not None and self.tty_index < 0:
             raise ValueError("the number of its terminal is out of range")
-        if any(not path.startswith("/") or ".." in path.split("/") or path == "/" for path in self.dfsa):
-            raise ValueError("a DFSA directory is not an absolute path")

@@ -38,8 +38,8 @@ MNT_DETACH = 2
 
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 _SYS_PIVOT_ROOT = 155  # x86-64 numbers; the deputy supports no other architecture
-_SYS_PIDFD_GETFD, _SYS_MOUNT_SETATTR = 438, 442
-_AT_FDCWD, _AT_RECURSIVE = -100, 0x8000
+_SYS_PIDFD_GETFD = 438
+_AT_FDCWD = -100
 _SYS_SECCOMP = 317
 _SYS_NEWFSTATAT, _SYS_STATX, _SYS_OPENAT2 = 262, 332, 437
 _AT_EMPTY_PATH, _RESOLVE_BENEATH, _RESOLVE_IN_ROOT = 0x1000, 0x8, 0x10
@@ -95,13 +95,6 @@ def mount(source: str, target: str, kind: str | None = None, flags: int = 0, dat
         data.encode() if data else None,
     )
     _check(result, f"mount {source} on {target}")
-
-
-def restrict_mounts(target: str, flags: int) -> None:
-    """Add MS_RDONLY, MS_NOSUID, MS_NODEV or MS_NOEXEC to the mount at `target`, and to all mounts below it."""
-    attributes = struct.pack("=4Q", flags, 0, 0, 0)  # these four have the same values as their MOUNT_ATTR_ flags
-    arguments = _AT_FDCWD, os.fsencode(target), _AT_RECURSIVE, attributes, ctypes.c_size_t(len(attributes))
-    _check(libc.syscall(_SYS_MOUNT_SETATTR, *arguments), f"mount_setattr {target}")
 
 
 def unmount(target: str, flags: int = 0) -> None:

@@ -25,7 +25,7 @@ from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
-from migrated.mfs.dfsa.mount_point import recorded_mount_point
+from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export

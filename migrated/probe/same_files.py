@@ -36,8 +36,9 @@ _DELETED: Final = DELETED.encode()
 class OpenedFile(msgspec.Struct, frozen=True, array_like=True):
     """The identity of a file that a process has open or mapped.
 
-    `is_served`: it comes from home's file server.  `is_hosts`: it is one of the host's own files in a jail, as in /usr.
-    `version`: the size and modification time of a regular file.  `is_dfsa`: it lies below a DFSA directory of a jail.
+    `is_served`: it comes from home's file server.  `is_hosts`: it is one of the host's own files in a jail.
+    `version`: the size and modification time of a regular file.  `is_dfsa`: it is from a host's copy of a directory,
+    which only a jail of an earlier release has.
     """
 
     path: bytes
@@ -58,16 +59,16 @@ class _Listed(msgspec.Struct, frozen=True, array_like=True):
     files: dict[str, OpenedFile]
 
 
-def list_files(pids: Mapping[int, int], served_jail: int | None = None, dfsa: Collection[str] = ()) -> dict[str, bytes]:
+def list_files(pids: Mapping[int, int], served_jail: int | None = None) -> dict[str, bytes]:
     """Build the image that lists the files of a frozen tree.  Raises OSError, MosixError.
 
     `pids`: maps each PID in the tree's own namespace to the PID on this machine.  `served_jail`: the init process of
-    the tree's jail, if that jail's root comes from home's file server.  `dfsa`: its DFSA directories.
+    the tree's jail, if that jail's root comes from home's file server.
     """
     listed = {}
     for inner, pid in pids.items():
         if (facts := read_facts(pid)).state not in "ZX":
-            files = _with_paths(pid, _opened(pid, served_jail), dfsa)
+            files = _with_paths(pid, _opened(pid, served_jail))
             listed[inner] = _Listed(facts.uids[3], {place: one for place, one in files.items() if _has_path(one)})
     return {IMAGE: msgspec.msgpack.encode(listed)}
 
@@ -82,7 +83,7 @@ def without_mappings(images: dict[str, bytes], addresses: Mapping[int, Collectio
     return images | {IMAGE: msgspec.msgpack.encode(listed)}
 
 
-def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None, dfsa: Collection[str] = ()) -> None:
+def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | None) -> None:
     """Raise MosixError unless the restored copies have the listed files.  Arguments as for `list_files`.
 
     Images dumped by an earlier release have no list, and pass.  Also raises OSError, KeyError, ValueError.
@@ -99,7 +100,7 @@ def check_files(images_dir: Path, pids: Mapping[int, int], served_jail: int | No
                 raise _mismatch_error(listed.files[place])
             if not _is_same_inode(listed.files[place], copies[found]):
                 doubtful[place] = found
-        copies = _with_paths(pids[inner], {found: copies[found] for found in doubtful.values()}, dfsa)
+        copies = _with_paths(pids[inner], {found: copies[found] for found in doubtful.values()})
         for place, found in doubtful.items():
             if not is_same_file(listed.files[place], copies[found], listed.uid):
                 raise _mismatch_error(listed.files[place])
@@ -120,14 +121,9 @@ def is_same_file(original: OpenedFile, copy: OpenedFile, uid: int) -> bool:
         return original.path.endswith(_DELETED) and (copy.is_served or copy.uid in (original.uid, uid))
     if (original.path + b"/").startswith(_NODE_LOCAL) and not original.path.startswith(b"/dev/shm/"):
         return original.path == copy.path
-    if (original.is_dfsa or copy.is_dfsa) and original.version not in (None, copy.version):  # replaced by an upgrade
+    if original.is_dfsa and original.version not in (None, copy.version):  # replaced by an upgrade
         return False
     return (original.is_hosts or copy.is_hosts) and original.path == copy.path and is_alike
-
-
-def is_below(path: str, directories: Iterable[str]) -> bool:
-    """Whether `path` lies in one of the `directories`."""
-    return any(path.startswith(f"{directory}/") for directory in directories)
 
 
 def _is_same_inode(original: OpenedFile, copy: OpenedFile) -> bool:
@@ -177,13 +173,10 @@ def _opened(pid: int, served_jail: int | None) -> dict[str, OpenedFile]:
     return files
 
 
-def _with_paths(pid: int, files: dict[str, OpenedFile], dfsa: Collection[str]) -> dict[str, OpenedFile]:
+def _with_paths(pid: int, files: dict[str, OpenedFile]) -> dict[str, OpenedFile]:
     places = [place for place, one in files.items() if not one.path]
     paths = zip(places, read_own_links(pid, places) if places else [], strict=True)
-    return files | {
-        place: msgspec.structs.replace(files[place], path=os.fsencode(path), is_dfsa=is_below(path, dfsa))
-        for place, path in paths
-    }
+    return files | {place: msgspec.structs.replace(files[place], path=os.fsencode(path)) for place, path in paths}
 
 
 def _find_places(wanted: Iterable[str], present: Collection[str]) -> dict[str, str | None]:

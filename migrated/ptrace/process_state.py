@@ -119,7 +119,7 @@ class BodyState(msgspec.Struct):
     `filters`: the largest number of seccomp filters of any thread. `confined`: descriptions of the restrictions it has
     put on itself. `ceilings`: the hard limits of its host, by RLIMIT_ number. `stop_signal`: the signal that stopped
     it, or 0. `vdso`: the content of its vdso; empty from an older release, which sends only the SHA-256 in
-    `vdso_digest`. `dfsa_files`: path -> (size, mtime in ns) of the host's own files that it has open or mapped.
+    `vdso_digest`.
 
     `kin` (by PID, zombies included) and `forked` are set for the root only, and describe the whole tree.
     """
@@ -150,7 +150,6 @@ class BodyState(msgspec.Struct):
     wishes: MemorySettings = MemorySettings()
     vdso: bytes = b""
     forked: ForkedMemory = ForkedMemory()
-    dfsa_files: dict[str, tuple[int, int]] = {}
 
 
 _DECODER = msgspec.msgpack.Decoder(BodyState)

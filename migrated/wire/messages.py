@@ -120,8 +120,6 @@ class JailFacts(TypedDict, total=False):
     children_until: int
     limits: JobLimits
     has_ipv6: bool
-    identical: dict[str, str]
-    """The fingerprints of home's DFSA directories, by path."""
     clocks_ns: tuple[int, int]
     """Home's CLOCK_MONOTONIC and CLOCK_BOOTTIME."""
     mfs_at_home: str

@@ -81,7 +81,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [mfs]: whether and where the files of all nodes are mounted.
 
-    `identical` lists the directories that a guest reads from its host if they match those on its home node.
+    `identical` lists the directories, besides /usr, whose large files a guest reads from its host if they are equal.
     """
 
     enabled: bool = True

@@ -6,7 +6,6 @@ and the next daemon adopts them, so that open files stay valid across the restar
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import os
@@ -20,10 +19,9 @@ import msgspec
 from migrated.clusterfs.client_main import ClientSpec
 from migrated.clusterfs.server_main import ServerSpec
 from migrated.linux.spawn import RELOAD_SIGNAL, Shims
-from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints
-from migrated.mfs.dfsa.mount_point import record_mount_point
+from migrated.mfs.mount_point import record_mount_point
+from migrated.mfs.protocol.content_digests import record_trees
 from migrated.probe.status import ProcessVanished, read_facts
-from omdiscd.admin.evacuation import nobody_listens
 from omdiscd.admin.service import AdminService
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.config import section
@@ -68,7 +66,6 @@ class ClusterFiles:
         self._published_as: int | None = None
         self._published_until_s = 0.0
         self._running: dict[str, int] = {}
-        self._digests: dict[str, str] = {}
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Do nothing: /mfs has no verbs."""
@@ -81,6 +78,8 @@ class ClusterFiles:
         """Keep both processes running, as the settings want it, until cancelled."""
         self._directory.mkdir(mode=0o755, parents=True, exist_ok=True)
         record_mount_point(self._node.paths.run_dir, self._form.mount_point if self._form.enabled else "")
+        record_trees(self._node.paths.run_dir, self._form.identical if self._form.enabled else ())
+        self._end(IDENTICAL)  # a helper that a killed daemon of an earlier release may have left
         if not self._form.enabled:
             return
         self._admin.end_files_with(lambda: self._end(SERVER))
@@ -95,38 +94,11 @@ class ClusterFiles:
                         self._end(SERVER)
                     else:
                         await self._ensure_running(SERVER, self._server())
-                    await self._compare()
                 await next_beat(LOOK_S)
         finally:
             self._end(SERVER)
-            self._end(IDENTICAL)
-            (self._directory / "identical.json").unlink(missing_ok=True)
             if not self._admin.migration.guests():
                 self._end(CLIENT)
-
-    async def _compare(self) -> None:
-        """Keep the digests of the `identical` directories ready for moves.
-
-        When one changes, all guests are sent home and all migrated processes are brought home: that is the only way to
-        give them the right files again.
-        """
-        migration, directories = self._admin.migration, self._form.identical
-        if not directories or len(self._published) < 2:
-            return
-        if IDENTICAL not in self._running:
-            self._digests = {}  # so that the first digests do not count as a change
-        await self._ensure_running(IDENTICAL, IdenticalSpec(directories, str(self._node.paths.run_dir)))
-        known = fingerprints(self._node.paths.run_dir)
-        now = {path: known[path] for path in directories if path in known}
-        changed = [path for path, digest in self._digests.items() if now.get(path) != digest]
-        self._digests = now
-        if changed:
-            log.warning("mfs.changed", extra={"directories": ", ".join(changed)})
-            guests = (migration.send_guest(guest.pid, "home") for guest in migration.guests())
-            own = (migration.move(process.pid, "home", nobody_listens) for process in migration.away())
-            for outcome in await asyncio.gather(*guests, *own, return_exceptions=True):
-                if isinstance(outcome, Exception):
-                    log.warning("mfs.not_brought_home", extra={"why": str(outcome)})
 
     def _client(self) -> ClientSpec:
         paths, network = self._node.paths, self._node.config.network

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterator
 from functools import partial
 
 import pytest
@@ -12,7 +11,7 @@ import pytest
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
-from tests.e2e.conftest import FIRST_POINTS_ONLY, PYTHON, ask, migrate, start
+from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -153,81 +152,3 @@ def test_the_daemons_restart_leaves_no_dead_mount(everywhere: Cluster, number: i
         home.wait_for(lambda: ask(process, "run cat /mfs/home/tmp/which") == "node 1", "the files of node 1 away")
         assert says(home, "grep -c fuse.mfs /proc/mounts") == "1"
         assert says(host, "grep -c fuse.mfs /proc/mounts") == "1"
-
-
-@pytest.fixture
-def alike(everywhere: Cluster) -> Iterator[Cluster]:
-    """/srv/same is identical on nodes 1 and 2, and different on node 3."""
-    usual = everywhere.nodes[1].path_of(CONFIG).read_text()
-    for node in everywhere.nodes.values():
-        said = "another" if node.number == 3 else "alike"
-        says(node, f"mkdir -p /srv/same; cd /srv; seq {node.number} | xargs touch")  # each gets other inode numbers
-        says(node, f"printf {said} > /srv/same/text; touch -d @1000000000 /srv/same/text")
-        configure(node, f'{FIRST_POINTS_ONLY}[mfs]\nidentical = ["/srv/same"]\n')
-    yield everywhere
-    for node in everywhere.nodes.values():
-        configure(node, usual)
-
-
-def configure(node: Node, text: str) -> None:
-    node.path_of(CONFIG).write_text(text)
-    assert node.daemon is not None
-    node.daemon.send_signal(signal.SIGHUP)
-
-
-def knows_digest(node: Node) -> bool:
-    return "/srv/same" in node.path_of("/run/openmosix/mfs/identical.json").read_text()
-
-
-def test_only_what_is_identical_comes_from_the_host(alike: Cluster) -> None:
-    home, host = alike.nodes[1], alike.nodes[2]
-    with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
-        for number in (2, 3):
-            home.wait_for(lambda number=number: migrate(home, process, number, "om") is None, "its first move")
-            alike.nodes[number].wait_for(partial(knows_digest, alike.nodes[number]), "the fingerprint")
-        home.wait_for(partial(knows_digest, home), "the fingerprint")
-        for number, bound in ((2, 1), (3, 0), (2, 1)):
-            migrate(home, process, number, "om")
-            assert ask(process, "read /srv/same/text") == "alike"
-            assert ask(process, "run grep -c /srv/same /proc/thread-self/mountinfo") == str(bound)
-        assert ask(process, "run stat -c %d:%i /srv/same/text") == says(home, "stat -c %d:%i /srv/same/text")
-        assert ask(process, "run grep -c /srv/same.ro, /proc/thread-self/mountinfo") == "1"
-        host.path_of("/srv/same/new").touch()
-        home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{process.pid}").exists(), "its homecoming")
-        assert ask(process, "check") == "ok"
-        host.path_of("/srv/same/new").unlink()
-        host.wait_for(partial(knows_digest, host), "the fingerprint")
-        with host.path_of("/srv/same/text").open("r+") as file:
-            file.write("other")  # in place, and at the last moment
-        migrate(home, process, 2, "om")
-        assert ask(process, "read /srv/same/text") == "alike"
-
-
-@pytest.mark.parametrize("is_opened_away", [slow(False), True])
-def test_a_process_keeps_a_file_that_an_upgrade_replaces(alike, is_opened_away):
-    home, host = alike.nodes[1], alike.nodes[2]
-    opening = "(file := open('/srv/same/text')), (memory := mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))"
-    for node in (home, host):
-        says(node, "rm -f /srv/same/new")
-        node.wait_for(partial(knows_digest, node), "the fingerprint")
-    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
-
-        def uses_the_hosts_copy():
-            migrate(home, process, 2, "om")
-            if ask(process, "shell('grep -c /srv/same /proc/thread-self/mountinfo')") == "1 (0)":
-                return True
-            return migrate(home, process, "home", "om")
-
-        if not is_opened_away:
-            ask(process, opening)
-        home.wait_for(uses_the_hosts_copy, "the directory on the host")
-        if is_opened_away:
-            ask(process, opening)
-        says(home, "printf newer > /srv/same/new; mv /srv/same/new /srv/same/text")
-        # The daemon may be bringing it home at the same time.
-        ask_home = partial(home.run, ["migrate", str(process.pid), "home"], check=False)
-        if is_opened_away:  # home no longer has that file
-            home.wait_for(lambda: "another file for /srv/same/text" in ask_home().stderr, "the refusal")
-        else:
-            home.wait_for(lambda: ask_home().returncode == 0, "its return")
-        assert ask(process, "memory[:], file.read()") == "(b'alike', 'alike')"

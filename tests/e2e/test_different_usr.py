@@ -32,3 +32,7 @@ def test_a_compiler_runs_from_the_hosts_equal_files(run_label: str) -> None:
             assert [ask(process, line) for line in (LOOK, COMPILE)] == expected
             assert sent_bytes(home) - before < 5 << 20  # cc1 alone has 30 MB
             assert where(home, process) == 2
+            host.path_of("/usr/local/of-the-host").touch()
+            home.run(["install", "-d", "-o", "om", "/usr/local/installed"])
+            assert ask(process, "echo new >/usr/local/installed/file; ls /usr/local | grep -c of-the-host") == "0 "
+            assert (home.path_of("/usr/local/installed/file").read_text(), where(home, process)) == ("new\n", 2)

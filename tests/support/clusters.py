@@ -17,9 +17,8 @@ _CONFIG = "/etc/openmosix/openmosix.toml"
 
 @contextlib.contextmanager
 def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: Any) -> Iterator[Cluster]:
-    """Like `Cluster`, but without DFSA.  With `start_daemon`, it waits until all nodes see each other.
+    """Like `Cluster`.  With `start_daemon`, it waits until all nodes see each other.
 
-    The fingerprint of /usr costs each node seconds of CPU time, and would be ready only when the tests are over.
     Each node has a stored speed, so its daemon does not measure at its start.
     """
     with Cluster(count, name=name, start_daemon=False, **options) as cluster:
@@ -34,7 +33,7 @@ def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: 
 
 def configure(node: Node, settings: str = "") -> None:
     """Write the openmosix.toml of a node of `own_cluster`.  `settings` begin in the section `mfs`."""
-    node.path_of(_CONFIG).write_text(f"[mfs]\nidentical = []\n{settings}")
+    node.path_of(_CONFIG).write_text(f"[mfs]\n{settings}")
 
 
 def start_daemons(*nodes: Node) -> None:

@@ -2,11 +2,15 @@
 
 import os
 import socket
+import subprocess
+import sys
 
+import msgspec
 import pytest
 
 import migrated.registry.table  # noqa: F401  (it imports the messages of every resource kind)
 from migrated.wire.framing import message_types, sections_of
+from tests.support.mfs_lab import eventually
 from tests.support.paths import TESTS
 from tests.support.public_names import accepts, breach
 
@@ -66,6 +70,26 @@ async def test_names_whose_successors_take_other_arguments(tmp_path):
     assert asked == [[7]]
     assert await ask_shim(tmp_path, {}, None) is None
     assert ShimOver(7).code == "busy"
+
+
+def test_the_fingerprints_of_the_first_releases_follow_a_tree(tmp_path):
+    from migrated.mfs.dfsa.identical import IdenticalSpec, fingerprints, identical
+
+    top = str(tmp_path / "tree")
+    for directory in (top, tmp_path / "mfs"):
+        os.mkdir(directory)
+    command = [sys.executable, "-c", "from migrated.mfs.dfsa import identical; identical.main()"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as helper:
+        try:
+            helper.stdin.write(msgspec.json.encode(IdenticalSpec((top,), str(tmp_path))))
+            helper.stdin.close()
+            eventually(lambda: top in fingerprints(tmp_path), "the fingerprint")
+            before = fingerprints(tmp_path)
+            assert identical(before, before) == [top]
+            os.mkdir(f"{top}/new")
+            eventually(lambda: not identical(before, fingerprints(tmp_path)), "its withdrawal")
+        finally:
+            helper.kill()
 
 
 def test_a_renamed_argument_keeps_its_old_keyword():

@@ -19,7 +19,7 @@ from migrated.guest.standing.shim import StandingShim
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.process_title import set_title
 from migrated.mfs.client.job_numbers import JobNumbers
-from migrated.mfs.dfsa.mount_point import mounted_here
+from migrated.mfs.mount_point import mounted_here
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.standing_offer import StandingSpec

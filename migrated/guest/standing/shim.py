@@ -31,7 +31,7 @@ from migrated.jail.standing.packets import NEW_TERMINALS_DIR
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
-from migrated.mfs.dfsa.mount_point import device_at, mounted_for
+from migrated.mfs.mount_point import device_at, mounted_for
 from migrated.probe.maps import read_status
 from migrated.registry.table import RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite

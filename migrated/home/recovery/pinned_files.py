@@ -4,7 +4,6 @@ The point holds a descriptor of each.  A file that has been renamed since is res
 been removed or replaced gets the name of a deleted file, which a restore accepts only if the deputy still has it.
 
 On a network file system a descriptor would keep a removed file in its directory, so a file there must be unchanged.
-Files below DFSA directories are the host's, and are left to `migrated.inplace.dfsa_files`.
 """
 
 from __future__ import annotations
@@ -99,4 +98,4 @@ def _uses(state: BodyState) -> list[tuple[str, int]]:
     uses = [(state.cwd, 0), *((one.name, one.inode) for one in state.mappings if one.is_file)]
     uses += [(file.link, file.inode) for file in state.files if file.kind in SEEKABLE_KINDS]
     uses = [(path, inode) for path, inode in uses if inherited_number(path) is None]  # the deputy has those itself
-    return [(path, inode) for path, inode in uses if path not in state.dfsa_files and not path.endswith(DELETED)]
+    return [(path, inode) for path, inode in uses if not path.endswith(DELETED)]

@@ -10,13 +10,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.mfs.protocol.content_digests import (
-    SYSTEM_TREE,
-    DigestTable,
-    is_system_file,
-    parse_content_message,
-    version_of,
-)
+from migrated.mfs.protocol.content_digests import DigestTable, is_system_file, parse_content_message, version_of
 from migrated.mfs.protocol.fuse_structs import READ_IN
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, reply
 
@@ -48,7 +42,7 @@ class HostCopies:
         """Apply a CONTENT message."""
         node_id, size, digest, path = parse_content_message(message)
         self.forget(node_id)
-        if path.startswith(f"{SYSTEM_TREE}/".encode()) and b"\0" not in path and len(self._offers) < MAX_FILES:
+        if os.fsdecode(path).startswith(self._table.trees) and b"\0" not in path and len(self._offers) < MAX_FILES:
             self._offers[node_id] = _Offer(self._root + path, size, digest)
 
     def forget(self, node_id: int) -> None:

@@ -8,10 +8,12 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hashlib
+import json
 import os
 import stat
 import struct
 import time
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +22,8 @@ from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification
 
 CONTENT: Final = NO_XATTRS << 9
 """Code of the message that states or withdraws the digest of a file. The proxy consumes it."""
-SYSTEM_TREE: Final = "/usr"
+_SYSTEM_TREE: Final = "/usr"
+_TREES_FILE: Final = "mfs/equal-trees.json"
 TABLE_NAME: Final = "content-digests.table"
 MAX_FILE_BYTES: Final = 256 << 20
 """A larger file would take too long to read, for a program that may need one page of it."""
@@ -61,12 +64,24 @@ def is_system_file(status: os.stat_result) -> bool:
     )
 
 
+def record_trees(run_dir: Path, trees: Collection[str]) -> None:
+    """Record the directories besides /usr in which this node looks for equal files. Raises OSError."""
+    draft = (run_dir / _TREES_FILE).with_suffix(".new")
+    draft.write_text(json.dumps(list(trees)))
+    draft.rename(run_dir / _TREES_FILE)
+
+
 class DigestTable:
-    """This node's table, of 1 MiB. Open it as root, in the process that uses it. Raises OSError."""
+    """This node's table, of 1 MiB. Open it as root, in the process that uses it. Raises OSError.
+
+    `trees`: the directories whose files may be compared, each with a final slash.
+    """
 
     def __init__(self, run_dir: Path) -> None:
         (run_dir / "mfs").mkdir(exist_ok=True)
         self._fd = os.open(run_dir / "mfs" / TABLE_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        listed = json.loads((run_dir / _TREES_FILE).read_text()) if (run_dir / _TREES_FILE).exists() else []
+        self.trees = tuple(f"{os.path.normpath(tree)}/" for tree in (_SYSTEM_TREE, *listed))
 
     def digest(self, fd: int, status: os.stat_result) -> bytes:
         """The digest of the open file `fd` in the state `status`; empty if it has changed, or the table stays locked.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.mfs.protocol.content_digests import SYSTEM_TREE, DigestTable, content_message, is_system_file
+from migrated.mfs.protocol.content_digests import DigestTable, content_message, is_system_file
 from migrated.mfs.protocol.inode import Inode, Key
 
 MAX_OFFERS: Final = 4096
@@ -30,7 +30,7 @@ class ContentOffers:
             return withdrawal
         try:
             path = os.readlink(str(fd))
-            digest = self._table.digest(fd, status) if path.startswith(f"{SYSTEM_TREE}/") else b""
+            digest = self._table.digest(fd, status) if path.startswith(self._table.trees) else b""
         except OSError:  # the guest's own read will get the error, if it is the file's
             return withdrawal
         if not digest:

@@ -20,24 +20,21 @@ _NAME_BYTES_MAX = 255
 
 
 def files_kept_at_home(
-    links: Mapping[Key, str], locked: Container[Key], taken: Iterable[str], user: Credentials, local: Iterable[str]
+    links: Mapping[Key, str], locked: Container[Key], taken: Iterable[str], user: Credentials
 ) -> list[Key]:
     """The keys of the files that stay at home, among those that the /proc `links` lead to.
 
-    `taken` lists the paths of files that stay anyway; `local` lists directories that a host may supply itself (DFSA).
+    `taken` lists the paths of files that stay anyway.
     """
     needed: dict[Key, str] = {}
     wanted: dict[str, Key] = {}
-    elsewhere = tuple(f"{directory}/" for directory in ("/dev", *local))
     for key, link in links.items():
         with contextlib.suppress(OSError):  # closed meanwhile
             path, status = os.readlink(link), os.stat(link)
             is_own = status.st_uid == user.uid
             if (is_own and is_tmpfile(link)) or _cannot_be_copied(link, is_locked=key in locked):
                 needed[key] = path
-            elif (
-                is_own and not status.st_nlink and not path.startswith(elsewhere) and _can_be_found(path, status, user)
-            ):
+            elif is_own and not status.st_nlink and not path.startswith("/dev/") and _can_be_found(path, status, user):
                 wanted.setdefault(os.path.basename(path), key)
     names = set(map(os.path.basename, (*taken, *needed.values())))
     return [*needed, *(key for name, key in wanted.items() if name not in names)]

@@ -30,7 +30,7 @@ class HomeFiles(HomeSide):
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._files = SharedFiles(home.pid, home.run_dir)
+        self._files = SharedFiles(home.pid)
         self._kernel = KernelFiles(home.pid)
         self._names_before: FileNames = set()
         self._ghosts: dict[Session, list[str]] = {}

@@ -11,7 +11,6 @@ import contextlib
 import os
 from collections import defaultdict
 from collections.abc import Iterable
-from pathlib import Path
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.deputy.file_locks import read_file_locks
@@ -19,7 +18,6 @@ from migrated.images.ghost_files import without_ghost
 from migrated.images.open_files import DumpedFile, merge_descriptions, opened_files, regular_files, with_path
 from migrated.linux.credentials import Credentials
 from migrated.linux.syscalls import copy_descriptor
-from migrated.mfs.dfsa.identical import fingerprints
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.open_fd_access import served_files
 from migrated.mfs.server.shared_descriptions import FILES_MAX, SharedDescription, SharedDescriptions, open_in_mount_of
@@ -46,10 +44,9 @@ class SharedFiles(SharedDescriptions):
     All methods may raise OSError; those that take images may also raise ValueError.
     """
 
-    def __init__(self, pid: int, run_dir: Path) -> None:
+    def __init__(self, pid: int) -> None:
         super().__init__()
         self._pid = pid
-        self._run_dir = run_dir
         self._handed: list[int] = []
         self._taken = 0
         self._deleted_away: dict[Key, str] = {}
@@ -113,7 +110,7 @@ class SharedFiles(SharedDescriptions):
     def _staying(self, links: dict[Key, str], locked: set[Key], user: Credentials) -> list[Key]:
         known = {file.key for file in self}
         links = {key: link for key, link in links.items() if key not in known}
-        chosen = files_kept_at_home(links, locked, map(_path, self), user, fingerprints(self._run_dir)) if links else []
+        chosen = files_kept_at_home(links, locked, map(_path, self), user) if links else []
         return chosen[: FILES_MAX - len(known)]
 
     @property

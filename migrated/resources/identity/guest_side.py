@@ -7,7 +7,6 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
-from pathlib import Path
 
 from migrated.core.devices import Identities, KnownDevices
 from migrated.core.errors import ProcessGone
@@ -19,11 +18,11 @@ from migrated.probe.maps import read_layout
 from migrated.probe.mounts import compares_devices
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
-from migrated.resources.identity.identities import HomeCopies, copied_devices, pair_with_home
+from migrated.resources.identity.identities import pair_with_home
 from migrated.resources.identity.messages import HomeNumbers, SeenDevices
 from migrated.resources.identity.mount_tables import show_mount_tables, store_mount_tables
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
-from migrated.resources.identity.stat_emulation import StatEmulator
+from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.identity.untagged import translate_by_path
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 
@@ -37,8 +36,6 @@ class GuestIdentity(GuestSide):
         super().__init__(guest, arrival)
         self._translates = False
         self._identities = Identities()
-        self._copies: HomeCopies | None = None
-        self._prompt: frozenset[int] = frozenset()
         self._untagged: KnownDevices | None = None
         """What the tree must go on seeing in place of `_identities`, after a shim that knows no tags."""
         self._emulator: StatEmulator | None = None
@@ -49,7 +46,6 @@ class GuestIdentity(GuestSide):
         self._knows_tags = bool(arrival.prepare.section(HomeNumbers).places)
         if seen is not None and (seen.instead or not self._knows_tags):
             self._untagged = seen
-            arrival.needs.allows_dfsa = False  # the host's copies would show other device numbers
             self._identities = Identities(asks=True)  # hooks that it has brought along leave every call to us
         elif self._knows_tags:
             self._translates = self.guest.spec.root == "mfs"
@@ -62,12 +58,8 @@ class GuestIdentity(GuestSide):
     def _pair(self, home: HomeNumbers) -> None:
         jail = self.guest.jail
         assert isinstance(jail, Jail)
-        self._identities = pair_with_home(home, jail, Path(self.guest.spec.run_dir))
+        self._identities = pair_with_home(home, jail)
         store_mount_tables(home.mount_tables, jail.init_pid)
-        if self._identities.asks:
-            self._copies = self.guest.cleanup.enter_context(contextlib.closing(HomeCopies(jail)))
-        else:
-            self._prompt = copied_devices(jail)
 
     async def before_body(self, arrival: Arrival) -> None:
         if self._translates and arrival.is_confined:
@@ -81,7 +73,7 @@ class GuestIdentity(GuestSide):
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         if self._translates:
-            self._emulator = StatEmulator(self._root, self._translate, self._prompt)
+            self._emulator = StatEmulator(self._root, partial(translate_by_table, self._identities))
             self.emulators.append(self._emulator)
         for pid, (main, *_) in held.items() if self._knows_tags else ():
             try:
@@ -112,9 +104,3 @@ class GuestIdentity(GuestSide):
     @property
     def _root(self) -> str:
         return f"/proc/{self.guest.jail.init_pid}/root"
-
-    def _translate(self, fd: int, device: int, inode: int, atime_s: int, mode: int) -> tuple[int, int, int]:
-        if (known := self._identities.at_home(device, inode, atime_s, mode)) is not None:
-            return known
-        assert self._copies is not None
-        return *self._copies.identity(fd, (device, inode), self._identities), atime_s

@@ -15,6 +15,7 @@ class HomeNumbers(Section):
     carriers = (Prepare,)
     places: dict[str, FileIdentity] = {}
     inode_fingerprints: dict[str, str] = {}
+    """Sent by c3951ee9, and ignored."""
     mount_tables: dict[str, bytes] = {}
 
 

@@ -14,7 +14,7 @@ from migrated.resources.identity.identities import pair_standing_jail
 from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.mount_tables import store_mount_tables
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, hook_new_program
-from migrated.resources.identity.stat_emulation import StatEmulator
+from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.standing_site import JobSides, StandingSite
 
@@ -77,10 +77,4 @@ class JobIdentity(GuestSide):
 
     @cached_property
     def _emulator(self) -> StatEmulator:
-        return StatEmulator("", partial(_translate, self._identities), proc_device=self._job.devices["/proc"])
-
-
-def _translate(
-    identities: Identities, fd: int, device: int, inode: int, atime_s: int, mode: int
-) -> tuple[int, int, int]:
-    return identities.at_home(device, inode, atime_s, mode) or (device, inode, atime_s)
+        return StatEmulator("", partial(translate_by_table, self._identities), proc_device=self._job.devices["/proc"])

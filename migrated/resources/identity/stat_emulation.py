@@ -14,6 +14,7 @@ import struct
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from migrated.core.devices import Identities
 from migrated.core.errors import ProcessGone
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
@@ -36,6 +37,13 @@ _IOVEC: Final = struct.Struct("=QQ")
 _LOOKUP_ERRORS: Final = (errno.ENOENT, errno.ENOTDIR, errno.EACCES, errno.ELOOP)
 
 
+def translate_by_table(
+    identities: Identities, fd: int, device: int, inode: int, atime_s: int, mode: int
+) -> tuple[int, int, int]:
+    """A `Translate`, once `identities` is bound."""
+    return identities.at_home(device, inode, atime_s, mode) or (device, inode, atime_s)
+
+
 class _StatRequest(NamedTuple):
     """The arguments of a call, in the form of statx(2).  `address` is the result buffer."""
 
@@ -48,42 +56,23 @@ class _StatRequest(NamedTuple):
 class StatEmulator(PendingSyscalls):
     """Answers the stat(2) family for one guest.  A call with invalid arguments is left to the kernel.
 
-    `root`: the path of the jail's root.  `prompt`: the devices for whose files neither stat(2) nor `translate` blocks.
-    `proc_device`: that of the jail's /proc; if it is given, `root` is not used.
+    `root`: the path of the jail's root.  `proc_device`: that of its /proc; if it is given, `root` is not used.
     """
 
-    def __init__(
-        self, root: str, translate: Translate, prompt: frozenset[int] = frozenset(), *, proc_device: int = 0
-    ) -> None:
+    def __init__(self, root: str, translate: Translate, *, proc_device: int = 0) -> None:
         super().__init__()
         self._proc_device = proc_device or stat_cached(f"{root}/proc").st_dev
         self._translate = translate
-        self._prompt = prompt
 
     def take(self, listener: int, call: InterceptedCall) -> None:
-        """Answer the call, at once if that cannot block, or else in a thread."""
-        if (request := self._prompt_request(call)) is not None:
-            self.answer(listener, call, request)
-        else:
-            self._begin(listener, lambda copy: asyncio.to_thread(self.answer, copy, call), "stat")
+        """Answer the call in a thread."""
+        self._begin(listener, lambda copy: asyncio.to_thread(self.answer, copy, call), "stat")
 
-    def _prompt_request(self, call: InterceptedCall) -> _StatRequest | None:
-        """The request if it is for an open file on a prompt device.  A loader makes one for each library."""
-        if call.number != FSTAT and not (call.number == NEWFSTATAT and call.integer(3) == _AT_EMPTY_PATH):
-            return None
-        try:
-            if stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}").st_dev not in self._prompt:
-                return None
-            request = _decode_request(call)
-        except (OSError, ValueError):
-            return None
-        return None if request.path else request
-
-    def answer(self, listener: int, call: InterceptedCall, request: _StatRequest | None = None) -> None:
+    def answer(self, listener: int, call: InterceptedCall) -> None:
         """Answer the call.  May block on home."""
         error = None
         try:
-            error = self._emulate(listener, call, request or _decode_request(call))
+            error = self._emulate(listener, call, _decode_request(call))
         except (OSError, ValueError, OverflowError, Unresolved, ProcessGone):
             error = None  # the kernel knows which error to report
         finally:

@@ -6,7 +6,7 @@ from migrated.ptrace.process_state import BodyState, decode_state, encode_state
 from tests.fuzz.inputs import examples
 
 _STATES = examples(BodyState)
-SEEDS = [*map(encode_state, _STATES), encode_state(msgspec.structs.replace(_STATES[0], dfsa_files={"\udcff": (1, 2)}))]
+SEEDS = [*map(encode_state, _STATES), encode_state(msgspec.structs.replace(_STATES[0], cwd="/\udcff"))]
 
 
 def run(data: bytes) -> bool:

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from migrated.jail.jail import Jail
-from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials
 from migrated.mfs.protocol.mount import open_device
 from migrated.mfs.server.export import Export
@@ -96,20 +95,6 @@ def test_the_guest_uses_home_files_from_two_hosts_in_turn(guest: Guest, scratch:
     guest.answer()
     assert guest.log.read_text() == "on the first node\non the second node\n"
     assert guest.ask("sane()") is True
-
-
-def test_a_mount_below_a_dfsa_directory_is_read_only_too(guest: Guest, scratch: Path, nodes: list[Node]) -> None:
-    below = scratch / "tree" / "below"
-    below.mkdir(parents=True)
-    syscalls.mount("tmpfs", str(below), "tmpfs", 0, "mode=1777")
-    try:
-        guest.dump(scratch / "images")
-        nodes.append(Node(guest, scratch / "work", scratch / "images", dfsa=[str(below.parent)]))
-        restore(nodes[0].jail, guest)
-        release(nodes[0].jail)
-        assert guest.ask(f"[os.path.ismount('{below}'), os.access('{below}', os.W_OK)]") == [True, False]
-    finally:
-        syscalls.unmount(str(below), syscalls.MNT_DETACH)
 
 
 def test_a_guest_blocked_on_its_file_server_can_be_killed(guest: Guest, scratch: Path, nodes: list[Node]) -> None:

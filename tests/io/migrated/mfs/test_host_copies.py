@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from migrated.mfs.modes import ServerConfig, ServerMode
+from migrated.mfs.protocol.content_digests import record_trees
 from migrated.mfs.server.open_fd_access import served_files
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, Lab, eventually, in_lab, mounted
 
@@ -54,15 +55,17 @@ def test_only_equal_system_files_come_from_the_host(tmp_path: Path, standing: bo
         install("usr/missing", on_host=None)
         install("usr/link", on_host=None)
         alike = ("usr/equal", "usr/private on the host", "usr/private at home", "usr/of a user", "srv/elsewhere")
-        for path in alike:
+        for path in (*alike, "opt/listed"):
             install(path)
         (HOST / "usr/link").symlink_to("equal")
         (HOST / "usr/private on the host").chmod(0o600)
         (HOME / "usr/private at home").chmod(0o600)
         os.chown(HOST / "usr/of a user", 1000, 1000)
+        (HOST / "run/mfs").mkdir()
+        record_trees(HOST / "run", ["/opt/", "/sr"])
         with connected(standing=standing) as lab:
-            paths = [str(path.relative_to(HOME)) for path in HOME.glob("*/*")]
-            assert [path for path in paths if not comes_from_home(lab, path)] == ["usr/equal"]
+            paths = sorted(str(path.relative_to(HOME)) for path in HOME.glob("*/*"))
+            assert [path for path in paths if not comes_from_home(lab, path)] == ["opt/listed", "usr/equal"]
 
     in_lab(tmp_path, work)
 

@@ -15,7 +15,7 @@ GOOD = {"mid": "0123abcd", "pid": 7, "ppid": 1, "pgid": 7, "sid": 7, "work_dir":
 
 
 def test_a_specification_survives_a_json_round_trip() -> None:
-    spec = JailSpec(**GOOD, dfsa=["/usr"], groups=[4, 20])  # type: ignore[arg-type]
+    spec = JailSpec(**GOOD, groups=[4, 20])  # type: ignore[arg-type]
     spec.check()
     assert msgspec.json.decode(json.dumps(msgspec.to_builtins(spec)), type=JailSpec) == spec
 
@@ -27,9 +27,6 @@ def test_a_specification_survives_a_json_round_trip() -> None:
         {"mid": ""},
         {"pid": 1},
         {"ppid": -1},
-        {"dfsa": ["usr"]},
-        {"dfsa": ["/usr/../etc"]},
-        {"dfsa": ["/"]},
     ],
 )
 def test_invalid_values_are_refused(bad: dict[str, object]) -> None:

@@ -1,1 +1,0 @@
-"""Directory trees that are identical on two nodes, and are therefore read locally."""
