@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from moscmd.command import print_json
+from moscmd.command import print_json, printable
 from moscmd.restarted_daemon import restarted_status
 from moscmd.setpe_daemon import STARTING_S, is_running, start_daemon
 from omprotocol import cluster_key
@@ -70,18 +70,27 @@ def join(words: list[str], as_json: bool) -> int:
             "'mosctl doctor' says which port to open; no new token is needed."
         )
         raise MosixError("not-heard", message, EXIT_TIMEOUT)
+    refusals = _refusals_by(joined["inviter"])
     if as_json:
         facts = {name: status[name] for name in ("node", "address", "key_fingerprint")}
-        print_json("join", facts | {"inviter": joined["inviter"], "changed": changed})
+        print_json("join", facts | {"inviter": joined["inviter"], "changed": changed, "refused_users": refusals})
         return EXIT_OK
     if seeded:
         print(f"Multicast does not arrive here, so {token.address} was added to [network] seeds.")
     if changed:
         print(f"Wrote {', '.join(changed)}.")
     print(f"This machine is node {status['node']} of the cluster. 'mosctl doctor' checks that processes can move.")
+    for why in refusals:
+        print(f"Node {joined['inviter']} will refuse the jobs of one user: {printable(why)}.")
     if request("admin.get")["settings"]["stopped"]:
         print("openMosix is stopped here, so it takes no part until you run 'mosctl start'.")
     return EXIT_OK
+
+
+def _refusals_by(node: int) -> list[str]:
+    """For each account of this machine that `node` refuses, why and what to do."""
+    rows = request("node.details")["nodes"]
+    return [why for row in rows if row["node"] == node for why in row.get("refused_users", [])]
 
 
 def _start_daemon(token: JoinToken) -> bool:

@@ -43,10 +43,13 @@ def facts_of(node: int) -> dict[str, Any]:
     return request("node.facts", {"node": node}, timeout_s=QUERY_S)
 
 
-def problems_of_nodes() -> dict[int, str]:
-    """Return, by node number, why a node cannot take guests from this one. Key 0 is this node. Raises MosixError."""
+def problems_of_nodes(*, for_caller: bool = False) -> dict[int, str]:
+    """Return, by node number, why a node cannot take guests from this one. Key 0 is this node. Raises MosixError.
+
+    `for_caller`: include the nodes that refuse this user, which takes a request to each.
+    """
     try:
-        answer = request("node.problems", timeout_s=QUERY_S)
+        answer = request("node.problems", {"for_caller": for_caller}, timeout_s=QUERY_S)
     except MosixError as error:
         if error.code != "unknown-verb":
             raise

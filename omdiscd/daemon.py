@@ -56,6 +56,7 @@ from omdiscd.services.administration import Administration
 from omdiscd.services.cluster_files import ClusterFiles
 from omdiscd.services.cluster_verbs import ClusterVerbs
 from omdiscd.services.node_directory import NodeDirectory
+from omdiscd.services.refused_users import RefusedUsers
 from omdiscd.services.users_elsewhere import UsersElsewhere
 from omdiscd.wire.header import BOOT_ID_BYTES
 from omdiscd.wire.messages import Announce
@@ -132,7 +133,8 @@ class Daemon:
             migration,
             UsersElsewhere(self.node),
             recorder := ActivityRecorder(administration.service, migration),
-            directory := NodeDirectory(self.node, migration, migration.obstacle_to_any, recorder),
+            refused := RefusedUsers(self.node, migration.refusal_of_user),
+            directory := NodeDirectory(self.node, migration, migration.obstacle_to_any, recorder, refused),
             Inviting(self.node, settings, migration.guest_ports),
             joining := Joining(self.node, settings, Restart(reread, self._restart)),
             Removing(self.node, settings, node_key, remembering.store_for, self._restart),

@@ -19,14 +19,16 @@ from omprotocol.errors import MosixError
 
 USERS_MAX = 64
 _Uid = Annotated[int, msgspec.Meta(ge=0, lt=2**32)]
+OfferedUsers = Annotated[tuple[tuple[_Uid, str], ...], msgspec.Meta(max_length=USERS_MAX)]
+"""Uids, each with its name at home."""
 
 
 class _Conditions(msgspec.Struct):
-    """The fields of an offer that are checked here.  `users`: each uid of the process, with its name at home."""
+    """The fields of an offer that are checked here."""
 
     profile: Profile
     waived: tuple[str, ...]
-    users: Annotated[tuple[tuple[_Uid, str], ...], msgspec.Meta(max_length=USERS_MAX)]
+    users: OfferedUsers
     guard_regions: bool = False
 
 
@@ -53,7 +55,7 @@ async def obstacle_to_offer(offer: dict[str, Any], home: int, node: int, own: Pr
     if not why and conditions.guard_regions and not kernel_features.has(kernel_features.Feature.GUARD_REGION_SCAN):
         why = f"its memory has guard regions, for which node {node} needs Linux 6.15 or later"
     if not why and home != node and not own.accepts_other_accounts:
-        why = await asyncio.to_thread(_account_conflict, conditions.users, home, node)
+        why = await asyncio.to_thread(account_conflict, conditions.users, home, node)
     return why
 
 
@@ -61,7 +63,7 @@ async def has_other_account(offer: dict[str, Any], own: Profile) -> bool:
     """For an admitted offer: whether one of its uids belongs to another account here."""
     if not own.accepts_other_accounts or offer.get("protocol") != PROTOCOL:
         return False
-    return bool(await asyncio.to_thread(_account_conflict, msgspec.convert(offer, _Conditions).users, 0, 0))
+    return bool(await asyncio.to_thread(account_conflict, msgspec.convert(offer, _Conditions).users, 0, 0))
 
 
 def offered_uids(offer: Mapping[str, Any]) -> list[object]:
@@ -71,7 +73,7 @@ def offered_uids(offer: Mapping[str, Any]) -> list[object]:
     return [offer.get("uid"), *listed]
 
 
-def _account_conflict(users: tuple[tuple[int, str], ...], home: int, node: int) -> str:
+def account_conflict(users: OfferedUsers, home: int, node: int) -> str:
     """Return the reason to refuse if a uid belongs to another account here than at home, otherwise "".
 
     A guest keeps its uids, so the local owner of such a uid could signal it and read its files at home.

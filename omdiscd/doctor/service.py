@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import pwd
 import time
 from collections.abc import Callable
 from ipaddress import IPv4Address
@@ -31,9 +30,9 @@ from omdiscd.doctor.overhearing import overhear
 from omdiscd.doctor.ports import CONNECT_VERB, PortTests, Tried, checked
 from omdiscd.io.interfaces import interface_names, present_interfaces
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.io.user_names import ordinary_users
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError, PeerUnreachable, unknown_node
-from omprotocol.process_rows import FIRST_ORDINARY_UID
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -48,7 +47,6 @@ BEACONS_AGO_S = scaled(3.0)
 OVERHEARD_PERIODS = 3
 """How long a node without members listens for others. An idle node sends a pulse every second period."""
 OVERHEARING_MAX_S = 30.0
-_NOBODY = 65534
 
 
 class Probed(msgspec.Struct):
@@ -241,9 +239,8 @@ class Doctor:
 
 
 def _ordinary_users() -> verdicts.UserNames:
-    """The uid and name of each ordinary account. Blocks on the name service."""
-    accounts = (entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY)
-    return [(entry.pw_uid, entry.pw_name[:64]) for entry in accounts][: verdicts.USERS_MAX]
+    """Blocks on the name service."""
+    return [(uid, name[:64]) for uid, name in ordinary_users()][: verdicts.USERS_MAX]
 
 
 def _release_of(member: MemberView) -> str:

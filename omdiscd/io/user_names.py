@@ -1,8 +1,12 @@
-"""Looks up the users that the configuration names."""
+"""Looks up users in the name service."""
 
 from __future__ import annotations
 
 import pwd
+
+from omprotocol.process_rows import FIRST_ORDINARY_UID
+
+_NOBODY = 65534
 
 
 def uid_of(user: str | int) -> int | None:
@@ -13,3 +17,9 @@ def uid_of(user: str | int) -> int | None:
         return pwd.getpwnam(user).pw_uid
     except (KeyError, ValueError):
         return None
+
+
+def ordinary_users() -> list[tuple[int, str]]:
+    """The uid and name of each ordinary account. Blocks on the name service."""
+    accounts = (entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY)
+    return [(entry.pw_uid, entry.pw_name) for entry in accounts]

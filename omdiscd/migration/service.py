@@ -19,7 +19,7 @@ from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile, crossing_waiver, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import LeaseTerms
-from migrated.daemon.admission import offered_uids
+from migrated.daemon.admission import account_conflict, offered_uids
 from migrated.daemon.arguments import find_node, find_process, find_process_or_deputy
 from migrated.daemon.refusal import refusal
 from migrated.daemon.service import MigrationService
@@ -104,6 +104,14 @@ class Migration:
         if 0 in offered_uids(offer) and offer.get("root") != "local" and not self._accepts_root:
             return f"Node {self._node.number} takes no processes of root."
         return self.refusal_of_guests()
+
+    def refusal_of_user(self, uid: int, name: str, home: int) -> str:
+        """Why this node takes no process of that user of node `home`, or "".  Blocks on the name service."""
+        if uid == 0 and not self._accepts_root:
+            return f"node {self._node.number} takes no processes of root"
+        if self._facts.profile.accepts_other_accounts:
+            return ""
+        return account_conflict(((uid, name),), home, self._node.number)
 
     def refusal_of_guests(self) -> str | None:
         """Why this node takes no guests now, or None."""

@@ -19,6 +19,7 @@ from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.recent_events import newest_events
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.services.refused_users import RefusedUsers
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
 from omprotocol.node_activity import NodeActivity, NodeEvent
 from omprotocol.node_names import announced_name
@@ -64,7 +65,9 @@ class NodeDirectory:
         migration: MigrationControl,
         obstacle_to: Callable[[int], str],
         source: ActivitySource | None = None,
+        refused: RefusedUsers | None = None,
     ) -> None:
+        self._refused = refused
         self._source = source
         self._obstacle_to = obstacle_to
         self._node = node
@@ -119,10 +122,14 @@ class NodeDirectory:
         is_comparable = node != self._node.number and own is not None and not own.problem
         return [why] if is_comparable and (why := self._obstacle_to(node)) else []
 
-    async def _problems(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
+    async def _refusals(self, uid: int | None = None) -> dict[int, list[str]]:
+        return await self._refused.reasons(uid) if self._refused is not None else {}
+
+    async def _problems(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """{"node": own number, "problems": {number: [why, ...]}} for the nodes that are up and have any."""
+        refusals = await self._refusals(caller.uid) if args.get("for_caller") is True else {}
         up = (node for node, _ in self._node.nodes() if self._node.is_up(node))
-        found = {str(node): self._problems_of(node) for node in {self._node.number, *up}}
+        found = {str(node): self._problems_of(node) or refusals.get(node) for node in {self._node.number, *up}}
         return {"node": self._node.number, "problems": {node: why for node, why in found.items() if why}}
 
     async def _find(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
@@ -137,7 +144,8 @@ class NodeDirectory:
         members = [member for member in self._node.members() if member.state != "joining"]
         cache_s = max(CACHE_S, len(members) / ASKED_PER_S)
         async with self._refreshing:
-            answers = await asyncio.gather(*(self._of(member, cache_s) for member in members))
+            details = asyncio.gather(*(self._of(member, cache_s) for member in members))
+            answers, refusals = await asyncio.gather(details, self._refusals())
         rows = [(member.node, member.name, one) for member, one in zip(members, answers, strict=True)]
         if self._node.own_node:
             own = await self._own()
@@ -146,15 +154,16 @@ class NodeDirectory:
         now = time.monotonic()
         events = newest_events((one.details.events, now - one.at) for _node, _name, one in rows)
         return {
-            "nodes": [self._row(node, name, one.details) for node, name, one in rows],
+            "nodes": [self._row(node, name, one.details, refusals.get(node, [])) for node, name, one in rows],
             "events": msgspec.to_builtins(events),
         }
 
-    def _row(self, node: int, name: str, details: Details) -> dict[str, Any]:
+    def _row(self, node: int, name: str, details: Details, refusals: list[str]) -> dict[str, Any]:
         return {
             "node": node,
             "name": name,
             "problems": self._problems_of(node),
+            "refused_users": refusals,
             "guests": details.guests,
             "away": details.away,
             "activity": msgspec.to_builtins(details.activity),

@@ -60,6 +60,7 @@ class DetailsRow(TypedDict):
     node: int
     name: str
     problems: Annotated[list[str], "why it can take no guests, or none of this node"]
+    refused_users: Annotated[list[str], "for each ordinary account of this node that it refuses, why"]
     guests: Annotated[int | None, "the process trees that it hosts; null if unknown"]
     away: Annotated[int | None, "its process trees that are away; null if unknown"]
     activity: Annotated[NodeActivity | None, "null if it does not answer, or is of an earlier release"]
@@ -97,7 +98,11 @@ FORMS = {
         "Those of other nodes are a few seconds old.",
         DetailsResult,
     ),
-    "node.problems": VerbForm("Why nodes cannot take this node's processes. Asks no other node.", ProblemsResult),
+    "node.problems": VerbForm(
+        "Why nodes cannot take this node's processes.",
+        ProblemsResult,
+        {"for_caller": VerbArgument(bool, "also ask the other nodes whether they refuse the caller's processes")},
+    ),
     "node.ask": VerbForm(
         "Calls a verb on another node as the same user, and returns its result. That node checks the permission. "
         "A verb that changes a process also needs `start`, as `process.signal` does.",

@@ -92,8 +92,11 @@ def _activity(details: Mapping[str, Any]) -> NodeActivity | None:
         return None
 
 
+def _texts(value: object) -> list[str]:
+    return [str(one)[:500] for one in value] if isinstance(value, list) else []
+
+
 def _node_details(details: Mapping[str, Any], is_up: bool) -> dict[str, Any]:
-    problems = details.get("problems")
     counts = {name: _number(details.get(name), -1) for name in ("guests", "away")}
     activity = _activity(details) if is_up else None
     state = msgspec.to_builtins(activity or NodeActivity())
@@ -102,7 +105,7 @@ def _node_details(details: Mapping[str, Any], is_up: bool) -> dict[str, Any]:
         **state,
         "has_activity": activity is not None,
         "name": str(details.get("name") or "")[:64],
-        "problems": [str(one)[:500] for one in problems] if is_up and isinstance(problems, list) else [],
+        **{name: _texts(details.get(name)) if is_up else [] for name in ("problems", "refused_users")},
         **{name: count if is_up and count >= 0 else None for name, count in counts.items()},
     }
 

@@ -65,8 +65,12 @@ def metrics_text(cluster: Mapping[str, Any], processes_away: int | None, guests:
         for why, count in row.get("unrecoverable", {}).items()
     ]
     lines += _gauge("openmosix_node_unrecoverable_jobs", "Jobs that would be lost with their host.", unrecoverable)
-    unable = [(_labels(row), int(bool(row.get("problems")))) for row in cluster["nodes"] if row["up"]]
-    lines += _gauge("openmosix_node_unable", "Whether the node cannot take this node's jobs.", unable)
+    unable = [
+        (_labels(row), int(bool(row.get("problems") or row.get("refused_users"))))
+        for row in cluster["nodes"]
+        if row["up"]
+    ]
+    lines += _gauge("openmosix_node_unable", "Whether the node cannot take this node's jobs, or a user's.", unable)
     switches = [
         (_labels(row, switch=flag), int(flag in row["flags"]))
         for row in cluster["nodes"]

@@ -100,8 +100,8 @@ _STATES = (
 def trouble_of(cluster: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
     """The items for the result of `with_details` and `told_events`, the most serious first."""
     rows = {row["node"]: row for row in cluster["nodes"]}
-    found = [*_waiting_jobs(rows), *_node_states(rows), *_unable_nodes(rows), *_failed_moves(rows, events)]
-    found += _lost_jobs(rows, events)
+    found = [*_waiting_jobs(rows), *_node_states(rows), *_unable_nodes(rows), *_refusing_nodes(rows)]
+    found += [*_failed_moves(rows, events), *_lost_jobs(rows, events)]
     return [asdict(item) for item in sorted(found, key=lambda item: _LEVELS.index(item.level))]
 
 
@@ -164,6 +164,16 @@ def _unable_nodes(rows: Mapping[int, _Row]) -> Iterator[Trouble]:
         cause = f"{why[:1].upper()}{why[1:]}." if len(unable) == 1 else f"Node {unable[0]}, for one: {why}."
         remedy = "Mend that, and run `systemctl reload omdiscd` there."
         yield Trouble("warning", _sentence(unable, rows, "unable to take jobs"), cause, remedy, tuple(unable), "doctor")
+
+
+def _refusing_nodes(rows: Mapping[int, _Row]) -> Iterator[Trouble]:
+    if refusing := [node for node, row in rows.items() if row["refused_users"]]:
+        first, *others = rows[refusing[0]]["refused_users"]
+        conflict, _, remedy = first.partition("; ")
+        more = f", and {len(others)} more uids differ" if others else ""
+        title = _sentence(refusing, rows, "refusing the jobs of some users")
+        cause = f"The accounts differ: {conflict}{more}."
+        yield Trouble("warning", title, cause, f"{remedy[:1].upper()}{remedy[1:]}.", tuple(refusing), "doctor")
 
 
 def _failed_moves(rows: Mapping[int, _Row], events: Sequence[_Row]) -> Iterator[Trouble]:

@@ -40,6 +40,11 @@ def refusal(node: Node, *argv: str, user: str | None = None) -> str:
     return done.stderr
 
 
+def rename_user(node: Node, name: str) -> None:
+    passwd = node.path_of("/etc/passwd")
+    passwd.write_text(passwd.read_text().replace("\nom:", f"\n{name}:"))
+
+
 def test_joining_and_the_doctor(lab: Cluster) -> None:
     first, second, third = lab.nodes.values()
     first.path_of(CONFIG).write_text(f'[network]\nlabel = "lab"\n{QUICK}')
@@ -63,8 +68,11 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
 
     # No daemon, no key and no /dev/fuse: it joins, says that it cannot take guests, and is not chosen.
     third.path_of("/dev/fuse").unlink()
+    rename_user(third, "pat")
     token = first.run(["mosctl", "invite"]).stdout
-    third.run(["mosctl", "join", "-"], data=token.encode())
+    joined = third.run(["mosctl", "join", "-"], data=token.encode()).stdout
+    assert "Node 1 will refuse the jobs of one user: uid 1000 is pat on node 3 but is om on node 1; give" in joined
+    third.path_of("/etc/passwd").write_text(first.path_of("/etc/passwd").read_text())
     assert third.run(["mosctl", "status"]).stdout.startswith("up, but cannot take guests: /dev/fuse is missing")
     first.wait_for(lambda: "cannot take guests" in first.run(["mosctl", "status", "node3"]).stdout, "the status")
     assert "node 3 cannot take guests: /dev/fuse" in refusal(first, "mosrun", "-3", "true")
@@ -82,7 +90,8 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
 
     rules = "chain input { type filter hook input priority 0; tcp dport 4661-5427 reject; udp dport 1334 drop; }"
     second.run(["nft", f"table ip firewall {{ {rules}; }}"])
-    second.path_of("/etc/passwd").write_text(first.path_of("/etc/passwd").read_text().replace("\nom:", "\nbob:"))
+    rename_user(second, "bob")
+    assert json.loads(first.run(["mosctl", "--json", "nproc"], user="om").stdout)["data"]["hosts"] == []
     # Datagrams received just before the firewall went up still count for a moment.
     found = first.wait_for(lambda: "multicast" in (now := failures(first)) and now, "the blocked multicast")
     assert set(found) == {"users", "multicast", "tcp", "migration"}

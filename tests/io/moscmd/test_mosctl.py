@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Mapping
@@ -242,3 +243,11 @@ async def test_nproc_counts_the_nodes_that_would_take_jobs(bench: CommandBench) 
     assert told["data"] == {"jobs": 2 * (own + 2), "cpus": own + 2, "hosts": [2]}
     await bench.say(mosctl.main, "stay")
     assert (await bench.say(mosctl.main, "nproc")).out == f"{own}\n"
+
+
+def test_nproc_prints_a_number_without_a_daemon(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setenv("OPENMOSIX_RUN_DIR", str(tmp_path))
+    assert mosctl.main(["nproc"]) == 0
+    out, err = capsys.readouterr()
+    assert out == f"{len(os.sched_getaffinity(0))}\n"
+    assert err.startswith("mosctl: only this machine's processors are counted.")

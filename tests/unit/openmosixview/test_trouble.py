@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -11,6 +12,7 @@ from omprotocol.node_activity import NodeActivity, NodeEvent, WaitingJobs
 from openmosixview.core.cluster_figures import cluster_figures, with_details
 from openmosixview.core.explanation import sentences_of
 from openmosixview.core.gain import gain_of
+from openmosixview.core.metrics_text import metrics_text
 from openmosixview.core.move_failures import told_events
 from openmosixview.core.trouble import trouble_of
 from tests.support.view_bench import down_row, node_row
@@ -75,6 +77,18 @@ def test_many_nodes_share_one_item() -> None:
     assert down["title"] == "Nodes 1, 2, 3, 4 and 146 more are down"
     assert unable["title"] == "Nodes 151 and 152 are unable to take jobs"
     assert "it has no CRIU" in unable["cause"]
+
+
+def test_a_node_that_refuses_a_user_is_trouble_and_counts_as_unable() -> None:
+    why = "uid 1000 is om on node 1 but is pat on node 2; give each user the same uid"
+    figures = cluster((node_row(2), NodeActivity()), refused_users=[why])
+    (item,) = trouble_of(figures, [])
+    assert (item["title"], item["cause"], item["remedy"]) == (
+        "Node 2 is refusing the jobs of some users",
+        "The accounts differ: uid 1000 is om on node 1 but is pat on node 2.",
+        "Give each user the same uid.",
+    )
+    assert re.search(r"^openmosix_node_unable\{.*\} 1$", metrics_text(figures, 0, 0), re.MULTILINE)
 
 
 def test_failed_moves_are_grouped_by_cause() -> None:
