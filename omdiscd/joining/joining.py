@@ -146,14 +146,25 @@ class Joining:
 
     def _require_no_migrated_process(self) -> None:
         paths, boot_id = self._node.paths, self._node.machine_boot_id
-        away = sum(record.boot_id == boot_id for record in Journal(paths.journal_dir).records())
-        away += len(placed_away(paths.run_dir))
-        guests = len(known_guests(paths.run_dir)) + len(placed_guests(paths.run_dir))
+        away = [(one.pid, one.node) for one in Journal(paths.journal_dir).records() if one.boot_id == boot_id]
+        away += [(one.pid, one.node) for one in placed_away(paths.run_dir)]
+        guests = [(one.shim_pid, one.home) for one in (*known_guests(paths.run_dir), *placed_guests(paths.run_dir))]
         if away or guests:
             raise _refused(
-                f"it has migrated processes ({away} away, {guests} as guests), which would be cut off. "
-                "Run 'mosctl stop', join, then 'mosctl start'"
+                f"it has migrated processes ({len(away)} away, {len(guests)} as guests), which would be cut off. "
+                f"{self._advice_for_stranded([*away, *guests])}Run 'mosctl stop', join, then 'mosctl start'"
             )
+
+    def _advice_for_stranded(self, processes: list[tuple[int, int]]) -> str:
+        """How to end those that `mosctl stop` cannot move.  Each is given as the PID to kill and its other node."""
+        stranded = {pid: node for pid, node in processes if node and not self._node.is_up(node)}
+        if not stranded:
+            return ""
+        nodes, pids = (sorted(set(numbers)) for numbers in (stranded.values(), stranded))
+        return (
+            f"Some cannot move while node {', '.join(map(str, nodes))} is out of reach. If this machine was removed "
+            f"from the cluster, those are lost already: end them with 'kill -KILL {' '.join(map(str, pids))}'. "
+        )
 
     def _configure(self, changes: FileChanges, wanted: Mapping[str, Any], optional: Mapping[str, Any]) -> None:
         """Make [network] have the `wanted` values, and the `optional` ones for keys that it does not set."""

@@ -50,6 +50,28 @@ def test_a_clone_makes_its_own_node_key(run_label: str) -> None:
         assert original.read_bytes() == key
 
 
+@pytest.mark.slow
+def test_a_machine_that_was_removed_with_a_guest_is_told_how_to_join_again(run_label: str) -> None:
+    with own_cluster(2, f"{run_label}-again") as cluster:
+        home, host = cluster.nodes.values()
+        wait_for_map(cluster)
+        with home.popen(["sleep", "900"], user="om") as job:
+            home.run(["migrate", str(job.pid), "2"])
+            host.link("down")
+            home.wait_for(lambda: map_states(home)[2] == "dead", "the absence of the host")
+            host.wait_for(lambda: map_states(host)[1] == "dead", "the absence of home")
+            home.run(["mosctl", "remove", "2"])
+            home.wait_for(lambda: not ask(home, "away")["away"], "the recovery or the end of the job")
+            host.link("up")
+            join = home.run(["mosctl", "invite"]).stdout.split()
+            refusal = host.run(join, check=False).stderr
+            advice = re.search(r"end them with '(kill -KILL \d+)'", refusal)
+            assert advice, refusal
+            host.run(["sh", "-c", advice[1]])
+            host.wait_for(lambda: not ask(host, "guests")["guests"], "the end of the guest")
+            assert "This machine is node 2 of the cluster" in host.run(join).stdout
+
+
 def readdress(node: Node, last_byte: int) -> None:
     script = (
         f"ip -4 addr flush dev eth1; ip addr add 10.77.0.{last_byte}/16 dev eth1; ip route replace default dev eth1"
