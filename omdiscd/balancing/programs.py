@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
@@ -30,7 +31,14 @@ def selection_of(form: BalancingForm) -> Selection:
     def uids(users: Iterable[str | int]) -> frozenset[int]:
         return frozenset(uid for user in users if (uid := uid_of(user)) is not None)
 
-    return Selection(uids(form.include_users), uids(form.exclude_users), form.include_programs, form.exclude_programs)
+    programs = map(_with_link_targets, (form.include_programs, form.exclude_programs))
+    return Selection(uids(form.include_users), uids(form.exclude_users), *programs)
+
+
+def _with_link_targets(patterns: tuple[str, ...]) -> tuple[str, ...]:
+    """A process shows its executable without symbolic links, while `command -v` prints a path that may have some."""
+    targets = (os.path.realpath(pattern) for pattern in patterns if pattern.startswith("/") and "\0" not in pattern)
+    return tuple(dict.fromkeys((*patterns, *targets)))
 
 
 def control_group(pid: int) -> str:

@@ -97,6 +97,9 @@ def _check_sections(config: Config, paths: Paths, warnings: list[str]) -> None:
     for key, users in (("include_users", balancing.include_users), ("exclude_users", balancing.exclude_users)):
         unknown = [user for user in users if uid_of(user) is None]
         warnings += [f"{place_of(path, ('balancing', key))}{key}: there is no user {user!r}" for user in unknown]
+    for key in ("include_programs", "exclude_programs"):
+        mistakes = [(entry, why) for entry in getattr(balancing, key) if (why := _pattern_mistake(entry))]
+        warnings += [f"{place_of(path, ('balancing', key))}{key}: {entry!r} {why}" for entry, why in mistakes]
     section(config.mfs, FilesForm, path, "mfs")
     section(config.hpc, Hpc, path, "hpc")
     migration = section(config.migration, MigrationForm, path, "migration")
@@ -107,6 +110,15 @@ def _check_sections(config: Config, paths: Paths, warnings: list[str]) -> None:
         hint = suggestion(unknown[0], sorted(WAIVABLE))
         why = f"{unknown[0][:40]!r} is no processor feature that can be waived; {hint}"
         raise bad_config(path, why, ("migration", "waive_cpu_features"))
+
+
+def _pattern_mistake(pattern: str) -> str:
+    """Why an entry of a list of programs is unlikely to match anything; empty if it may."""
+    if pattern != pattern.strip():
+        return "begins or ends with a space, which counts as part of the name"
+    if pattern.startswith(("~", "$")):
+        return "is not expanded; write the whole path"
+    return "counts as one name; put each name in quotes of its own" if "," in pattern else ""
 
 
 def _missing_interfaces(names: tuple[str, ...], where: str) -> list[str]:

@@ -97,6 +97,17 @@ def test_the_map_chooses_the_interface(
     assert (loaded.interfaces, len(loaded.warnings)) == ((interface,), warnings)
 
 
+@pytest.mark.parametrize(
+    ("entry", "mistake"),
+    [("~/bin/solve", "is not expanded"), ("blender, ffmpeg", "counts as one name"), (" sim ", "begins or ends with")],
+)
+def test_a_listed_program_that_cannot_match_is_reported(paths: Paths, entry: str, mistake: str) -> None:
+    cluster_key.make(paths.cluster_key)
+    write(paths.config_file, f'[balancing]\nexclude_programs = ["gcc", "/opt/*/solve?", "{entry}"]')
+    (warning,) = load_settings(Options(("eth1",)), paths).warnings
+    assert warning.startswith(f"{paths.config_file}, line 2: exclude_programs: {entry!r} {mistake}")
+
+
 def test_a_missing_interface_is_reported_where_it_is_named(paths: Paths) -> None:
     cluster_key.make(paths.cluster_key)
     original = write(paths.etc_dir / "openmosix.config", "AUTODISCIF=eth1,eht2")

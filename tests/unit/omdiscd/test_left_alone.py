@@ -54,6 +54,12 @@ def test_users_are_names_or_numbers() -> None:
     assert selection_of(BalancingForm(exclude_users=("root", 7, "8", "no such user"))).exclude_users == {0, 7, 8}
 
 
+def test_a_program_may_be_listed_by_a_symbolic_link(tmp_path: Path) -> None:
+    (tmp_path / "python3").symlink_to("python3.11")
+    lists = selection_of(BalancingForm(exclude_programs=(f"{tmp_path}/python3",)))
+    assert "exclude_programs" in exempt_reason(JOB, "/", {f"{tmp_path.resolve()}/python3.11"}, "", lists)
+
+
 def test_a_script_is_known_by_its_whole_name(tmp_path: Path) -> None:
     script = tmp_path / "a-name-longer-than-comm"
     script.write_text("#!/bin/sh\necho ready; read line\n")
