@@ -12,7 +12,7 @@ MOVES ?= 2000
 MARKED ?= not slow
 # A worker takes whole files, in the order of their names: the long tests of e2e/ start first.
 SIDE_BY_SIDE = -n $(WORKERS) --dist=loadfile --no-loadscope-reorder
-PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup
+PACKAGES := omprotocol omdiscd balancer migrated moscmd openmosixview omlab omsetup omcompat
 FAST_TESTS := tests/test_architecture.py tests/unit
 # Without cached bytecode, pytest and each command that a test starts compile their modules again.
 unexport PYTHONDONTWRITEBYTECODE

@@ -1,5 +1,5 @@
 """Process migration.  The folders are layers, listed in .importlinter and explained in docs/dev/architecture.md."""
 
-from migrated import alias_finder
+from omprotocol.alias_finder import AliasFinder
 
-alias_finder.install()
+AliasFinder("migrated").install()

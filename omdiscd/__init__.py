@@ -1,9 +1,8 @@
 """The node daemon: discovery, membership, control socket, configuration, and the wiring of all services."""
 
-from omdiscd import aliases
 from omprotocol.alias_finder import AliasFinder
 from omprotocol.version import VERSION
 
 __version__ = VERSION
 
-AliasFinder("omdiscd", aliases).install()
+AliasFinder("omdiscd").install()

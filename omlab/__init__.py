@@ -1,6 +1,5 @@
 """A cluster of virtual nodes on one machine, for experiments and tests."""
 
-from omlab import aliases
 from omprotocol.alias_finder import AliasFinder
 
-AliasFinder("omlab", aliases).install()
+AliasFinder("omlab").install()

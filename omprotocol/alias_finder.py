@@ -1,4 +1,4 @@
-"""The import hook that keeps the released names of a package working, by the tables in its aliases.py.
+"""The import hook that keeps the released names of a package working, by its tables in `omcompat`.
 
 A module that has moved is created empty on import.  It, and every module that has lost a name, gets a module
 `__getattr__` (PEP 562) that warns and returns the object under its present name.
@@ -16,18 +16,22 @@ from types import ModuleType
 from typing import Any
 
 _Renames = Mapping[str, str]
+_COMPAT = "omcompat."
 
 
 class AliasFinder:
-    """Serves the old names of `package`.  The module `tables` has any of these, with paths below `package`:
+    """Serves the old names of `package`.  The module `omcompat.PACKAGE_names` has any of these tables:
 
     * `MODULES`: old module -> present module.
     * `NAMES`: old module -> old name -> present name, with its module if that is not the old one's successor.
     * `MEMBERS`: present module -> `Class.old_member` -> present member.
     * `ARGUMENTS`: present module -> `function` or `Class.method` -> old keyword -> present keyword.
+
+    Module paths are below `package`, unless they begin with `omcompat`.
     """
 
-    def __init__(self, package: str, tables: ModuleType) -> None:
+    def __init__(self, package: str) -> None:
+        tables = importlib.import_module(f"{_COMPAT}{package}_names")
         self._prefix = f"{package}."
         self._modules: _Renames = getattr(tables, "MODULES", {})
         self._names: Mapping[str, _Renames] = getattr(tables, "NAMES", {})
@@ -73,8 +77,9 @@ class AliasFinder:
             tried.add((module, name))
             place, _, name = self._names.get(module, {}).get(name, name).rpartition(".")
             module = place or self._modules.get(module, module)
-            if name in (found := vars(importlib.import_module(self._prefix + module))):
-                _warn(f"{self._prefix}{old_module}.{old_name}", f"{self._prefix}{module}.{name}")
+            path = module if module.startswith(_COMPAT) else self._prefix + module
+            if name in (found := vars(importlib.import_module(path))):
+                _warn(f"{self._prefix}{old_module}.{old_name}", f"{path}.{name}")
                 return found[name]
         raise AttributeError(f"module '{self._prefix}{old_module}' has no attribute '{old_name}'")
 

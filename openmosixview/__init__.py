@@ -1,6 +1,5 @@
 """The web interface of the cluster: an unprivileged server that reaches the daemon only through its control socket."""
 
 from omprotocol.alias_finder import AliasFinder
-from openmosixview import aliases
 
-AliasFinder("openmosixview", aliases).install()
+AliasFinder("openmosixview").install()

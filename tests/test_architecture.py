@@ -18,7 +18,7 @@ import grimp
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
-PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup")
+PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup", "omcompat")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
 FOLDER_FILES_MAX = 30
@@ -161,7 +161,7 @@ def ambiguous_names(sources: dict[str, str]) -> dict[str, list[str]]:
 
 
 def test_one_name_means_one_type() -> None:
-    paths = [path for path in module_files() if path.stem != "alias_adapters" and not path.stem.endswith("_pb2")]
+    paths = [path for path in module_files() if path.parent.name != "omcompat" and not path.stem.endswith("_pb2")]
     assert ambiguous_names({module_name(path): path.read_text() for path in paths}) == {}
 
 

@@ -5,9 +5,28 @@ from __future__ import annotations
 import itertools
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 Run = tuple[int, int]
 """Address and length in bytes."""
+
+
+class Extent(NamedTuple):
+    """`length` bytes at `start`, whose contents are at the address `source` of this process."""
+
+    start: int
+    length: int
+    source: int
+
+    @property
+    def end(self) -> int:
+        """The first address after it."""
+        return self.start + self.length
+
+    def part(self, start: int, end: int) -> Extent:
+        """Its part from `start` to `end`, which has no positive length if there is none."""
+        start, end = max(start, self.start), min(end, self.end)
+        return Extent(start, end - start, self.source + start - self.start)
 
 
 def size_of(runs: Iterable[Run]) -> int:

@@ -52,7 +52,7 @@ class RestoreRequest(msgspec.Struct, kw_only=True):
     shell_job: bool = True
     file_locks: bool = True
     clocks_ahead_ns: tuple[int, int] = (0, 0)  # see images/clocks.py
-    lazy_pages: bool = False  # hand over a userfaultfd of each process: see lazy_pages.py
+    lazy_pages: bool = False  # hand over a userfaultfd of each process: see omcompat/lazy_pages.py
     log_level: int = 1  # errors only: every line costs a write
 
 

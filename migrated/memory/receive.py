@@ -19,8 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from migrated.core.missing_pages import Extent
-from migrated.core.page_runs import Run, union
+from migrated.core.page_runs import Extent, Run, union
 from migrated.images.pagemap import ParentSnapshot
 from migrated.linux.fork_child import Child
 from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPlan

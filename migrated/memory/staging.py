@@ -12,8 +12,7 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from migrated.core.missing_pages import Extent
-from migrated.core.page_runs import Run, without
+from migrated.core.page_runs import Extent, Run, without
 from migrated.linux.libc import libc
 from migrated.memory.stream import StreamBroken
 

@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from migrated.core import precopy_policy as policy
-from migrated.core.missing_pages import Extent, MissingPages
-from migrated.core.page_runs import largest, size_of, union, within, without
+from migrated.core.page_runs import Extent, largest, size_of, union, within, without
+from omcompat.missing_pages import MissingPages
 
 pages = st.sets(st.integers(0, 40))
 ranges = st.tuples(st.integers(0, 40), st.integers(1, 20))

@@ -25,16 +25,16 @@ from pathlib import Path
 from typing import Final
 
 from migrated.core.errors import ProcessGone
-from migrated.core.missing_pages import Extent, MissingPages
-from migrated.core.page_runs import Run, within, without
+from migrated.core.page_runs import Extent, Run, within, without
 from migrated.core.x86 import PAGE_BYTES
-from migrated.criu.lazy_pages import LazyPagesSocket
 from migrated.linux import userfaultfd
 from migrated.linux.poll import readable
 from migrated.linux.userfaultfd import Event, Kind, Userfaultfd
 from migrated.memory.pages import extents, own_runs
 from migrated.memory.staging import Staging, release
 from migrated.probe.maps import read_flagged, read_layout
+from omcompat.lazy_pages import LazyPagesSocket
+from omcompat.missing_pages import MissingPages
 from omprotocol.timeouts import scaled
 
 _STEP_BYTES: Final = 512 << 10

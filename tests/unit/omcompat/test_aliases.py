@@ -5,8 +5,8 @@ import warnings
 
 import pytest
 
-from migrated.aliases import MEMBERS
 from migrated.home.journal import Journal
+from omcompat.migrated_names import MEMBERS
 from tests.support.paths import TESTS
 
 

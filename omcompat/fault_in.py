@@ -1,6 +1,6 @@
 """Makes pages of another process present, so that /proc/PID/mem can reach them.
 
-Deprecated with `migrated.memory.lazy_fill`.  /proc/PID/mem fails with EIO on a page that a userfaultfd has yet to
+Deprecated with `lazy_fill`.  /proc/PID/mem fails with EIO on a page that a userfaultfd has yet to
 supply, while process_vm_readv(2) waits for it.
 """
 

@@ -1,6 +1,6 @@
 """The fingerprints of directory trees, which releases 0.1.0 and 0.2.0 had as public names.
 
-openMosix does not use them.  Only aliases.py refers to this module.
+openMosix does not use them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Public names of the releases whose successors take other arguments.  Only aliases.py refers to this module."""
+"""Public names of the releases whose successors take other arguments."""
 
 from __future__ import annotations
 
@@ -25,10 +25,16 @@ from migrated.linux import cgroup_limits
 from migrated.linux.cgroups import write_file
 from migrated.survey import retry
 from migrated.wire.request_socket import lines_from_shim
+from omprotocol.alias_finder import AliasFinder
 from omprotocol.errors import MosixError
 
 Progress = Callable[[dict[str, Any]], Awaitable[None]]
 Sequel = Awaitable[dict[str, Any]]
+
+
+def install() -> None:
+    """Install the import hook for the old names of `migrated`, as importing that package does."""
+    AliasFinder("migrated").install()
 
 
 class Chain(AncestorChain):

@@ -4,25 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from typing import NamedTuple
 
-
-class Extent(NamedTuple):
-    """`length` bytes at `start`, whose contents are at the address `source` of this process."""
-
-    start: int
-    length: int
-    source: int
-
-    @property
-    def end(self) -> int:
-        """The first address after it."""
-        return self.start + self.length
-
-    def part(self, start: int, end: int) -> Extent:
-        """Its part from `start` to `end`, which has no positive length if there is none."""
-        start, end = max(start, self.start), min(end, self.end)
-        return Extent(start, end - start, self.source + start - self.start)
+from migrated.core.page_runs import Extent
 
 
 class MissingPages:

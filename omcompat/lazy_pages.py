@@ -1,6 +1,6 @@
 """Takes the place of CRIU's lazy-pages daemon, to get a userfaultfd of each restored process.
 
-Deprecated with its only user, `migrated.memory.lazy_fill`.
+Deprecated with its only user, `lazy_fill`.
 
 Only a process itself can create its userfaultfd, and only with privileges if that is to cover accesses by the kernel.
 With `--lazy-pages` each does so while it is restored, registers its private anonymous mappings, and sends its PID and
