@@ -16,11 +16,11 @@ from migrated.core.commit_states import State
 from migrated.core.lease import renew_after_s
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.ending_signals import Disposition, may_end
+from migrated.core.recovery.treatment import Treatment
 from migrated.deputy.restart import restart_program
 from migrated.home.descendants import is_ours
 from migrated.home.recovery.obstacles import NoPoint
 from migrated.home.recovery.point import EndingSignal, RecoveryPoint
-from migrated.home.recovery.traffic import Treatment
 from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
 from migrated.wire.messages import BodyEnded, LeaseGranted, Message, Orphaned, Signal, UsageReport

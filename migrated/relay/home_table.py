@@ -11,10 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Container
 
+from migrated.core.recovery.treatment import Treatment
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fd_kinds import DescriptorKind
 from migrated.probe.pipe_peers import OtherEnds, flags_elsewhere
 from migrated.probe.tree import Survey
+from migrated.relay import treatments
 from migrated.relay.ends import Post
 from migrated.relay.home_end import HomeRelay
 from migrated.relay.messages import (
@@ -31,6 +33,7 @@ from migrated.relay.read_on_demand import OnDemand
 from migrated.relay.socket_ends import SocketSource
 from migrated.wire.messages import Message
 from migrated.wire.relay_spec import RelaySpec
+from omprotocol.reason import Reason
 
 
 class HomeRelays:
@@ -118,6 +121,14 @@ class HomeRelays:
                 relay = self.find(number)
                 if relay is not None and relay.source is not None and not relay.is_terminal:
                     relay.source.hang_up()
+
+    def treatment_from_body(self, message: Message) -> Treatment | Reason | None:
+        """See `treatments.from_body`."""
+        return treatments.from_body(message, self.find)
+
+    def treatment_to_body(self, message: Message) -> Treatment | Reason | None:
+        """See `treatments.to_body`."""
+        return treatments.to_body(message, self.find)
 
     async def written(self, timeout_s: float | None) -> bool:
         """Wait until all of the body's output is written at home.  Returns False if that takes over `timeout_s`."""

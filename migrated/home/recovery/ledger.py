@@ -19,9 +19,10 @@ from migrated.core.recovery.held_output import HeldOutput
 from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.schedule import PointSchedule, expected_cost_s
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
+from migrated.core.recovery.treatment import Treatment
 from migrated.core.recovery.validity import PointValidity
 from migrated.home.recovery.point import RecoveryPoint
-from migrated.home.recovery.traffic import Treatment, treatment_from_body, treatment_to_body
+from migrated.home.recovery.traffic import treatment_from_body, treatment_to_body
 from migrated.linux.clock import now
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.relay.home_table import HomeRelays

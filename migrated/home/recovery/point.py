@@ -9,7 +9,7 @@ import abc
 from collections.abc import Iterable
 from typing import ClassVar, NamedTuple
 
-from migrated.home.recovery.traffic import Treatment
+from migrated.core.recovery.treatment import Treatment
 from migrated.wire.messages import Message
 from omprotocol.reason import Reason
 

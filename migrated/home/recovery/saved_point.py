@@ -12,13 +12,13 @@ from typing import Final
 
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.ending_signals import Disposition, may_end
+from migrated.core.recovery.treatment import Treatment
 from migrated.home.descendants import is_ours
 from migrated.home.migrate_back import planned_return
 from migrated.home.recovery.obstacles import NoPoint, as_return, check_restore
 from migrated.home.recovery.page_log import StoredPages
 from migrated.home.recovery.pinned_files import PinnedFiles
 from migrated.home.recovery.point import EndingSignal, RecoveryPoint
-from migrated.home.recovery.traffic import Treatment
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.clock import now
 from migrated.linux.syscalls import user_siginfo
