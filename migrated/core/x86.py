@@ -83,6 +83,7 @@ class Registers(ctypes.Structure):
 class Call(IntEnum):
     """Numbers of the system calls that are injected into a process, or recognised in one."""
 
+    WRITE = 1
     OPEN = 2
     CLOSE = 3
     LSEEK = 8
@@ -91,16 +92,20 @@ class Call(IntEnum):
     MUNMAP = 11
     BRK = 12
     RT_SIGACTION = 13
+    RT_SIGPROCMASK = 14
     IOCTL = 16
     PIPE2 = 293
     MREMAP = 25
     MADVISE = 28
+    DUP2 = 33
     DUP3 = 292
     GETITIMER = 36
     SETITIMER = 38
     GETPID = 39
     SOCKETPAIR = 53
     CLONE = 56
+    VFORK = 58
+    CLONE3 = 435
     RT_SIGTIMEDWAIT = 128
     CLOSE_RANGE = 436
     SEMOP = 65
@@ -130,6 +135,7 @@ class Call(IntEnum):
     SIGALTSTACK = 131
     PERSONALITY = 135
     SETPRIORITY = 141
+    SCHED_SETSCHEDULER = 144
     MLOCK = 149
     USERFAULTFD = 323
     MEMBARRIER = 324

@@ -14,6 +14,7 @@ from migrated.probe.relatives import waits_in_vfork
 from migrated.probe.status import children_or_empty, descendants, read_comm
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
+from migrated.ptrace.vforks import undo_vforks
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Severity
 from migrated.survey.retry import SETTLING_S
@@ -27,7 +28,7 @@ from omprotocol.timeouts import scaled
 
 FREEZE_TIMEOUT_S = scaled(10.0)
 _TRIES, _PAUSE_S, _POLL_S = 100, 0.01, 0.001
-_SETTLE_TRIES, _CAPTURE_TRIES = 20, 5
+_SETTLE_TRIES, _CAPTURE_TRIES, _VFORK_TRIES = 20, 5, 5
 
 
 async def freeze_for_dump(guest: GuestState, calls: GuestCalls) -> tuple[list[Wait], str]:
@@ -79,16 +80,21 @@ async def _until_settled(guest: GuestState, tree_pids: list[int]) -> None:
 async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_orphans: bool = False) -> list[Wait]:
     """Freeze the tree of `body` at a moment when it can move, and return the timed waits that this interrupted.
 
-    It cannot move during a vfork, whose parent cannot be stopped.  Only a restore in place can be made
-    `with_orphans`; a dump would leave them behind.  Intercepted system calls are answered first.
+    It cannot move during a vfork, whose parent cannot be stopped.  For a recall, a vfork that lasts is undone.  Only a
+    restore in place can be made `with_orphans`; a dump would leave them behind.  Intercepted system calls are answered
+    first.
     Raises Stays, MosixError, TimeoutError.
     """
     for attempt in range(_TRIES):
         # Check before freezing too, since the obstacle may last long.
-        if not (why := _why_not_now(jail.pids(), body, with_orphans=with_orphans)):
+        why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
+        undoes = why == Why.CHILD_IN_VFORK() and calls.recalls.is_asking and attempt % _VFORK_TRIES == _VFORK_TRIES - 1
+        if undoes or not why:
             waits = read_waits(jail.pids())
             await freeze_jail(jail, calls)
             waits = write_time_left(waits)
+            if undoes:
+                await _undo_vforks(jail, body, calls, waits)
             why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
             may_wait = attempt < COMPARING_TRIES and not calls.recalls.should_stay_frozen
             if not why and not (may_wait and may_compare_files(jail.pids())):
@@ -98,6 +104,16 @@ async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_o
             thaw_and_resume(jail.pids(), jail, waits)
         await (calls.serve_for(_PAUSE_S) if why else asyncio.sleep(_POLL_S))
     raise Stays(why)
+
+
+async def _undo_vforks(jail: TreeJail, body: int, calls: GuestCalls, waits: list[Wait]) -> None:
+    """The tree is frozen before and after this, unless it raises."""
+    try:
+        undo_vforks(sorted(jail.pids(), key=lambda pid: pid != body), jail)
+    except BaseException:
+        thaw_and_resume(jail.pids(), jail, waits)
+        raise
+    await freeze_jail(jail, calls)
 
 
 def _why_not_now(tree_pids: list[int], body: int, *, with_orphans: bool) -> str:

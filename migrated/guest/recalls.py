@@ -72,6 +72,11 @@ class GuestRecalls:
         return bool(self._examined)
 
     @property
+    def is_asking(self) -> bool:
+        """Whether a thread waits for home's decision."""
+        return bool(self._asked)
+
+    @property
     def should_stay_frozen(self) -> bool:
         """Whether home knows of the last freeze, and may have let the tree open a file that it must not use here."""
         return now() < self._reported_at + _REPORT_COUNTS_S

@@ -16,6 +16,7 @@ from migrated.probe.status import (
     children,
     children_or_empty,
     parent_of,
+    parent_threads,
     read_syscall,
     stat_fields,
     state_of,
@@ -155,9 +156,14 @@ def only_waits_for(pid: int, pids: Container[int]) -> bool:
 
 def waits_in_vfork(pid: int) -> bool:
     """Whether the process is suspended in vfork(2).  It cannot be stopped until the child execs or exits."""
+    return bool(vforking_threads(pid))
+
+
+def vforking_threads(pid: int) -> dict[int, int]:
+    """The threads of the process that are suspended in vfork(2), each with the PID of its child."""
     with contextlib.suppress(ProcessVanished):
-        return any(in_vfork(pid, child) for child in children(pid))
-    return False
+        return {tid: child for child, tid in parent_threads(pid).items() if in_vfork(tid, child)}
+    return {}
 
 
 def in_vfork(parent: int, child: int) -> bool:

@@ -243,15 +243,20 @@ def children_of_thread(tid: int) -> list[int]:
 
 def children(pid: int) -> list[int]:
     """PIDs whose parent is `pid` (zombies included), in ascending order.  Raises ProcessVanished."""
-    found: set[int] = set()
+    return sorted(parent_threads(pid))
+
+
+def parent_threads(pid: int) -> dict[int, int]:
+    """For each child of `pid`, the thread that is its parent.  Raises ProcessVanished."""
+    found: dict[int, int] = {}
     try:
         threads = os.listdir(f"/proc/{pid}/task")
     except (FileNotFoundError, ProcessLookupError) as gone:
         raise ProcessVanished(pid) from gone
     for tid in threads:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread may end, the process goes on
-            found.update(int(word) for word in read_proc(pid, f"task/{tid}/children").split())
-    return sorted(found)
+            found |= dict.fromkeys(map(int, read_proc(pid, f"task/{tid}/children").split()), int(tid))
+    return found
 
 
 def descendants(pid: int) -> list[int]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from threading import get_native_id
 from typing import Protocol
 
@@ -47,16 +47,24 @@ def seize_all(pid: int, freezer: Freezable | None = None) -> list[Tracee]:
     return seize_tree([pid], freezer)[pid]
 
 
-def seize_tree(pids: Sequence[int], freezer: Freezable | None = None) -> dict[int, list[Tracee]]:
+def seize_tree(
+    pids: Sequence[int], freezer: Freezable | None = None, skipped: Container[int] = ()
+) -> dict[int, list[Tracee]]:
     """Like `seize_all` for several processes; returns their threads by PID.
 
-    A process that has exited is left out. Only for the first, the root, is ProcessGone raised.
+    A process that has exited is left out. Only for the first, the root, is ProcessGone raised. `skipped`: the IDs of
+    threads to leave alone.
     """
     let_lender_catch_up()
     held: dict[int, dict[int, Tracee]] = {pid: {} for pid in pids}
     try:
         # Running threads can create more, so repeat until no new one appears.
-        while new := [(pid, tid) for pid in list(held) for tid in _threads(held, pid, pids[0]) if tid not in held[pid]]:
+        while new := [
+            (pid, tid)
+            for pid in list(held)
+            for tid in _threads(held, pid, pids[0])
+            if tid not in held[pid] and tid not in skipped
+        ]:
             for pid, tid in new:
                 with _unless_gone(held, pid, tid, pids[0]):
                     # A frozen process must not resume if the tracer dies: its body may be running.

@@ -22,7 +22,7 @@ from migrated.linux.cached_stat import FileStatus, stat_cached
 from migrated.probe.fd_kinds import PTY_MAJORS
 from migrated.probe.fds import open_flags
 from migrated.probe.maps import read_threads
-from migrated.probe.relatives import waits_in_vfork
+from migrated.probe.relatives import vforking_threads
 from migrated.probe.status import SyscallState, read_syscall, syscalls_of_threads
 from migrated.probe.timed_waits import Wait
 from migrated.ptrace.resume_syscall import resume_interrupted_call
@@ -111,13 +111,13 @@ def _repair_calls(
     pids: Sequence[int], freezer: Freezable, waits: Sequence[Wait] = (), in_vdso: Container[int] = ()
 ) -> None:
     """Set up the interrupted system calls of a frozen tree to continue. It is being frozen again on return."""
-    # A parent blocked in vfork cannot be stopped by ptrace, but it cannot run while its child is stopped either.
-    tree = seize_tree([pid for pid in pids if not waits_in_vfork(pid)], freezer)
+    # A thread blocked in vfork cannot be stopped by ptrace, but it cannot run while its child is stopped either.
+    tree = seize_tree(pids, freezer, skipped={tid for pid in pids for tid in vforking_threads(pid)})
     all_threads = [tracee for tracees in tree.values() for tracee in tracees]
     try:
         for pid, tracees in tree.items():
             repair_threads(pid, tracees, waits)
-            if pid in in_vdso:
+            if pid in in_vdso and tracees:
                 with contextlib.suppress(ProcessGone):
                     _finish_vdso_calls(tracees)
     finally:

@@ -1,4 +1,4 @@
-"""A job that cannot come home is ended with a notice.  A child of vfork cannot, before its execve."""
+"""A job that cannot come home is ended with a notice.  A vfork that shares descriptors cannot be undone."""
 
 from __future__ import annotations
 
@@ -14,12 +14,14 @@ from tests.support.shell_screen import PROMPT, Screen
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SPAWNS = """
-import os, sys
+import ctypes, os, sys
 print("ready", os.getpid(), ".", flush=True)
 if sys.argv[1:]:
     input()
-opens = [(os.POSIX_SPAWN_OPEN, 0, "/run/openmosix/hpc/admin/stay", os.O_RDONLY, 0)]
-os.waitpid(os.posix_spawn("/bin/true", ["true"], {}, file_actions=opens), 0)
+libc, stack = ctypes.CDLL(None), ctypes.create_string_buffer(1 << 16)
+CLONE_VM, CLONE_FILES, CLONE_VFORK, SIGCHLD = 0x100, 0x400, 0x4000, 17
+top, flags = ctypes.byref(stack, len(stack)), CLONE_VM | CLONE_FILES | CLONE_VFORK | SIGCHLD
+os.waitpid(libc.clone(libc.chdir, top, flags, b"/run/openmosix/hpc/admin"), 0)
 """
 NOTICE = (
     "It had to come home because it was about to use the hpc tree, and could not:"

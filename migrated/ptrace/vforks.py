@@ -1,0 +1,138 @@
+"""Ends the vforks of a frozen tree without the program noticing, so that the tree can move.
+
+A thread that waits in vfork(2) cannot be stopped until its child has called execve(2) or has ended.  If that child must
+come home first, it is read and killed.  Its parent is sent to code that repeats the vfork wherever it runs next, and
+the new child goes on where the old one was.  Nothing that the child has done is done twice.
+
+The new child has another PID, which the parent has not been told yet.  Signals that are pending for the old child are
+dropped, as if they had been sent before the vfork.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import signal
+import struct
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from migrated.core.errors import ProcessGone
+from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, WORD, Call, Registers
+from migrated.probe.maps import read_status
+from migrated.probe.relatives import vforking_threads
+from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
+from migrated.probe.thread_activity import until_asleep
+from migrated.ptrace.scratch import scratch_in
+from migrated.ptrace.seize import Freezable, release_all, seize_thread, seize_tree
+from migrated.ptrace.short_transfers import repair_threads
+from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, WAIT_ALL, InjectedCallFailed, Tracee
+from migrated.ptrace.vfork_child import CannotRepeat, calls_to_repeat
+from migrated.ptrace.vfork_code import Continuation, assemble
+
+_CLONE_VFORK, _CLONE_PIDFD = 0x4000, 0x1000
+_REPEATABLE_FLAGS: Final = _CLONE_VFORK | _CLONE_PIDFD | 0x1_0010_01FF
+"""Also CLONE_CLEAR_SIGHAND, CLONE_PARENT_SETTID, CLONE_VM and the exit signal."""
+_RESTARTS: Final = frozenset(WORD + 1 - error for error in (ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND))
+_MAP_NORESERVE: Final = 0x4000
+"""Keeps the new pages from merging with other injected code, which is found by its size."""
+_SIGCHLD: Final = 1 << signal.SIGCHLD - 1
+
+
+class _Vfork(NamedTuple):
+    """The arguments of a call that are of interest here.  `pidfd_at`: where the parent is given a pidfd."""
+
+    flags: int
+    pidfd_at: int
+
+
+def undo_vforks(pids: Sequence[int], freezer: Freezable) -> None:
+    """Undo each vfork of a frozen tree whose child waits in a system call and can be repeated.
+
+    The caller must wait for the tree to freeze again.  Raises ProcessGone, OSError, TimeoutError.
+    """
+    waiting = {tid: child for pid in pids for tid, child in vforking_threads(pid).items()}
+    until_asleep(pids)
+    calls = {tid: read_syscall(tid) for tid in waiting}  # the thaw wakes these threads for a moment
+    tree = seize_tree(pids, freezer, skipped=waiting)
+    held = [tracee for tracees in tree.values() for tracee in tracees]
+    try:
+        for pid, tracees in tree.items():
+            repair_threads(pid, tracees)
+        for tid, pid in waiting.items():
+            for child in tree.get(pid, ()):
+                with contextlib.suppress(CannotRepeat, ProcessGone, ProcessVanished):
+                    _undo(tid, _arguments(calls[tid], child), child, held)
+    finally:
+        freezer.refreeze()
+        release_all(held)
+
+
+def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee]) -> None:
+    """In `held`, the parent thread `tid` takes the place of its child."""
+    resumed = Continuation(_before_call(child), child.mask())
+    with _prepared(child):
+        calls, vector_registers = calls_to_repeat(tid, child), child.xstate()
+        size = len(assemble(0, resumed, resumed, vector_registers, calls))
+        flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _MAP_NORESERVE
+        address = child.call(Call.MMAP, 0, size, mmap.PROT_READ | mmap.PROT_EXEC, flags, WORD, 0)
+    had_sigchld = int(read_status(tid)["ShdPnd"], 16) & _SIGCHLD
+    held.append(parent := seize_thread(tid, die_with_us=True))
+    parent.interrupt()
+    os.kill(child.tid, signal.SIGKILL)
+    held.remove(child)
+    child.detach()
+    parent.wait_stopped()
+    with _prepared(parent) as registers:
+        returned = Continuation(registers.copy(), parent.saved_mask)
+        parent.write(address, assemble(address, returned, resumed, vector_registers, calls))
+        registers.rip, registers.orig_rax, parent.saved_mask = address, WORD, ALL_SIGNALS
+        if vfork.flags & _CLONE_PIDFD:
+            parent.call(Call.CLOSE, int.from_bytes(parent.read(vfork.pidfd_at, 4), "little"))
+        with contextlib.suppress(InjectedCallFailed):  # a parent that ignores SIGCHLD has no zombies
+            parent.call(Call.WAIT4, returned.registers.rax, 0, WAIT_ALL, 0)
+        if not had_sigchld:
+            _discard_sigchld(parent)
+
+
+@contextlib.contextmanager
+def _prepared(tracee: Tracee) -> Iterator[Registers]:
+    """Yield the registers with which the thread will go on."""
+    try:
+        tracee.prepare()
+        assert tracee.saved is not None
+        yield tracee.saved
+    finally:
+        tracee.put_back()
+
+
+def _arguments(call: SyscallState, child: Tracee) -> _Vfork:
+    """Raises CannotRepeat unless `call` is a vfork that shares nothing but memory."""
+    match call.number:
+        case Call.VFORK:
+            return _Vfork(_CLONE_VFORK, 0)
+        case Call.CLONE:
+            vfork = _Vfork(call.arguments[0], call.arguments[2])
+        case Call.CLONE3:
+            vfork = _Vfork(*struct.unpack("=2Q", child.read(call.arguments[0], 16)))
+        case _:
+            raise CannotRepeat
+    if not vfork.flags & _CLONE_VFORK or vfork.flags & ~_REPEATABLE_FLAGS:
+        raise CannotRepeat
+    return vfork
+
+
+def _before_call(child: Tracee) -> Registers:
+    """The registers with which the child repeats the call that the freeze has interrupted.  Raises CannotRepeat."""
+    registers = child.registers()
+    if registers.orig_rax == WORD or registers.rax not in _RESTARTS or not child.is_64_bit:
+        raise CannotRepeat
+    registers.rip, registers.rax = registers.rip - len(SYSCALL_INSTRUCTION), registers.orig_rax
+    return registers
+
+
+def _discard_sigchld(parent: Tracee) -> None:
+    with scratch_in(parent) as scratch, contextlib.suppress(InjectedCallFailed):  # none was sent
+        parent.write(scratch, struct.pack("=3Q", _SIGCHLD, 0, 0))
+        parent.call(Call.RT_SIGTIMEDWAIT, scratch, 0, scratch + 8, 8)

@@ -1,0 +1,21 @@
+"""A child of vfork or posix_spawn that needs home before its execve gets there, and the program sees no difference."""
+
+import contextlib
+
+import pytest
+
+from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.test_recall import why_it_came
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+
+
+@pytest.mark.parametrize("case", ["file_actions", "failure", "threads", "unnoticed"])
+def test_the_result_is_that_at_home(home, case):
+    with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user="om")) as unmoved:
+        expected = ask(unmoved, case)
+    assert expected
+    with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user="om")) as process:
+        migrate(home, process, 2)
+        assert ask(process, case) == expected, home.path_of("/tmp/stderr-om").read_text() + home.log()
+        assert "because it was about to use /sys" in why_it_came(home, process)
