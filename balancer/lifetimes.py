@@ -4,9 +4,8 @@ A program is tried once several of its runs compete for home's processors and ha
 compiler at its first such run.  Its placed runs then tell whether it deserves that: one that is too short, is slow away
 or cannot stay away rests for a while.
 
-Children can make a recall fail, and a placed job has nothing to fall back on.  So unless all programs are allowed, a
-job is recalled before it forks, and a program that has been seen with a child is not placed.  Compilers are the
-exception: they wait for theirs.
+All children of a placed job run on its host.  So a program that runs several busy processes at once starts at home,
+where each of them can be placed.
 """
 
 from __future__ import annotations
@@ -19,7 +18,6 @@ import msgspec
 
 PROGRAMS_MAX: Final = 64
 RESTS_MAX: Final = 256
-PARENTS_MAX: Final = 4096
 SHORTEST_S: Final = 0.02
 """The mean CPU time, children included, below which a start elsewhere costs home about as much as it saves."""
 SLOWEST: Final = 0.5
@@ -28,19 +26,22 @@ FIRST_REST_S, LONGEST_REST_S = 60.0, 3600.0
 CRAWLING, CRAWLING_LOSS_S = 0.2, 0.5
 """Two runs are enough for that if they get less than this part, and have lost this much CPU time together."""
 COMPILERS: Final = ("cc", "c++", "gcc", "g++", "gfortran", "clang", "clang++", "rustc")
+SCHEDULERS: Final = ("make", "gmake", "ninja", "samu", "xargs", "find", "cargo", "go", "cmake", "ctest")
+"""These are never learned.  They may be busy without a child for a while, and then start a whole build."""
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
 _SLOW: Final = "its runs wait more on another node than at home"
+_PARALLEL: Final = "it runs several busy processes at once"
 _MEASURED_S: Final = 0.2
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
 
 
 class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """A program: an ELF file and, if that is an interpreter, a checksum that stands for the script."""
+    """A program: an ELF file, and a checksum that stands for an interpreter's script or a compiler's kind of run."""
 
     path: str
-    script: int = 0
+    variant: int = 0
 
     @property
     def is_compiler(self) -> bool:
@@ -49,20 +50,20 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
         has_version = len(words) > 1 and words[-1].replace(".", "").isdigit()
         return words[-2 if has_version else -1] in COMPILERS
 
+    @property
+    def learned_as(self) -> Executable:
+        """A compiler is learned for all kinds of run, but each kind is judged and rests by itself."""
+        return Executable(self.path) if self.is_compiler else self
+
 
 class BusyJob(msgspec.Struct, frozen=True):
-    """A process that wants a processor.
-
-    `driver`: the program of its parent, if that may do nothing but wait for it, as gcc does for cc1.
-    `parents`: its own program if it has or had a child, and its parent's.
-    """
+    """A process that wants a processor.  `parents_program` is None if it cannot be read."""
 
     uid: int
     program: Executable
     cpu_s: float
     parent: int
-    driver: Executable | None = None
-    parents: tuple[Executable, ...] = ()
+    parents_program: Executable | None = None
 
 
 class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -74,7 +75,6 @@ class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
     why: str = ""
     cpu_s: float = 0.0
     home_cpu_s: float = 0.0
-    had_children: bool = False
 
 
 class ProgramRest(msgspec.Struct, frozen=True):
@@ -88,9 +88,7 @@ class ProgramRest(msgspec.Struct, frozen=True):
 class Lifetimes:
     """The programs that are worth placing, and the rests of some.  `now` is in seconds on a monotonic clock."""
 
-    def __init__(self, known: Iterable[Executable] = (), *, allows_all: bool = True) -> None:
-        self._allows_all = allows_all
-        self._parents: dict[Executable, None] = {}
+    def __init__(self, known: Iterable[Executable] = ()) -> None:
         self._programs: dict[Executable, None] = {}
         self._rests: dict[tuple[int, Executable], ProgramRest] = {}
         self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
@@ -103,47 +101,47 @@ class Lifetimes:
         """Those that are worth placing; the one used last comes last."""
         return list(self._programs)
 
-    def is_barred(self, program: Executable) -> bool:
-        """Whether it is not placed because it has been seen with a child."""
-        return program in self._parents
-
-    def _note_parent(self, program: Executable) -> None:
-        if not self._allows_all and not program.is_compiler:
-            self._programs.pop(program, None)
-            self._parents.pop(program, None)
-            self._parents[program] = None
-            _trim(self._parents, PARENTS_MAX)
-
     def rest_of(self, uid: int, program: Executable, now: float) -> ProgramRest | None:
         """The rest that is in force, if any."""
         rest = self._rests.get((uid, program))
         return rest if rest is not None and now < rest.until else None
 
     def resting(self, now: float) -> list[tuple[int, Executable]]:
-        """User and program of each rest in force."""
-        return [key for key, rest in self._rests.items() if now < rest.until]
+        """User and program of each rest in force, among the programs that are worth placing."""
+        return [key for key, rest in self._rests.items() if now < rest.until and key[1].learned_as in self._programs]
 
     def observe(self, jobs: Iterable[BusyJob], now: float) -> list[Executable]:
         """Take the jobs of an overloaded node at one moment.  Returns the programs that are new."""
         jobs = list(jobs)
-        for parent in {one for job in jobs for one in (*job.parents, job.driver) if one is not None}:
-            self._note_parent(parent)
         children = Counter(job.parent for job in jobs)
         used: dict[tuple[int, Executable], list[float]] = defaultdict(list)
         for job in jobs:
-            program, driver = job.program, job.driver
-            is_driven = driver in self._programs or children[job.parent] == 1
-            if driver and is_driven and not self.is_barred(driver) and not self.rest_of(job.uid, driver, now):
-                program = driver
-            if not self.is_barred(program):
-                used[job.uid, program].append(job.cpu_s)
+            program, parent = job.program, job.parents_program
+            if parent is not None and parent.is_compiler:
+                program = program if self.rest_of(job.uid, parent, now) else parent
+            elif parent is not None and children[job.parent] > 1:
+                self._rest_for_children(job.uid, parent, now)
+            used[job.uid, program].append(job.cpu_s)
         new = []
-        for (_, program), times in used.items():
+        for (uid, program), times in used.items():
             is_worth_it = program.is_compiler or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)
-            if is_worth_it and program not in self._programs:
-                self._use(program)
-                new.append(program)
+            is_allowed = program.path.rpartition("/")[2] not in SCHEDULERS and not self.rest_of(uid, program, now)
+            if is_worth_it and is_allowed and program.learned_as not in self._programs:
+                self._use(program.learned_as)
+                new.append(program.learned_as)
         return new
+
+    def _rest_for_children(self, uid: int, program: Executable, now: float) -> None:
+        """The rest ends a minute after the program was last seen so, unless it has a longer one."""
+        rest = self.rest_of(uid, program, now)
+        if rest is None or rest.until < now + FIRST_REST_S:
+            self._rests[uid, program] = ProgramRest(_PARALLEL, now + FIRST_REST_S, FIRST_REST_S)
+            _trim(self._rests, RESTS_MAX)
+
+    def note_change(self, uid: int, program: Executable, changed_at: float) -> None:
+        """Forget a rest that began before the program's file or script was last changed."""
+        if (rest := self._rests.get((uid, program))) is not None and rest.until - rest.length_s < changed_at:
+            del self._rests[uid, program]
 
     def observe_delivery(self, cpu_s: float, delay_s: float, share: float) -> None:
         """Take the run time and run delay of home's jobs, each of which should get `share` of a processor.
@@ -156,16 +154,16 @@ class Lifetimes:
     def note(self, run: PlacedRun, now: float) -> ProgramRest | None:
         """Take the result of a run.  Returns the rest that it begins, if any."""
         key = run.uid, run.program
-        if run.had_children:
-            self._note_parent(run.program)
-        if run.program not in self._programs or self.rest_of(*key, now) is not None:
+        if run.program.learned_as not in self._programs or self.rest_of(*key, now) is not None:
             return None
-        self._use(run.program)
+        self._use(run.program.learned_as)
         runs = self._runs.pop(key, [])[1 - _WINDOW :]
         runs.append(msgspec.structs.replace(run, home_cpu_s=run.home_cpu_s * self._delivered))
         if not (why := _verdict(runs)):
             self._runs[key] = runs
             _trim(self._runs, RESTS_MAX)
+            if len(runs) == _WINDOW:  # so its next rest is a first one again
+                self._rests.pop(key, None)
             return None
         before = self._rests.pop(key, None)
         is_again = before is not None and now < before.until + LONGEST_REST_S

@@ -153,7 +153,7 @@ def prepared(*, different_usr: bool) -> Iterator[Starts]:
         for copy in (_KNOWN, _UNKNOWN):
             shutil.copy("/usr/bin/true", home.path_of(copy))
         state = home.path_of("/var/lib/openmosix")
-        save_programs(state, [Executable(_KNOWN)], allows_all=True)
+        save_programs(state, [Executable(_KNOWN)])
         shutil.copy(start_cost_job.__file__, home.path_of(_PROGRAM))
         streams = {"stdin": PIPE, "stdout": PIPE, "stderr": _ERRORS, "directory": _SOURCES}
         with (

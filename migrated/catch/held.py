@@ -50,8 +50,6 @@ class HeldProcess:
         self.pid, self.node, self.is_ordered = caught.pid, caught.node, caught.is_ordered
         self.may_fork = caught.may_fork
         self.pidfd = os.pidfd_open(caught.pid)
-        self.had_children = False
-        """Set by the placer if the body has been seen with a child."""
         self._caught = caught
         self._report = report
         self._traced: Traced | None = None
@@ -218,7 +216,7 @@ class HeldProcess:
                 "the deputy of process %d cannot show status %#x, and is killed: %s", self.pid, wait_status, error
             )
             self._send(signal.SIGKILL)
-        self._finish(RanAway(self.pid, cpu_s, self.had_children))
+        self._finish(RanAway(self.pid, cpu_s))
 
     async def _exit(self, traced: Traced, signo: int, code: int, core_dir: str) -> None:
         if self._is_stopped:

@@ -79,7 +79,6 @@ class RanAway(msgspec.Struct, tag="RanAway"):
 
     pid: int
     cpu_s: float | None
-    had_children: bool = False
 
 
 FromPlacer = OpenHosts | WasPlaced | StillStarting | RunsAtHome | RanAway

@@ -32,6 +32,10 @@ class Cause(enum.StrEnum):
     """The call works on the host, but might prevent a later return."""
     MOUNTS = "mounts"
     """Of a placed job only."""
+    WORKERS = "workers"
+    """Of a placed job only.  No call waits."""
+    MANY_CHILDREN = "many-children"
+    """Of a placed job only.  No call waits."""
     NO_POINT = "no-point"
     """Only from a placer of c3951ee9, whose jobs get no recovery point after their exec."""
     ORPHANS = "orphans"
@@ -91,6 +95,8 @@ RULES: Final = {
     Cause.NEW_TERMINAL: RecallRule("it was about to create a pseudo-terminal"),
     Cause.PRECAUTION: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
+    Cause.WORKERS: RecallRule("it ran several busy processes at once", RUNS_AWAY, is_optional=True),
+    Cause.MANY_CHILDREN: RecallRule("it was running out of PIDs for its children", RUNS_AWAY, is_optional=True),
     Cause.NO_POINT: RecallRule("it needed a new recovery point", RUNS_AWAY),
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),

@@ -220,7 +220,6 @@ class HeldSupervisor:
             self._session.link.post(Orphaned())
         for kind in home.kinds:
             kind.poll()
-        self._held.had_children |= bool(home.usage.members)
         cpu_s = home.usage.cpu_s + sum(used_s for used_s, _ in home.usage.members.values())
         is_long = cpu_s >= _LONG_CPU_S or now() > self._began + _LONG_S
         if is_long or home.recall_needed.is_set():

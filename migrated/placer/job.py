@@ -24,6 +24,7 @@ from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, has_opted_out
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
 from migrated.linux.clock import now
+from migrated.placer.children_watch import ChildrenWatch
 from migrated.placer.deputy_phase import DeputyPhase
 from migrated.placer.exec_point import ExecPoint
 from migrated.placer.held_phase import HeldOutcome, HeldSupervisor
@@ -32,7 +33,7 @@ from migrated.placer.job_state import JobState, PlacerSite
 from migrated.placer.start import take_resources, until_ready
 from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placer_side import JobStart
-from migrated.wire.messages import Go
+from migrated.wire.messages import Go, Message, UsageReport
 from migrated.wire.placement_messages import StartJob
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import MoveReport, ReportProgress, ShimStatus
@@ -116,7 +117,15 @@ class JobAtHome:
         if self._is_wanted_home:
             supervisor.need_deputy()
         await home.at("placer-gone")
-        self._dispatcher = dispatcher = HomeDispatcher(home, session, supervisor.screen)
+        children = ChildrenWatch(range(*home.placement.order.children))
+        is_watched = not (self._held.is_compiler or self._held.is_ordered)
+
+        def screen(message: Message) -> bool:
+            if is_watched and isinstance(message, UsageReport) and (cause := children.cause_of_recall(message)):
+                recall(cause)
+            return supervisor.screen(message)
+
+        self._dispatcher = dispatcher = HomeDispatcher(home, session, screen)
         async with asyncio.TaskGroup() as tasks:
             dispatching = tasks.create_task(dispatcher.run(), name="dispatcher")
             dispatching.add_done_callback(lambda _: supervisor.wake())

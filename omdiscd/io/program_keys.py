@@ -30,6 +30,7 @@ _SPAWN_DEPTH = 3  # a worker, its fork server, and perhaps a pool within a pool
 _SPAWNED_WORKER = re.compile(rb"from multiprocessing\.(spawn|forkserver) |\.popen_loky_posix$|\.resource_tracker ")
 _TEMPORARY = re.compile(rb"(/var)?/tmp/[^/]+")
 _CODE = re.compile(rb"[\s;(]")
+_COMPILER_OPTION = re.compile(rb"-[cSE]$|-m.*|-[-f][^=]*|@")  # most values name a file, and differ between runs
 _OPERAND_BYTES = 64  # code on the command line often ends in values that differ between runs
 
 
@@ -85,10 +86,21 @@ def is_interpreter(name: str) -> bool:
     return _INTERPRETER.fullmatch(name) is not None
 
 
-def script_checksum(name: str, arguments: Iterable[bytes]) -> int:
-    """Identifies the script, module or code that the interpreter `name` runs; 0 for any other program."""
+def script_of(name: str, arguments: Iterable[bytes]) -> bytes | None:
+    """The script, module or code that the interpreter `name` runs; None for any other program."""
     interpreter = _INTERPRETER.fullmatch(name)
-    return zlib.crc32(_operand(interpreter[1], arguments)) or 1 if interpreter else 0
+    return _operand(interpreter[1], arguments) if interpreter else None
+
+
+def script_checksum(name: str, arguments: Iterable[bytes]) -> int:
+    """A checksum of `script_of`; 0 for a program that is no interpreter."""
+    return 0 if (script := script_of(name, arguments)) is None else zlib.crc32(script) or 1
+
+
+def options_checksum(arguments: Iterable[bytes]) -> int:
+    """Identifies a compiler's kind of run, by the options that choose its steps, features and target.  Never 0."""
+    options = {option[0] for word in arguments if (option := _COMPILER_OPTION.match(word))}
+    return zlib.crc32(b" ".join(sorted(options))) or 1
 
 
 def program_of(pid: int) -> str:

@@ -38,7 +38,7 @@ class RecallOrder(msgspec.Struct, frozen=True):
     @property
     def can_move_again(self) -> bool:
         """Whether the recall says nothing against the process or its program."""
-        return self.is_for_semaphore or self.cause in (Cause.NO_POINT, Cause.ORPHANS)
+        return self.is_for_semaphore or self.cause in (Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS)
 
 
 class _Recall(NamedTuple):

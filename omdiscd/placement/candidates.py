@@ -14,7 +14,8 @@ from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.programs import control_group
 from omdiscd.balancing.sampler import Seen
-from omdiscd.io.program_keys import arguments_of, is_interpreter, program_names, script_checksum
+from omdiscd.io.program_keys import program_names
+from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
 from omprotocol.portable import is_portable_process
 
@@ -72,9 +73,8 @@ def check_before_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> N
 
 def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Executable:
     """The program that the stopped process has started.  Raises NotWanted, OSError."""
-    name, lists = os.path.basename(path), wanted.lists
-    program = Executable(path, script_checksum(name, arguments_of(caller.pid)) if is_interpreter(name) else 0)
-    if program not in wanted.programs or (caller.owner.uid, program) in wanted.resting:
+    program, lists = executable_of(caller.pid, path), wanted.lists
+    if program.learned_as not in wanted.programs or (caller.owner.uid, program) in wanted.resting:
         raise NotWanted
     if lists.include_programs or lists.exclude_programs:
         command = read_stat_line(caller.pid)[0].decode(errors="replace")

@@ -290,5 +290,6 @@ class Catcher:
             is_alike = self._loads is not None and attempt.node in self._loads.alike
             extra_ns = int(DELAY_S * (self._slowness - 1) * 1e9)
             is_compiler = attempt.program.is_compiler
-            how = attempt.is_ordered, is_alike, extra_ns, self._wanted.may_all_fork or is_compiler, is_compiler
+            may_fork = is_compiler or not attempt.is_ordered or self._wanted.may_all_fork
+            how = attempt.is_ordered, is_alike, extra_ns, may_fork, is_compiler
             self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, deadline_ns, *how))

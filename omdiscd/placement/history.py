@@ -57,9 +57,7 @@ class StartHistory:
         program = executable_of(pid)
         if rest := self._lifetimes.rest_of(process_facts.owner(pid), program, now):
             return f"Its program starts at home for {rest.until - now:.0f} s more: {rest.why}."
-        if self._lifetimes.is_barred(program):
-            return 'Its program starts at home because it has children, unless place_at_exec is "all".'
-        if program in self._lifetimes.programs:
+        if program.learned_as in self._lifetimes.programs:
             return "Its program is started on another node whenever this one has no free processor."
         return "Its program is started on other nodes once several of its runs have competed for this node."
 

@@ -14,7 +14,7 @@ from omdiscd.balancing.automatic import NO_LISTS, Selection
 
 
 class CatchPrograms(msgspec.Struct, tag=True):
-    """What to place.  `resting`: by user, the programs that are excepted.  `may_all_fork`: not only compilers.
+    """What to place.  `resting`: by user, the programs that are excepted.  `may_all_fork`: also ordered jobs.
 
     `needs`: for each of `files`, the bytes of memory to reserve for a run.
     """

@@ -22,10 +22,9 @@ _SEARCHED: Final = "/usr/local/bin:/usr/bin"
 class _Stored(msgspec.Struct):
     version: int
     programs: list[Executable]
-    allows_all: bool = False
 
 
-def load_programs(state_dir: Path, *, allows_all: bool) -> list[Executable]:
+def load_programs(state_dir: Path) -> list[Executable]:
     """The stored programs; without any file, this machine's compilers.
 
     A build begins with as many runs as it has slots, before anything can be learned of them.
@@ -36,20 +35,19 @@ def load_programs(state_dir: Path, *, allows_all: bool) -> list[Executable]:
         log.warning("placement.programs_unreadable", extra={"error": str(error)})
         stored = None
     if stored is not None:
-        may_have_children = stored.allows_all and not allows_all
-        return [one for one in stored.programs if one.is_compiler or not may_have_children]
+        return stored.programs
     compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in COMPILERS))
     return [Executable(os.path.realpath(path)) for path in compilers]
 
 
-def save_programs(state_dir: Path, programs: list[Executable], *, allows_all: bool) -> None:
+def save_programs(state_dir: Path, programs: list[Executable]) -> None:
     """Replace the file atomically.  Only root can read it, since it names the programs of all users."""
     path = state_dir / FILE_NAME
     draft = path.with_suffix(".new")
     try:
         draft.touch(mode=0o600)
         draft.write_bytes(
-            msgspec.json.encode(_Stored(FIRST_VERSION, [one for one in programs if one.path.isprintable()], allows_all))
+            msgspec.json.encode(_Stored(FIRST_VERSION, [one for one in programs if one.path.isprintable()]))
         )
         os.replace(draft, path)
     except OSError as error:

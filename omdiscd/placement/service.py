@@ -6,6 +6,7 @@ No start depends on it.  Without its messages the catcher places nothing, and th
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import time
@@ -14,7 +15,7 @@ from typing import Any, Final
 
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
-from balancer.lifetimes import Lifetimes
+from balancer.lifetimes import Executable, Lifetimes
 from balancer.memory_needs import MemoryNeeds, RunSize
 from balancer.slots import NodeSize
 from balancer.speed import relative_speed
@@ -30,7 +31,7 @@ from omdiscd.control.registry import Registry
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.service import Migration
-from omdiscd.placement.busy_jobs import busy_job, executable_of, own_and_parents_file
+from omdiscd.placement.busy_jobs import busy_job, executable_of, own_and_parents_file, source_of
 from omdiscd.placement.catcher_process import CatcherProcess
 from omdiscd.placement.history import StartHistory
 from omdiscd.placement.home_load import COUNTED_MAX
@@ -84,8 +85,7 @@ class PlacementService:
             return
         self._lists = selection_of(form)
         self._allows_all = form.place_at_exec == "all"
-        known = load_programs(node.paths.state_dir, allows_all=self._allows_all)
-        self._lifetimes = Lifetimes(known, allows_all=self._allows_all)
+        self._lifetimes = Lifetimes(load_programs(node.paths.state_dir))
         self._stored = set(self._lifetimes.programs)
         self._needs = MemoryNeeds()
         self._history = StartHistory(self._lifetimes)
@@ -99,6 +99,7 @@ class PlacementService:
         self._sampled_at = 0.0
         self._told: dict[type, CatchPrograms | CatchRules] = {}
         self._has_too_many_rules = False
+        self._is_checking_sources = False
         self._opening = 0
         self._next_beat: asyncio.TimerHandle | None = None
         balancing.on_sample(self._sampled)
@@ -135,9 +136,7 @@ class PlacementService:
             self._tell()
             if set(programs) != self._stored:
                 self._stored = set(programs)
-                await asyncio.to_thread(
-                    save_programs, self._node.paths.state_dir, programs, allows_all=self._allows_all
-                )
+                await asyncio.to_thread(save_programs, self._node.paths.state_dir, programs)
             await self._files_due.wait()
 
     def _sampled(self, samples: Sequence[ProcessSample], now: float) -> None:
@@ -162,11 +161,24 @@ class PlacementService:
 
     def _learn(self, samples: list[ProcessSample], now: float) -> None:
         known = self._lifetimes.programs
-        new = self._lifetimes.observe(filter(None, (busy_job(one.pid, one.cpu_s, known) for one in samples)), now)
-        for program in new:
+        jobs = {one.pid: job for one in samples if (job := busy_job(one.pid, one.cpu_s))}
+        for program in self._lifetimes.observe(jobs.values(), now):
             log.info("placement.learned", extra={"program": program.path})
         if set(self._lifetimes.programs) != set(known) or now - self._files_at > FILES_VALID_S:
             self._files_due.set()
+        runs = {(job.uid, job.program): pid for pid, job in jobs.items()}
+        sources = {run: source_of(pid) for run, pid in runs.items() if self._lifetimes.rest_of(*run, now)}
+        if sources and not self._is_checking_sources:
+            self._is_checking_sources = True
+            self._spawn(self._check_sources(sources))
+
+    async def _check_sources(self, sources: dict[tuple[int, Executable], str]) -> None:
+        """End the rests of programs that have been edited or rebuilt.  A user's file system may block."""
+        for run, path in sources.items():
+            with contextlib.suppress(OSError):  # it is no file, as in `sh -c`
+                age_s = time.time() - (await asyncio.to_thread(os.stat, path)).st_ctime
+                self._lifetimes.note_change(*run, time.monotonic() - max(0.0, age_s))
+        self._is_checking_sources = False
 
     def _is_placeable(self, pid: int) -> bool:
         try:
@@ -174,7 +186,8 @@ class PlacementService:
         except OSError:  # it has ended
             return False
         is_marked = not self._why_off() and any(file.path == program.path for file in self._files)
-        return is_marked and not program.script and self._lifetimes.rest_of(uid, program, time.monotonic()) is None
+        is_marked &= not program.learned_as.variant
+        return is_marked and self._lifetimes.rest_of(uid, program, time.monotonic()) is None
 
     def _why_off(self) -> str:
         settings = self._core.settings
@@ -242,8 +255,6 @@ class PlacementService:
             if event.is_ordered and not self._orders.settle(event) and is_worth_a_move:
                 self._spawn(self._orders.send_again(event.pid, event.node))
         for run in report.runs:
-            if run.had_children and not run.program.is_compiler:
-                self._files_due.set()
             if rest := self._lifetimes.note(run, time.monotonic()):
                 log.info("placement.resting", extra={"program": run.program.path, "uid": run.uid, "why": rest.why})
                 self._tell()

@@ -142,8 +142,7 @@ class Starts:
             self._forget(attempt)
             if message.cpu_s is not None:
                 home_cpu_s = (time.monotonic() - attempt.began) * attempt.share_at_home
-                facts = message.cpu_s, home_cpu_s, message.had_children
-                self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", *facts))
+                self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", message.cpu_s, home_cpu_s))
         else:
             self._came_home(attempt, message)
 

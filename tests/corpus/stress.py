@@ -42,7 +42,7 @@ class Stress:
         names = [*COMPILERS, *self._random.sample(_TOOLS, len(_TOOLS) // 2)]
         paths = filter(None, (shutil.which(name, path="/usr/bin") for name in names))
         programs = [Executable(os.path.realpath(path)) for path in paths]
-        save_programs(self._home.path_of(str(Paths.state_dir)), programs, allows_all=True)
+        save_programs(self._home.path_of(str(Paths.state_dir)), programs)
         self._home.path_of("/etc/openmosix/openmosix.toml").write_text('[balancing]\nplace_at_exec = "all"\n')
         command = [sys.executable, str(Path(__file__).with_name("stress_daemon.py")), "-n", "-i", "eth1"]
         return self._home.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG)

@@ -21,6 +21,17 @@ PROGRAMS = "/var/lib/openmosix/programs.json"
 JOBS = 6
 BATCH = f"seq {JOBS} | xargs -P4 -n1 /tmp/awk 'BEGIN {{ for (; i < 2e6; i++); print ARGV[1] }}' | sort -n"
 OUTPUT = "".join(f"{number + 1}\n" for number in range(JOBS))
+SCRIPTS = {
+    "bash": """n=$(basename "$1")
+for ((i = 0; i < 60000; i++)); do :; done
+echo $n
+""",
+    "python3": """import subprocess, sys
+name = subprocess.check_output(["basename", sys.argv[1]], text=True).strip()
+sum(i * i for i in range(3_000_000))
+print(name)
+""",
+}
 
 
 @pytest.fixture(scope="module")
@@ -92,6 +103,24 @@ def test_mosrun_places_an_unknown_program_and_moves_it_when_it_forks(home: Node)
             assert f"process.recalled pid={job.pid} " in home.log()
         finally:
             job.kill()
+
+
+@pytest.mark.parametrize("interpreter", SCRIPTS)
+def test_a_script_with_a_child_is_learned_and_stays_away(home: Node, interpreter: str) -> None:
+    script = f"/tmp/{interpreter}-job"
+    home.run(["cp", f"/usr/bin/{interpreter}", "/tmp"])
+    home.path_of(script).write_text(f"#!/tmp/{interpreter}\n{SCRIPTS[interpreter]}")
+    home.path_of(script).chmod(0o755)
+
+    def one_was_placed() -> bool:
+        outputs.add(home.run(["sh", "-c", f"seq 4 | xargs -P4 -n1 {script} | sort"], user="om").stdout)
+        return f"(/tmp/{interpreter}) started on 2" in home.run(["mosctl", "decisions"]).stdout
+
+    outputs = set()
+    logged = len(home.log())
+    home.wait_for(one_was_placed, "a script on node 2", timeout_s=120)
+    assert outputs == {"1\n2\n3\n4\n"}
+    assert "process.recalled" not in home.log()[logged:]
 
 
 def test_a_program_that_is_learned_when_the_first_host_appears_is_stored(pair: Cluster) -> None:

@@ -132,7 +132,7 @@ def test_measured_speed():
 
 
 def test_programs():
-    programs = [[one.path, one.script] for one in load_programs(THIRD, allows_all=False)]
+    programs = [[one.path, one.variant] for one in load_programs(THIRD)]
     assert programs == stored(THIRD / "programs.json")["programs"]
 
 

@@ -5,6 +5,7 @@ import pytest
 from balancer.lifetimes import PROGRAMS_MAX, BusyJob, Executable, Lifetimes, PlacedRun
 
 GCC, CC1, POOL = Executable("/gcc"), Executable("/cc1"), Executable("/pool")
+SCRIPT = Executable("/bash", 7)
 GOOD = PlacedRun(1000, GCC, "ended", cpu_s=0.3, home_cpu_s=0.1)
 
 
@@ -12,20 +13,58 @@ def compilers(*parents: int, cpu_s: float = 0.05, driver: Executable = GCC) -> l
     return [BusyJob(1000, CC1, cpu_s, parent, driver) for parent in parents]
 
 
-def test_the_driver_is_learned_unless_it_has_several_busy_children() -> None:
-    assert Lifetimes().observe(compilers(10, 11), 0) == [GCC]
-    assert Lifetimes().observe(compilers(10, 10, driver=POOL), 0) == [CC1]
+def runs_of(program: Executable, *parents: int) -> list[BusyJob]:
+    return [BusyJob(1000, program, 0.05, parent, Executable("/xargs")) for parent in parents]
+
+
+def test_only_a_compiler_is_learned_in_place_of_its_child() -> None:
+    cross = Executable("/usr/bin/aarch64-linux-gnu-g++-12")
+    assert Lifetimes().observe(compilers(10, 11, driver=Executable(cross.path, 7)), 0) == [cross]
+    assert Lifetimes().observe(compilers(10, 11, driver=Executable("/usr/bin/timeout")), 0) == [CC1]
     assert Lifetimes([GCC]).observe(compilers(10, 10), 0) == []
 
 
-def test_by_default_only_a_compiler_is_placed_with_children() -> None:
-    cross = Executable("/usr/bin/aarch64-linux-gnu-g++-12")
-    assert Lifetimes(allows_all=False).observe(compilers(10, 11, driver=cross), 0) == [cross]
-    lifetimes = Lifetimes([POOL], allows_all=False)
-    assert lifetimes.observe(compilers(10, 11, driver=POOL), 0) == [CC1]
-    assert lifetimes.observe([BusyJob(1000, POOL, 1.0, parent) for parent in (10, 11)], 0) == []
-    lifetimes.note(PlacedRun(1000, CC1, "ended", cpu_s=1.0, had_children=True), 0)
-    assert (lifetimes.programs, lifetimes.is_barred(POOL), lifetimes.is_barred(CC1)) == ([], True, True)
+def test_a_script_with_one_child_at_a_time_is_learned() -> None:
+    assert Lifetimes().observe([*runs_of(SCRIPT, 10, 10), *compilers(20, driver=SCRIPT)], 0) == [SCRIPT]
+
+
+def test_make_is_never_learned() -> None:
+    assert Lifetimes().observe(runs_of(Executable("/usr/bin/make"), 10, 11), 0) == []
+
+
+def test_a_program_starts_at_home_for_as_long_as_it_has_several_busy_children() -> None:
+    known, unknown = Lifetimes([SCRIPT]), Lifetimes()
+    for lifetimes in known, unknown:
+        for now in 0, 50:
+            lifetimes.observe(compilers(20, 20, driver=SCRIPT), now)
+    assert (known.resting(109), known.resting(110)) == ([(1000, SCRIPT)], [])
+    assert [unknown.observe(runs_of(SCRIPT, 10, 10), now) for now in (109, 110)] == [[], [SCRIPT]]
+
+
+def test_the_forked_workers_of_a_pool_teach_nothing() -> None:
+    assert Lifetimes().observe([BusyJob(1000, SCRIPT, 1.0, 20, SCRIPT)] * 4, 0) == []
+
+
+def test_one_kind_of_run_does_not_make_a_compiler_rest_for_others() -> None:
+    lifetimes, plain, odd = Lifetimes([GCC]), Executable(GCC.path, 1), Executable(GCC.path, 2)
+    assert lifetimes.note(PlacedRun(1000, odd, "recalled", "x"), 0) is not None
+    assert (lifetimes.resting(1), lifetimes.programs) == ([(1000, odd)], [GCC])
+    assert lifetimes.observe(compilers(10, 11, driver=plain), 1) == []
+
+
+def test_a_rest_ends_when_the_script_has_been_edited() -> None:
+    lifetimes = Lifetimes([SCRIPT])
+    lifetimes.note(PlacedRun(1000, SCRIPT, "recalled", "x"), 10)
+    lifetimes.note_change(1000, SCRIPT, changed_at=9)
+    assert lifetimes.resting(20) == [(1000, SCRIPT)]
+    lifetimes.note_change(1000, SCRIPT, changed_at=11)
+    assert lifetimes.resting(20) == []
+
+
+def test_good_runs_make_the_next_rest_a_first_one() -> None:
+    lifetimes, bad = Lifetimes([GCC]), PlacedRun(1000, GCC, "recalled", "x")
+    rests = [lifetimes.note(run, now) for run, now in [(bad, 0), *[(GOOD, 100)] * 32, *[(bad, 100)] * 8]]
+    assert [rest.length_s for rest in rests if rest] == [60, 60]
 
 
 def test_two_runs_that_crawl_are_enough() -> None:
@@ -40,7 +79,7 @@ def test_one_run_or_runs_without_cpu_time_teach_nothing() -> None:
 
 def test_a_compiler_is_learned_from_its_first_run() -> None:
     rustc = Executable("/home/user/.rustup/toolchains/stable/bin/rustc")
-    assert Lifetimes(allows_all=False).observe([BusyJob(1000, rustc, 0.01, 10)], 0) == [rustc]
+    assert Lifetimes().observe([BusyJob(1000, rustc, 0.01, 10)], 0) == [rustc]
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,6 @@ def test_a_process_with_many_reads_teaches_nothing(reads: int, is_taught: bool) 
     program = COMPUTES.format(f"fd = os.open('/dev/null', 0); [os.read(fd, 1) for _ in range({reads})]")
     with subprocess.Popen([sys.executable, "-Sc", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         process.stdout.readline()
-        job = busy_job(process.pid, 0.3, [])
+        job = busy_job(process.pid, 0.3)
         process.communicate(b"\n")
     assert (job is not None) == is_taught
