@@ -14,7 +14,7 @@ PROTOCOL: Final = 2
 
 Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
-REVISION: Final = 3
+REVISION: Final = 4
 """Counts the additions to PROTOCOL that a shim may use only if its peer knows them.  Release 0.2.0 has revision 0."""
 POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
@@ -22,6 +22,8 @@ ORPHANS_REVISION: Final = 3
 """The first revision that brings orphans home, and relays a tree's connection to its own listener for that."""
 MEMORY_REVISION: Final = 3
 """The first revision that recalls a guest whose host is short of memory."""
+COMPILERS_REVISION: Final = 4
+"""The first revision that brings a placed job home with a record lock, or with an unused TCP socket."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

@@ -2,6 +2,7 @@
 
 Where the order matters:
 
+* `javac` before `pipes` and `locks`, which would take its intercepted calls.
 * `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
   back can still fail a return, after which UDP datagrams would have been delivered twice.
 * `anonfd` after any kind for one sort of anonymous descriptor: it judges all that are left.
@@ -21,6 +22,7 @@ from migrated.resources.files.kind import FILES
 from migrated.resources.identity.kind import IDENTITY
 from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
+from migrated.resources.javac.kind import JAVAC
 from migrated.resources.locks.kind import LOCKS
 from migrated.resources.mappings.kind import MAPPINGS
 from migrated.resources.mpi.kind import MPI
@@ -36,6 +38,7 @@ RESOURCES: Final = (
     SIGNALS,
     NAMES,
     TERMINALS,
+    JAVAC,
     PIPES,
     UNIX,
     SEMAPHORES,

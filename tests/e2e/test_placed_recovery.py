@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 import signal
 import tempfile
 from collections.abc import Iterator
@@ -125,6 +126,19 @@ def test_inherited_offsets_and_signal_settings_are_those_of_the_exec(lab: Placed
         assert job.files()["out"] == f"head\n2\n3\n{job.files()['sig']}"
 
 
+def test_a_job_that_locks_and_maps_its_own_new_files_is_recovered(lab: PlacedLab) -> None:
+    program = (
+        "import fcntl, mmap, os; notes, module = open('a.gcno', 'x'), open('m.gcm~', 'x+'); module.truncate(1); "
+        "fcntl.lockf(notes, fcntl.LOCK_EX); pages = mmap.mmap(module.fileno(), 1); pages[:] = b'm'; pages.close(); "
+        f"os.system({SLEEP!r}); notes.write('n'); os.unlink('cc1plus')"
+    )
+    with placed(lab, f"cp /usr/bin/python3 cc1plus; ./cc1plus -IS -c {shlex.quote(program)}") as job:
+        end_standing_jail(lab)
+        job.until_recovered()
+        assert job.finish() == (0, b"")
+        assert job.files() == {"a.gcno": "n", "m.gcm~": "m"}
+
+
 def test_a_jobserver_gets_its_token_back(lab: PlacedLab) -> None:
     lab.wait_until_placing()
     directory = Path(tempfile.mkdtemp(dir=lab.home.path_of("/tmp")))
@@ -206,10 +220,15 @@ def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab
 
 def test_a_long_job_gets_a_new_point_where_it_is(run_label: str) -> None:
     script = f"echo 1 >> log; echo 1 >> /mfs/home/tmp/elsewhere; {SLEEP}; echo 2 >> log"
-    with placed_lab(f"{run_label}-placed-long", "point_interval_s = 5\n") as lab, placed(lab, script) as job:
+    with (
+        placed_lab(f"{run_label}-placed-long", "point_interval_s = 5\n") as lab,
+        placed(lab, f"exec 7> lock; flock -n 7; {SLEEP}") as holder,
+        placed(lab, script) as job,
+    ):
         job.until_explained("It would be lost")
         job.until_explained("It would repeat")
         assert lab.is_placed(job.process.pid)
+        assert lab.home.run(["flock", "-n", f"/tmp/{holder.directory.name}/lock", "true"], check=False).returncode == 1
         end_standing_jail(lab)
         job.until_recovered()
         assert job.finish() == (0, b"")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 
@@ -14,6 +15,7 @@ from migrated.home.migrate_back import rehearse_return
 from migrated.home.recovery.page_log import NO_ROOM
 from migrated.home.state import HomeState, HostSession
 from migrated.inplace.point_contents import lacking_in, lacking_mapping
+from migrated.linux.cached_stat import stat_cached
 from migrated.probe.maps import read_mappings
 from migrated.ptrace.process_state import BodyState
 from migrated.resources.interface.errors import NotInPlace
@@ -53,14 +55,27 @@ def check_contents(home: HomeState, session: HostSession, states: list[BodyState
     """Raise NoPoint if the stopped tree has something whose state at home a recovery could not set back."""
     lacking = [lacking_in(states)]
     lacking += [lacking_mapping(one, None) for pid in home.deputies for one in read_mappings(pid)]  # semaphores
-    locks = () if session.file_server_pid is None else read_file_locks(session.file_server_pid)
-    if any(session.is_standing or lock.fd != home.lock.fd for lock in locks):  # its own server has inherited that one
+    if _may_hold_lock(home, session, states):
         lacking.append("file lock")
     paths = [path for state in states for path in (state.cwd, *(file.link for file in state.files))]
     if session.undo is not None and session.undo.leads_to_cluster_files(paths):
         lacking.append("files below /mfs")
     if what := next(filter(None, lacking), ""):
         raise NoPoint(WhyLost.POINT_LACKS(what=what))
+
+
+def _may_hold_lock(home: HomeState, session: HostSession, states: list[BodyState]) -> bool:
+    if (server := session.file_server_pid) is None:
+        return False
+    if not session.is_standing:
+        return any(lock.fd != home.lock.fd for lock in read_file_locks(server))  # its server has inherited that one
+    used = {one.inode for state in states for one in state.files}
+    used |= {one.inode for state in states for one in state.mappings}
+    for lock in read_file_locks(server):  # those of all jobs on the host
+        with contextlib.suppress(FileNotFoundError):  # released meanwhile
+            if stat_cached(f"/proc/{server}/fd/{lock.fd}").st_ino in used:
+                return True
+    return False
 
 
 def as_return(session: Session, captured: Captured, states: list[BodyState]) -> Return:

@@ -160,9 +160,10 @@ class Locks:
         self._publish_holders()
         return self._release_deputy_lock(unique, file, place)
 
-    def flock_descriptor(self, file: ServedFile) -> int | None:
-        """The descriptor that holds an flock(2) lock for this open file, if any."""
-        return self._flocks.descriptor_of(file)
+    def descriptors_of(self, file: ServedFile) -> list[int]:
+        """The descriptors that hold locks for this open file."""
+        locked = self._flocks.descriptor_of(file)
+        return self._records.descriptors_of(file) + ([] if locked is None else [locked])
 
     def opened(self, file: ServedFile) -> None:
         """Register a newly opened file. If it is opened during the restore, the deputy may have it open too."""

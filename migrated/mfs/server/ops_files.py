@@ -375,8 +375,9 @@ def flush(session: ServerSession, header: Header, body: memoryview) -> bytes:
     file.raise_late_error()
     if session.close_reports_errors:
         os.close(os.dup(file.fd))
-    if session.locks is not None and session.locks.closes(header.unique, file, args.lock_owner):
-        raise AnsweredLater
+    with session.closing:
+        if session.locks is not None and session.locks.closes(header.unique, file, args.lock_owner):
+            raise AnsweredLater
     return b""
 
 

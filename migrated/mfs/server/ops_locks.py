@@ -22,7 +22,8 @@ def setlk(session: ServerSession, header: Header, body: memoryview) -> NoReturn:
     lock = _lock(body)
     file = session.unshared_file(lock.fh)
     file.job = file.job or header.pid
-    _locks(session).change(header.unique, file, lock, waits=header.opcode == Opcode.SETLKW)
+    with session.closing:
+        _locks(session).change(header.unique, file, lock, waits=header.opcode == Opcode.SETLKW)
     raise AnsweredLater
 
 

@@ -38,6 +38,10 @@ class RecordLocks:
         """The descriptors that hold locks, and the guest's PID of each owner."""
         return {record.fd: record.pid for record in self._records.values()}
 
+    def descriptors_of(self, file: ServedFile) -> list[int]:
+        """The descriptors that hold locks which were taken through this open file."""
+        return [record.fd for record in list(self._records.values()) if file in record.files]
+
     def adopt(self, place: OwnerAndFile, file: ServedFile, lock: LockIn, fd: int) -> None:
         """Take over a lock that `fd` already holds, for the owner and file in `place`. Takes ownership of `fd`."""
         record = self._records.get(place)

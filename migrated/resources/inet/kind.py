@@ -14,6 +14,7 @@ from migrated.probe.socket_state import socket_reasons
 from migrated.resources.inet.guest_side import GuestInet
 from migrated.resources.inet.home_side import HomeInet
 from migrated.resources.inet.placed_side import PlacedInet
+from migrated.resources.inet.placer_side import PlacerInet
 from migrated.resources.inet.refused_connects import refused_sockets
 from migrated.resources.inet.unread import unread_after_close
 from migrated.resources.interface.check import Check
@@ -43,4 +44,6 @@ def _refresh_images(images_dir: str, pids: Sequence[int]) -> None:
     complete_connects(images_dir, connected_threads(pids))
 
 
-INET = Resource("inet", InetCheck, HomeInet, GuestInet, _refresh_images, placed=per_job(PlacedInet))
+INET = Resource(
+    "inet", InetCheck, HomeInet, GuestInet, _refresh_images, placer=[PlacerInet], placed=per_job(PlacedInet)
+)

@@ -1,13 +1,38 @@
 """A placed process has no network: creating a TCP or UDP socket causes a recall.
 
-What remains of this kind is the report on its other sockets, which a return needs.
+Only javac may create TCP sockets, because every Java virtual machine probes for IPv4 and IPv6 in that way.  Any use of
+such a socket causes a recall.  This kind also reports on the job's other sockets, which a return needs.
 """
 
 from __future__ import annotations
 
+import os
+import socket
+from typing import Final
+
+from migrated.core.compatibility import COMPILERS_REVISION
+from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.resources.inet.guest_side import GuestInet
+from migrated.resources.inet.home_interfaces import SOCKET
+
+_SOCKET_TYPE: Final = 0xF
 
 
 class PlacedInet(GuestInet):
     handles = ()
-    syscalls = ()
+    syscalls = (SOCKET,)
+
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        family, kind, protocol = call.integer(0), call.integer(1) & _SOCKET_TYPE, call.integer(2)
+        is_tcp = family in (socket.AF_INET, socket.AF_INET6) and kind == socket.SOCK_STREAM and not protocol
+        is_allowed = is_tcp and self.guest.home_revision >= COMPILERS_REVISION and _is_javac(call.tid)
+        if is_allowed:
+            answer(listener, call, None)
+        return is_allowed
+
+
+def _is_javac(tid: int) -> bool:
+    try:
+        return os.readlink(f"/proc/{tid}/exe").endswith("/bin/javac")
+    except OSError:  # it has ended
+        return False

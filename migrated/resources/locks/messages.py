@@ -22,10 +22,14 @@ class InheritedInodes(Section):
 
 
 class Lockers(Section):
-    """The processes of a placed job that have called flock(2), by their PIDs in the standing jail."""
+    """The processes of a placed job that have asked for a lock, by their PIDs in the standing jail.
+
+    `own_pids`: the PID that each of them has in the job.
+    """
 
     carriers = (Captured,)
     lockers: list[int] = []
+    own_pids: list[int] = []
 
 
 class WithoutFlock(Section):

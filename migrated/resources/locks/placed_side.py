@@ -1,17 +1,21 @@
-"""flock(2) in a placed job.  The file server holds the locks that are taken without waiting, as rustc does.
+"""File locks in a placed job.  The file server holds those that no other process can tell from a lock at home.
 
-Any other lock causes a recall: one on a directory would stay on the host, one on an inherited file belongs to home's
-open file description, and a job that waits for a lock might as well wait at home.
+These are an flock(2) that is taken without waiting, as by rustc, and the record lock that GCC takes on its notes for
+gcov.  Any other lock causes a recall: one on a directory would stay on the host, one on an inherited file belongs to
+home's open file description, and a job that waits for a lock might as well wait at home.  A record lock in the file
+server shows no PID to F_GETLK and takes no part in the detection of deadlocks; GCC and gcov need neither.
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
+import os
 import stat
 from collections.abc import AsyncIterator
 from typing import Final
 
+from migrated.core.compatibility import COMPILERS_REVISION
 from migrated.core.x86 import Call
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall, answer
@@ -21,33 +25,40 @@ from migrated.resources.locks.flock_holders import add_unlocked
 from migrated.resources.locks.messages import InheritedInodes, Lockers
 
 _LOCKERS_MAX: Final = 1024
+_GCOV_NOTES: Final = ".gcno"
 
 
 class PlacedLocks(GuestSide):
-    syscalls = (Call.FLOCK,)
+    syscalls = (Call.FLOCK, Call.FCNTL)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._inherited = arrival.prepare.section(InheritedInodes).inherited_inodes
-        self._lockers: set[int] = set()
+        self._lockers: dict[int, int] = {}
+        """PID in the standing jail -> PID in the job."""
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if not self._is_served(call) or len(self._lockers) >= _LOCKERS_MAX:
             return False
-        self._lockers.add(int(read_status(call.tid)["NStgid"].split()[-2]))  # the job's namespace is the innermost
+        *_, in_jail, in_job = map(int, read_status(call.tid)["NStgid"].split())
+        self._lockers[in_jail] = in_job
         answer(listener, call, None)
         return True
 
     def _is_served(self, call: InterceptedCall) -> bool:
+        link = f"/proc/{call.tid}/fd/{call.integer(0)}"
         try:
-            file, root = stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}"), stat_cached(f"/proc/{call.tid}/root")
+            file, root, name = stat_cached(link), stat_cached(f"/proc/{call.tid}/root"), os.readlink(link)
         except OSError:
             return False
         is_own = stat.S_ISREG(file.st_mode) and file.st_dev == root.st_dev and file.st_ino not in self._inherited
-        return is_own and bool(call.integer(1) & (fcntl.LOCK_NB | fcntl.LOCK_UN))
+        if call.number == Call.FLOCK:
+            return is_own and bool(call.integer(1) & (fcntl.LOCK_NB | fcntl.LOCK_UN))
+        is_for_notes = call.integer(1) == fcntl.F_SETLKW and name.endswith(_GCOV_NOTES)
+        return is_own and is_for_notes and self.guest.home_revision >= COMPILERS_REVISION
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
-        departure.answer.add(Lockers(sorted(self._lockers)))
+        departure.answer.add(Lockers(list(self._lockers), list(self._lockers.values())))
         add_unlocked(self.guest, departure)
         yield

@@ -1,4 +1,4 @@
-"""The flock(2) locks of a placed job.  In a return it takes them over from the file server that all jobs share."""
+"""The file locks of a placed job.  In a return it takes them over from the file server that all jobs share."""
 
 from __future__ import annotations
 
@@ -26,10 +26,12 @@ class PlacerLocks(PlacerSide):
 
     def _take(self, back: Return) -> list[TakenLock]:
         page, server = back.source.shared_locks, back.source.file_server_pid
-        if server is None or not (lockers := back.captured.section(Lockers).lockers):
+        section = back.captured.section(Lockers)
+        if server is None or not section.lockers:
             return []  # a recovery point has no server, and no lock
         assert page is not None
-        holders = {fd: self.home.pid for fd, pid in page.holders().items() if pid in lockers}
+        own_pids = dict(zip(section.lockers, section.own_pids, strict=False))  # a host of c3951ee9 sends none
+        holders = {fd: own_pids.get(pid, self.home.pid) for fd, pid in page.holders().items() if pid in section.lockers}
         taken = copy_taken_locks(server, holders, captured_files(back)) if page.is_complete else None
         if taken is None:
             raise NotInPlace(self.home.pid, [WhyNotBack.UNKNOWN_LOCK()])

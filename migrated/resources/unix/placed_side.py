@@ -98,12 +98,12 @@ class PlacedUnix(GuestSide, PendingSyscalls):
             answer(listener, call, None)
 
     async def _reach(self, call: InterceptedCall, listener: int) -> None:
-        name = await asyncio.to_thread(_socket_at_home, call)
-        if name is None:
+        action = await asyncio.to_thread(_action_at_home, call)
+        if action is None:
             answer(listener, call, None)
         else:
             with contextlib.suppress(ProcessGone):
-                self.guest.recall(listener, call, Cause.SYSTEM_CALL, f"reach the socket {name}")
+                self.guest.recall(listener, call, Cause.SYSTEM_CALL, action)
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
@@ -123,20 +123,26 @@ def _link_of(call: InterceptedCall) -> str:
         return ""  # the kernel reports the error
 
 
-def _socket_at_home(call: InterceptedCall) -> str | None:
-    """The call's unix address, unless it is invalid or that of a name service which home lacks.  Blocks."""
+def _action_at_home(call: InterceptedCall) -> str | None:
+    """What the call does with its address, if that needs home.  Blocks."""
     at = _ADDRESS_ARGUMENT[call.number]
     address = read_memory(call.tid, call.words[at], max(0, min(call.integer(at + 1), _ADDRESS_BYTES)))
     family, name = address[:2], address[2:]
-    if family != _FAMILY or not name:
-        return None
+    if int.from_bytes(family, "little") in (socket.AF_INET, socket.AF_INET6):  # only javac has such a socket here
+        return "use the network"
+    found = _socket_at_home(call.tid, name) if family == _FAMILY and name else None
+    return None if found is None else f"reach the socket {found}"
+
+
+def _socket_at_home(tid: int, name: bytes) -> str | None:
+    """A unix address as text, unless it is that of a name service which home lacks.  Blocks."""
     if name.startswith(b"\0"):
         return "@" + os.fsdecode(name[1:].rstrip(b"\0"))
     path = os.fsdecode(name.partition(b"\0")[0])
     if not path.startswith(_NAME_SERVICES):
         return path
     try:
-        os.close(open_as_seen_by(call.tid, AT_FDCWD, path))
+        os.close(open_as_seen_by(tid, AT_FDCWD, path))
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError:

@@ -1,7 +1,7 @@
 """Closes the files of a job that has ended or come home, without waiting for its host.
 
 The host closes them only when it has cleaned up after the job, up to a second later.  Until then, a program that the
-job has written could not be executed (ETXTBSY), and its flock(2) locks would stay.
+job has written could not be executed (ETXTBSY), and its locks would stay.
 
 The order has a thread of its own, because the server's loop may be waiting for a disk or for the host.  That thread
 only replaces descriptors by O_PATH ones, so the loop's tables stay valid until the host's RELEASE.
@@ -95,5 +95,5 @@ def _descriptors_of(session: ServerSession, job: int) -> Iterator[int]:
         if file.job == job:
             if file.is_inherited or fcntl.fcntl(file.fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:
                 yield file.fd
-            if session.locks is not None and (locked := session.locks.flock_descriptor(file)) is not None:
-                yield locked
+            if session.locks is not None:
+                yield from session.locks.descriptors_of(file)

@@ -26,7 +26,7 @@ import msgspec
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
 from migrated.mfs.protocol.file_origin import FileOrigin, path_of
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import Header
+from migrated.mfs.protocol.fuse_structs import WRITE_IN, Header
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import ServerSession
@@ -87,7 +87,7 @@ class UndoRecorder:
         if not changes and (opcode not in _NOTICED or (opcode == Opcode.LOOKUP and not self._is_entry(header, body))):
             perform(header, body)
             return True
-        job = header.pid if session.options.is_standing else SOLE_JOB
+        job = self._job_of(header, body)
         with self._lock:
             if self._fenced and opcode != Opcode.RELEASE and self._is_fenced(job, changes=changes):
                 return False
@@ -137,6 +137,14 @@ class UndoRecorder:
             for log in self._logs.values():
                 log.read(origin)
 
+    def _job_of(self, header: Header, body: memoryview) -> int:
+        if not self._session.options.is_standing:
+            return SOLE_JOB
+        if header.pid == UNKNOWN_JOB and header.opcode == Opcode.WRITE:  # the kernel writes a mapped page back
+            with contextlib.suppress(OSError, ValueError):  # a bad request, which fails when it is carried out
+                return self._session.file(WRITE_IN.unpack(body).fh).job
+        return header.pid
+
     def _is_entry(self, header: Header, name: memoryview) -> bool:
         """Whether a lookup leads into /mfs."""
         directory = self._session.nodes.known(header.nodeid)
@@ -150,8 +158,21 @@ class UndoRecorder:
             self._used_by(job, header.nodeid)
         elif header.opcode == Opcode.LOOKUP:
             self._enters_cluster_files(job)
-        elif header.opcode in (Opcode.SETLK, Opcode.SETLKW):
+        elif header.opcode in (Opcode.SETLK, Opcode.SETLKW) and not self._is_private(job, header.nodeid):
             self._void(job, NotUndone.UNDO_LOCK)
+
+    def _is_private(self, job: int, node_id: int) -> bool:
+        """Whether a rollback removes or replaces this file.  If so, any use of it by others voids the log from now on.
+
+        So no other process can notice a lock on it while the log is valid.
+        """
+        log, node = self._logs.get(job), self._session.nodes.known(node_id)
+        if not self._session.options.is_standing or log is None or node is None:
+            return False
+        if (file := log.files.get(node.key)) is None or file.is_used or not (file.is_new or file.old_contents):
+            return False
+        file.alter()
+        return True
 
     def _enters_cluster_files(self, job: int) -> None:
         self._void(job, NotUndone.UNDO_CLUSTER_FILES)

@@ -1,0 +1,1 @@
+"""Keeps a placed Java compiler away while its virtual machine starts."""

@@ -1,0 +1,87 @@
+"""Compilers that lock or map a file of their own stay on their host, and can still come home at any moment."""
+
+# ruff: noqa: F811 - the fixtures are imported
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from omlab.node import Node
+from tests.e2e.conftest import PYTHON, ask
+from tests.e2e.test_placed_jobs import USER, home, jobs, lab, placed_shell, recalled, run_at_home, shell  # noqa: F401
+from tests.e2e.test_placed_recalls import new_directory
+
+COVERAGE = "echo 'int f(int a) { return a; }' > a.c; $on gcc --coverage -frandom-seed=1 -c a.c; cksum a.o a.gcno"
+MODULES = (
+    r"printf 'export module m;\nexport inline int f() { return 7; }\n' > m.cc; "
+    r"printf 'import m;\nint main() { return f(); }\n' > u.cc; "
+    "for file in m.cc u.cc; do $on g++ -std=c++20 -fmodules-ts -c $file; done; cksum m.o u.o"
+)
+LOCKS = """
+import fcntl, os, sys
+fcntl.lockf(notes := open("a.gcno", "w"), fcntl.LOCK_EX)
+print(os.getpid(), flush=True); input(); notes.close(); print("closed", flush=True); input()
+"""
+ASKS_FOR_HOLDER = """
+import fcntl, struct, sys
+kind, *_, pid = struct.unpack("hhqqi4x", fcntl.fcntl(open(sys.argv[1]), fcntl.F_GETLK, bytes(32)))
+print("free" if kind == fcntl.F_UNLCK else pid)
+"""
+MAPS = """
+import mmap, os
+module = open("m.gcm~", "w+"); module.truncate(2); pages = mmap.mmap(module.fileno(), 2); pages[:1] = b"a"
+print("mapped", flush=True); input(); pages[1:] = b"b"; pages.close(); print(open("m.gcm~").read())
+"""
+CONNECTS = """
+import errno, socket
+client = socket.socket(); client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+print(open("/proc/self/status").read().partition("Seccomp:")[2].split()[0])
+print(errno.errorcode[client.connect_ex(("127.0.0.1", 1))], client.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY))
+"""
+
+
+def python_named(home: Node, name: str, program: str) -> tuple[str, str]:
+    """A new directory, and the command that runs `program` there as a compiler called `name`."""
+    top = new_directory(home)
+    home.run(["install", "-D", PYTHON, f"{top}/bin/{name}"])
+    home.path_of(f"{top}/program.py").write_text(program)
+    return top, f"cd {top}; bin/{name} -IS program.py"
+
+
+@pytest.mark.parametrize("script", [COVERAGE, MODULES], ids=["coverage", "modules"])
+def test_it_stays_away_and_writes_the_same_files(home: Node, script: str) -> None:
+    output = shell(home, f"for on in '' 'mosrun -2'; do rm -rf ./*; {script}; echo =; done")
+    at_home, away, _ = output.split("=\n")
+    assert at_home[0].isdigit()
+    assert away == at_home
+
+
+def test_the_lock_of_a_child_holds_at_home_and_comes_home_with_it(home: Node) -> None:
+    top, command = python_named(home, "cc1", LOCKS)
+
+    def holder() -> str:
+        return home.run([PYTHON, "-ISc", ASKS_FOR_HOLDER, f"{top}/a.gcno"]).stdout.strip()
+
+    with placed_shell(home) as process:
+        child = ask(process, command)
+        assert process.pid in jobs(home)
+        assert holder() != "free"
+        home.run(["migrate", str(process.pid), "home"])
+        assert holder() == child
+        assert ask(process, "") == "closed"
+        assert holder() == "free"
+
+
+def test_a_module_that_is_half_written_comes_home(home: Node) -> None:
+    with placed_shell(home) as process:
+        assert ask(process, python_named(home, "cc1plus", MAPS)[1]) == "mapped"
+        assert process.pid in jobs(home)
+        home.run(["migrate", str(process.pid), "home"])
+        assert ask(process, "") == "ab"
+
+
+def test_javac_comes_home_with_its_socket_when_it_uses_it(home: Node) -> None:
+    script = f"away {shlex.quote(python_named(home, 'javac', CONNECTS)[1])}"
+    assert recalled(home, script, "use the network") == "2\nECONNREFUSED 1\n"
