@@ -1,12 +1,14 @@
 """How well real jobs that all start on one node spread over a small cluster by themselves.
 
     python bench/spread.py [--quota PERCENT] [--work CPU_SECONDS] [--only equal|speeds|stream|memory] [--write]
+    python bench/spread.py --only programs [--quota PERCENT] [--program NAME]... [--rounds N]
 
 Scenarios:
     equal   12 CPU-bound jobs on one of 4 equal nodes
     speeds  8 such jobs on the first of 3 nodes with CPU shares 1:1:2
     stream  short and long jobs that arrive one after another
     memory  one job that outgrows the memory of its node
+    programs  (only on request) short scripts with a child, and compilers that lock or map a file, on 1 and on 3 nodes
 
 The methods compared are round-robin placement at start (the ideal for equal jobs, measured on the same machine), no
 balancing (`mosctl stay`), automatic balancing and, with --ways, round-robin `migrate` commands. Every job's output is
@@ -24,6 +26,7 @@ from random import Random
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.spread_jobs import PYTHON, Bench, Job, Outcome, one_core_each, round_s
+from bench.spread_programs import WORKLOADS, run_programs
 from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node_root import ORDINARY_USER
@@ -130,7 +133,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--quota", type=int, default=40, help="CPU of a share in percent of a core (40)")
     parser.add_argument("--work", type=float, default=10.0, help="CPU seconds of a job (10, as in omsim's burst)")
-    parser.add_argument("--only", choices=[*SHARES, "memory"])
+    parser.add_argument("--only", choices=[*SHARES, "memory", "programs"])
+    parser.add_argument("--program", action="append", choices=WORKLOADS, help="of the scenario programs (all)")
+    parser.add_argument("--rounds", type=int, default=3, help="of the scenario programs (3)")
     parser.add_argument("--ways", help="some of: " + ", ".join(LABELS))
     parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
@@ -142,6 +147,8 @@ def main() -> int:
     for scenario in [options.only] if options.only else [*SHARES, "memory"]:
         if scenario == "memory":
             found, wrong = run_memory()
+        elif scenario == "programs":
+            found, wrong = run_programs(options.quota, options.program or [*WORKLOADS], options.rounds)
         else:
             ways = options.ways.split(",") if options.ways else WAYS[scenario]
             found, wrong = run_jobs(scenario, options.work, options.quota, ways)
