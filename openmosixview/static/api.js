@@ -8,10 +8,32 @@ export class Refusal extends Error {
   }
 }
 
+// Any user can choose the name and the arguments of a process, and they also occur in messages. So every string from
+// the server has its invisible characters escaped, as in mtop: one of them could reverse the sentence around it.
+const INVISIBLE = /(?!\u200e)[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+const ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+const ONE_LINE = new Set(["name", "command", "program", "file"]);
+// A left-to-right mark after Hebrew or Arabic letters keeps the numbers and punctuation that follow in their place.
+const RIGHT_TO_LEFT_END = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]+(?:\u200e)?/gu;
+
+function escaped(character) {
+  const code = character.codePointAt(0);
+  const [prefix, digits] = code < 0x100 ? ["x", 2] : code < 0x10000 ? ["u", 4] : ["U", 8];
+  return ESCAPES[character] ?? `\\${prefix}${code.toString(16).padStart(digits, "0")}`;
+}
+
+function parse(json) {
+  return JSON.parse(json, (key, value) => {
+    if (typeof value !== "string" || key === "output") return value; // a program's output has a box of its own
+    const visible = value.replace(INVISIBLE, (character) => (character === "\n" && !ONE_LINE.has(key) ? character : escaped(character)));
+    return visible.replace(RIGHT_TO_LEFT_END, (word) => (word.endsWith("\u200e") ? word : `${word}\u200e`));
+  });
+}
+
 async function answer(response) {
   let body = null;
   try {
-    body = await response.json();
+    body = parse(await response.text());
   } catch {
     body = { error: { code: "bad-answer", message: "The view gave an answer that makes no sense." } };
   }
@@ -75,7 +97,7 @@ function tell(topic, body) {
 }
 
 function receive(event) {
-  tell(event.type, JSON.parse(event.data));
+  tell(event.type, parse(event.data));
 }
 
 let source = null;
