@@ -18,7 +18,7 @@ class NodeEvent(msgspec.Struct, frozen=True):
     that were recovered or lost after the loss of their host `target`.
 
     `count` is the length of the series and `span_s` its duration; the other fields describe its latest member.
-    `hosts`: the number of nodes that the starts went to.
+    `hosts`: the number of nodes that the starts went to. `uid`: the owner of the lost or recovered jobs, if known.
     """
 
     kind: EventKind
@@ -34,6 +34,7 @@ class NodeEvent(msgspec.Struct, frozen=True):
     by_balancer: bool = False
     frozen_ms: int = 0
     cause: _Name = ""
+    uid: int | None = None
 
 
 class WaitingJobs(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from typing import Any
 
 from omprotocol.errors import MosixError
 from omprotocol.node_activity import LOAD_STEPS
+from omprotocol.process_rows import user_name
 from openmosixview.control_client import ControlClient
 from openmosixview.core.cluster_figures import cluster_figures, recent_loads, with_details
 from openmosixview.core.move_failures import told_events
@@ -22,6 +23,11 @@ from openmosixview.core.trouble import trouble_of
 PERIOD_S = 1.0
 MAX_PAGES = 32
 """Limit on open pages. Further ones are refused as `busy`."""
+
+
+def _with_users(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """May block on the name service."""
+    return [event if event["uid"] is None else event | {"user": user_name(event["uid"])} for event in events]
 
 
 class Page:
@@ -103,7 +109,7 @@ class Live:
             await self.watched()
             is_first = self._details is None
             self._details = await self.details()
-            self._events = told_events(self._details.get("events"))
+            self._events = await asyncio.to_thread(_with_users, told_events(self._details.get("events")))
             if self._details:  # otherwise the pages keep what was known last
                 self.tell("events", self._events)
                 self.tell("loads", {"steps": LOAD_STEPS, "nodes": recent_loads(self._details)})

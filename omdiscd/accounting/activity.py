@@ -85,7 +85,7 @@ class ActivityRecorder:
 
     def note_loss(self, loss: LossRecord) -> None:
         """Record that a job has lost its host."""
-        event = NodeEvent("recovered" if loss.is_recovered else "lost", 0.0, 0, loss.node, "")
+        event = NodeEvent("recovered" if loss.is_recovered else "lost", 0.0, 0, loss.node, "", uid=loss.uid)
         self._events.add(event, time.monotonic())
 
     def events(self) -> list[NodeEvent]:

@@ -1,7 +1,8 @@
 """A node's latest moves, failed moves, placed starts and losses.  Pure; times are monotonic seconds.
 
-Starts of one program, failures with one cause and target, and losses of one host are merged into a series.  So a build
-that places a hundred programs a second takes one entry, and each kind of event has its own room.
+Starts of one program, failures with one cause and target, and one user's losses on one host are merged into a
+series.  So a build that places a hundred programs a second takes one entry, and each kind of event has its own
+room.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class RecentEvents:
 
     def add(self, event: NodeEvent, now: float) -> None:
         """Record one event that has just happened."""
-        key = event.command if event.kind == "started" else (event.cause, event.target)
+        key = event.command if event.kind == "started" else (event.cause, event.target, event.uid)
         kept, since = self._series[event.kind], now - SERIES_GAP_S[event.kind]
         series = next((one for one in reversed(kept) if one.key == key and one.last_at > since), None)
         if series is None:

@@ -136,9 +136,11 @@ def _lost_jobs(rows: Mapping[int, _Row], events: Sequence[_Row]) -> Iterator[Tro
     if losses := [event for event in events if event["kind"] == "lost" and event["age_s"] < LOSS_SHOWN_S]:
         count, hosts = sum(event["count"] for event in losses), sorted({event["target"] for event in losses})
         homes = _named(sorted({event["home"] for event in losses}), rows)
+        users = sorted({event["user"] for event in losses if "user" in event})
+        whose = f" of {users[0]}" if len(users) == 1 and all("user" in event for event in losses) else ""
         yield Trouble(
             "warning",
-            f"{_jobs(count)} {'was' if count == 1 else 'were'} lost with {_named(hosts, rows)}, {_ago(losses)}",
+            f"{_jobs(count)}{whose} {'was' if count == 1 else 'were'} lost with {_named(hosts, rows)}, {_ago(losses)}",
             f"A job that cannot be recovered is killed when its host is lost. Home was {homes}.",
             "`mosctl report` says whose jobs to start again.",
             tuple(hosts),

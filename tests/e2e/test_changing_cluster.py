@@ -162,7 +162,9 @@ def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str)
             report = home.run(["mosctl", "report", "--node", "1"]).stdout
             assert re.search(r"^USER +HOME +LOST NODE +JOBS KILLED\nom +1 +3 +1$", report, re.MULTILINE)
             events = ask(home, "node.details")["events"]
-            assert [(one["home"], one["target"]) for one in events if one["kind"] == "lost"] == [(1, 3)]
+            assert [(one["home"], one["target"], one["uid"]) for one in events if one["kind"] == "lost"] == [
+                (1, 3, 1000)
+            ]
             assert stolen.run(["ls", "/mfs/1/tmp"], check=False).returncode
             assert kept.node == 2
             kept.goes_on()

@@ -57,6 +57,13 @@ def test_lost_jobs_are_trouble_and_recovered_ones_are_not() -> None:
     assert lost["title"] == "2 jobs were lost with node 2, 1 min ago"
 
 
+def test_a_loss_names_the_user_and_the_home() -> None:
+    (event,) = told_events(msgspec.to_builtins([NodeEvent("lost", 70.0, 1, 2, "", uid=1000)]))
+    (lost,) = trouble_of(WELL, [event | {"user": "om"}])
+    assert lost["title"] == "1 job of om was lost with node 2, 1 min ago"
+    assert lost["cause"].endswith("Home was node 1.")
+
+
 @pytest.mark.parametrize(
     ("status", "activity", "title"),
     [
