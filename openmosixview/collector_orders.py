@@ -74,7 +74,8 @@ class CollectorOrders:
         start, end = _range(request)
 
         def ask(connection: sqlite3.Connection) -> dict[str, Any]:
-            return reading.series(connection, start, end) | reading.events(connection, start, end)
+            starts = {"starts": reading.starts(connection, start, end)}
+            return reading.series(connection, start, end) | reading.events(connection, start, end) | starts
 
         return web.json_response(await self._query_history(request, ask))
 

@@ -77,6 +77,16 @@ def events(connection: sqlite3.Connection, start: int, end: int) -> dict[str, An
     }
 
 
+def starts(connection: sqlite3.Connection, start: int, end: int) -> list[dict[str, Any]]:
+    """Return the latest MAX_EVENTS series of placed starts that overlap [start, end]. `node`: of the last start."""
+    names = ("t", "last_t", "home", "command", "count", "hosts", "node")
+    rows = connection.execute(
+        f"SELECT {', '.join(names)} FROM starts WHERE last_t >= ? AND t <= ? ORDER BY t DESC LIMIT ?",
+        (start, end, MAX_EVENTS),
+    )
+    return [dict(zip(names, row, strict=True)) for row in reversed(rows.fetchall())]
+
+
 def process_nodes(connection: sqlite3.Connection) -> list[int]:
     """Return the nodes that have at least one process snapshot."""
     return [row[0] for row in connection.execute("SELECT DISTINCT node FROM processes ORDER BY node")]
@@ -112,11 +122,12 @@ def as_csv(connection: sqlite3.Connection, start: int, end: int) -> Iterator[str
 
 
 def as_json(connection: sqlite3.Connection, start: int, end: int) -> dict[str, Any]:
-    """Return all samples within [start, end] as one JSON object, with nodes, checkpoints and migrations."""
+    """Return all samples within [start, end] as one JSON object, with nodes, checkpoints, migrations and starts."""
     names = ("t", "step_s", "node", "load", "load_min", "load_max", "mem", "mem_min", "mem_max")
     samples = [dict(zip(names, row, strict=True)) for row in _exported(connection, start, end)]
     facts = node_facts(connection)
-    return {"version": 1, "kind": "history", "nodes": facts, "samples": samples} | events(connection, start, end)
+    happened = events(connection, start, end) | {"starts": starts(connection, start, end)}
+    return {"version": 1, "kind": "history", "nodes": facts, "samples": samples} | happened
 
 
 def _exported(connection: sqlite3.Connection, start: int, end: int) -> Iterator[tuple[Any, ...]]:

@@ -1,4 +1,4 @@
-"""The sampling loop: every ten seconds, all nodes' loads and migrations, and the process lists in rotation.
+"""The sampling loop: every ten seconds, all nodes' loads, migrations and starts, and process lists in rotation.
 
 If the daemon or the disk fails, the only consequences are a gap in the history and one line in the log.
 """
@@ -12,13 +12,18 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+import msgspec
+
 from omprotocol.errors import MosixError
-from omprotocol.process_rows import ProcessLook, as_plain
+from omprotocol.node_activity import NodeEvent
+from omprotocol.process_rows import ProcessLook, as_plain, local_pids
+from openmosixview.collector.reading import span
 from openmosixview.collector.writing import (
     STEPS_S,
     add_moves,
     add_processes,
     add_samples,
+    add_starts,
     drop_oldest,
     is_at_largest_size,
     seen_moves,
@@ -29,9 +34,12 @@ from openmosixview.core.cluster_figures import cluster_figures
 
 log = logging.getLogger(__name__)
 
-ASIDE_S = 4.0
-"""Timeout for fetching migrations, and for fetching processes. Together they must not delay the next sample."""
+ASIDE_S = 3.0
+"""Timeout for fetching each of migrations, starts and processes. Together they must not delay the next sample."""
+NODES_PER_SAMPLE = 8
+"""The daemon asks every node for its starts, so in a larger cluster they are fetched less often."""
 PROCESSES_S = 60
+"""The time between snapshots of a node. One whose programs are being placed is due at every sample."""
 TOLD_PROCESSES = 20
 """Processes recorded per snapshot of another node: migrated ones first, then the busiest."""
 THIN_EVERY = 180
@@ -51,6 +59,7 @@ class HistorySampler:
         self._clock = clock
         self._process_reader = ProcessLook()
         self._processes_at: dict[int, int] = {}
+        self._placing: set[int] = set()
         self._count = 0
 
     async def run(self) -> None:
@@ -67,6 +76,8 @@ class HistorySampler:
             table = cluster_figures(await self._client.request("node.table", {"heard": True}))
             self._write(add_samples, t, table["nodes"])
             await self._moves()
+            if self._count % (len(table["nodes"]) // NODES_PER_SAMPLE + 1) == 0:
+                await self._starts()
             await self._processes(t, table["own_node"], [row["node"] for row in table["nodes"] if row["up"]])
             if self._count % THIN_EVERY == THIN_EVERY - 1:
                 self._write(thin, t)
@@ -95,17 +106,35 @@ class HistorySampler:
         if changed:
             self._write(add_moves, self._clock(), changed)
 
+    async def _starts(self) -> None:
+        """Record the series that have had a start since the first sample of this history."""
+        try:
+            details = await self._client.request("node.details", timeout_s=ASIDE_S)
+        except MosixError as error:
+            if error.code not in ("unknown-verb", "timeout"):  # the nodes keep their series for the next sample
+                raise
+            return
+        now, (first_t, _) = self._clock(), span(self._connection) or (self._clock(), 0)
+        events = msgspec.convert(details.get("events", []), list[NodeEvent])
+        series = [one for one in events if one.kind == "started" and now - one.age_s >= first_t]
+        self._placing = {one.home for one in series if one.age_s < STEPS_S[0]}
+        if series:
+            self._write(add_starts, now, series)
+
+    def _is_due(self, node: int, t: int) -> bool:
+        return node in self._placing or t - self._processes_at.get(node, 0) >= PROCESSES_S
+
     async def _processes(self, t: int, own: int, nodes: Sequence[int]) -> None:
-        """Snapshot this node's processes once a minute, and at most one other node's per sample, to bound the cost."""
-        if t - self._processes_at.get(own, 0) >= PROCESSES_S:
-            self._processes_at[own] = t
+        """Snapshot this node's processes if that is due, and at most one other node's per sample, to bound the cost."""
+        if self._is_due(own, t):
+            self._processes_at[own], pids = t, local_pids()
             listed = (await self._client.request("process.list")).get("processes", [])
             places = {row["pid"]: row for row in listed if isinstance(row, dict) and isinstance(row.get("pid"), int)}
             self._store_processes(
-                own, t, [as_plain(row) for row in await asyncio.to_thread(self._process_reader.rows, places)]
+                own, t, [as_plain(row) for row in await asyncio.to_thread(self._process_reader.rows, places, pids)]
             )
-        node = min((node for node in nodes if node != own), key=lambda node: self._processes_at.get(node, 0), default=0)
-        if node and t - self._processes_at.get(node, 0) >= PROCESSES_S:
+        due = (node for node in nodes if node != own and self._is_due(node, t))
+        if node := min(due, key=lambda node: self._processes_at.get(node, 0), default=0):
             self._processes_at[node] = t
             args = {"node": node, "verb": "process.table", "args": {"sort": "work", "count": TOLD_PROCESSES}}
             self._store_processes(node, t, (await self._client.request("node.ask", args, timeout_s=ASIDE_S))["rows"])

@@ -43,6 +43,12 @@ CREATE TABLE moves(
 CREATE INDEX moves_by_time ON moves(t);
 CREATE TABLE seen(node INTEGER PRIMARY KEY, life TEXT NOT NULL, serial INTEGER NOT NULL);
 """
+# Earlier releases ignore this table, so it needs no new version.
+_STARTS = """
+CREATE TABLE IF NOT EXISTS starts(
+    t REAL NOT NULL, last_t REAL NOT NULL, home INTEGER NOT NULL, command TEXT NOT NULL,
+    count INTEGER NOT NULL, hosts INTEGER NOT NULL, node INTEGER NOT NULL, PRIMARY KEY(home, command, t)) WITHOUT ROWID
+"""
 _FROM_VERSION_1 = f"""
 ALTER TABLE moves RENAME TO old_moves;
 ALTER TABLE processes RENAME TO old_processes;
@@ -104,6 +110,7 @@ def _prepare(connection: sqlite3.Connection, path: Path, create: bool) -> None:
             "it is left as it is; move it away to begin a new one."
         )
         raise MosixError("history-version", message, EXIT_FAILED)
+    connection.execute(_STARTS)
     # With this setting a killed collector loses nothing, and a power failure loses at most the last few seconds.
     connection.execute("PRAGMA synchronous = NORMAL")
     connection.execute(f"PRAGMA max_page_count = {MAX_BYTES // PAGE_BYTES}")

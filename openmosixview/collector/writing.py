@@ -1,4 +1,4 @@
-"""Writes to the history database: samples, checkpoints, migrations, downsampling and saving.
+"""Writes to the history database: samples, checkpoints, migrations, placed starts, downsampling and saving.
 
 Each change is one transaction, so a collector that is killed never leaves a partial change.
 """
@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from omprotocol.errors import MosixError
+from omprotocol.node_activity import NodeEvent
 
 STEPS_S = (10, 120, 900)
 """Seconds between samples: as recorded, and after each stage of downsampling."""
@@ -27,6 +28,9 @@ MAX_MARKS = 1000
 SPARE_PAGES = 16
 """A transaction can fail as "full" while the file is still up to this many pages below its limit."""
 MAX_MOVES = 100_000
+MAX_SERIES = 20_000
+SAME_SERIES_S = 15.0
+"""How much two reports of the beginning of one series of starts can differ. Two series are further apart."""
 DROPPED_AT_ONCE = 0.1
 """The fraction of the recorded time span that is deleted, oldest first, when the file reaches its size limit."""
 
@@ -96,6 +100,21 @@ def add_moves(connection: sqlite3.Connection, now: float, told: Mapping[str, Map
         connection.executemany("INSERT OR REPLACE INTO seen VALUES(?, ?, ?)", cursors)
 
 
+def add_starts(connection: sqlite3.Connection, now: float, series: Iterable[NodeEvent]) -> None:
+    """Record series of placed starts. One that has grown replaces its earlier record."""
+    with transaction(connection):
+        for one in series:
+            last_t = round(now - one.age_s, 1)
+            first_t = last_t - one.span_s
+            known = connection.execute(
+                "SELECT t, count FROM starts WHERE home = ? AND command = ? AND t BETWEEN ? AND ?",
+                (one.home, one.command, first_t - SAME_SERIES_S, first_t + SAME_SERIES_S),
+            ).fetchone()
+            if known is None or known[1] < one.count:
+                row = known[0] if known else first_t, last_t, one.home, one.command, one.count, one.hosts, one.target
+                connection.execute("INSERT OR REPLACE INTO starts VALUES(?, ?, ?, ?, ?, ?, ?)", row)
+
+
 def add_mark(connection: sqlite3.Connection, t: float, text: str) -> None:
     """Record a checkpoint, a labelled mark in the graphs."""
     with transaction(connection):
@@ -130,6 +149,9 @@ def thin(connection: sqlite3.Connection, now: int) -> None:
             "DELETE FROM moves WHERE number <= (SELECT max(number) FROM moves) - ?",
             (MAX_MOVES,),
         )
+        connection.execute(
+            "DELETE FROM starts WHERE t <= (SELECT t FROM starts ORDER BY t DESC LIMIT 1 OFFSET ?)", (MAX_SERIES,)
+        )
     connection.execute("PRAGMA incremental_vacuum(2000)").fetchall()
 
 
@@ -163,6 +185,7 @@ def save_and_begin_anew(connection: sqlite3.Connection, saved: Path) -> None:
     last_processes = connection.execute("SELECT coalesce(max(t), 0) FROM processes").fetchone()[0]
     last_move = connection.execute("SELECT coalesce(max(t), 0) FROM moves").fetchone()[0]
     last_mark = connection.execute("SELECT coalesce(max(t), 0) FROM marks").fetchone()[0]
+    last_start = connection.execute("SELECT coalesce(max(last_t), 0) FROM starts").fetchone()[0]
     draft = saved.with_suffix(".part")
     try:
         draft.unlink(missing_ok=True)
@@ -178,3 +201,4 @@ def save_and_begin_anew(connection: sqlite3.Connection, saved: Path) -> None:
         connection.execute("DELETE FROM processes WHERE t <= ?", (last_processes,))
         connection.execute("DELETE FROM moves WHERE t <= ?", (last_move,))
         connection.execute("DELETE FROM marks WHERE t <= ?", (last_mark,))
+        connection.execute("DELETE FROM starts WHERE last_t <= ?", (last_start,))

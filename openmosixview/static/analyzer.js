@@ -3,7 +3,7 @@
 import { follow, get, hostName, post } from "./api.js";
 import { Chart, lineColour, statistics } from "./chart.js";
 import { attribute, h, icon, replace, text } from "./dom.js";
-import { megabytes, moment } from "./format.js";
+import { megabytes, moment, roughly } from "./format.js";
 import { attempt, startShell } from "./shell.js";
 import { facts, openWindow } from "./window.js";
 
@@ -17,7 +17,7 @@ const LENGTHS = [
   ["All", 0],
 ];
 const COMPARED_AT_MOST = 8;
-const LISTED_MOVES = 50;
+const LISTED = 50;
 const SHORTEST_S = 120;
 const LONGEST_S = 400 * 86400;
 
@@ -36,13 +36,8 @@ const csv = h("a", { class: "button", download: true }, "CSV");
 const json = h("a", { class: "button", download: true }, "JSON");
 const empty = h("div", { class: "card empty", hidden: true });
 const charts = h("div", { class: "charts" });
-const movedRows = h("tbody");
-const moved = h(
-  "section",
-  { class: "card moved", hidden: true },
-  h("h2", { class: "pad" }, "Migrations"),
-  h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, ["number", "time", "process", "from", "to", "frozen"].map((name) => h("th", { scope: "col" }, name)))), movedRows)),
-);
+const moved = listCard("moved", "Migrations", ["number", "time", "process", "from", "to", "frozen"]);
+const started = listCard("moved started", "Programs started on other nodes", ["time", "lasted", "program", "from", "on", "starts"]);
 const title = h("h1", {}, "Analyzer");
 live.checked = true;
 lengths.value = String(view.length);
@@ -71,6 +66,7 @@ replace(
   ),
   empty,
   charts,
+  started,
   moved,
 );
 
@@ -163,19 +159,35 @@ function draw() {
   wanted.forEach((element, index) => charts.children[index] !== element && charts.insertBefore(element, charts.children[index] ?? null));
   while (charts.children.length > wanted.length) charts.lastChild.remove();
   listMoves(answer.moves);
+  listStarts(answer.starts);
   text(range, `${moment(answer.start)} – ${moment(answer.end)}`);
 }
 
-// List the migrations that the graphs mark with triangles, newest first.
+function listCard(kind, heading, columns) {
+  const head = h("thead", {}, h("tr", {}, columns.map((name) => h("th", { scope: "col" }, name))));
+  return h("section", { class: `card ${kind}`, hidden: true }, h("h2", { class: "pad" }, heading), h("div", { class: "scroll" }, h("table", {}, head, h("tbody"))));
+}
+
+// Show the last of `entries` in a card, newest first. `words` gives the cells of one.
+function fillList(card, entries, words) {
+  const rows = entries.slice(-LISTED).reverse().map(words);
+  card.hidden = !rows.length;
+  if (card.dataset.key === rows.join()) return;
+  card.dataset.key = rows.join();
+  replace(card.querySelector("tbody"), rows.map((cells) => h("tr", {}, cells.map((one) => h("td", {}, one)))));
+}
+
+// The starts of one program that follow each other closely, as in a build, are one entry.
+function listStarts(series) {
+  const where = (one) => (one.hosts > 1 ? `${one.hosts} nodes` : `node ${one.node}`);
+  fillList(started, series, (one) => [moment(one.t), roughly(one.last_t - one.t), one.command, `node ${one.home}`, where(one), one.count.toLocaleString("en")]);
+}
+
+// The migrations that the graphs mark with triangles.
 function listMoves(moves) {
-  const newest = moves.slice(-LISTED_MOVES).reverse();
-  moved.hidden = !newest.length;
-  const key = `${newest[0]?.number}/${newest.length}`;
-  if (movedRows.dataset.key === key) return;
-  movedRows.dataset.key = key;
   const place = (node, move) => (node === 0 || node === move.home ? "home" : `node ${node}`);
   const words = (move) => [`#${move.number}`, moment(move.t), `${move.pid} of node ${move.home || "?"}, ${move.command}`, place(move.from, move), place(move.to, move), `${Math.round(move.frozen_ms)} ms`];
-  replace(movedRows, newest.map((move) => h("tr", {}, words(move).map((one) => h("td", {}, one)))));
+  fillList(moved, moves, words);
 }
 
 function legendEntry(name, colour) {
@@ -254,7 +266,7 @@ async function refresh() {
 
 function showEmpty(heading, words, canStart = false) {
   empty.hidden = false;
-  charts.hidden = moved.hidden = true;
+  charts.hidden = moved.hidden = started.hidden = true;
   const key = heading + words;
   if (empty.dataset.key === key) return;
   empty.dataset.key = key;

@@ -69,7 +69,7 @@ async function load() {
 
 async function look() {
   const t = moments[Number(slider.value)];
-  if (t === undefined) return nothing("No processes were recorded yet", "The collector records them once a minute.");
+  if (t === undefined) return nothing("No processes were recorded yet", "The collector records them once a minute, and more often during a build.");
   text(shown, moment(t));
   slider.setAttribute("aria-valuetext", moment(t));
   const mine = (asked += 1);

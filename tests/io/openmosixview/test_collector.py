@@ -61,6 +61,26 @@ async def test_samples_processes_and_migrations_of_all_nodes_are_recorded(
     assert len(bench.control.asked_for("node.ask")) == 1, "once a minute is enough"
 
 
+async def test_a_build_is_one_entry_and_its_processes_are_recorded_at_every_sample(
+    bench: ViewBench, history: sqlite3.Connection
+) -> None:
+    now = T
+    sampler = HistorySampler(bench.view.client, history, lambda: now)
+    bench.control.answers["process.list"] = lambda _args: {"processes": []}
+    bench.control.answers["node.ask"] = lambda _args: {"rows": []}
+    earlier = {"kind": "started", "age_s": 500.0, "home": 1, "target": 2, "command": "rustc"}
+    # The first build lasts from T - 4 to T + 19, and the second begins at T + 58.
+    for series in (0, 4.1, 5), (0, 13.8, 30), (1, 23, 60), (11, 23, 60), (21, 23, 60), (31, 23, 60), (0, 2, 7):
+        build = earlier | {"command": "gcc"} | dict(zip(("age_s", "span_s", "count"), series, strict=True))
+        bench.control.answers["node.details"] = lambda _args, build=build: {"events": [build, earlier]}
+        await sampler.sample()
+        now += 10
+    assert sampler.failure == ""
+    starts = [(one["command"], one["last_t"], one["count"]) for one in reading.starts(history, 0, now)]
+    assert starts == [("gcc", T + 19, 60), ("gcc", T + 60, 7)]
+    assert reading.moments(history, 1) == [T, T + 10, T + 20, T + 60]
+
+
 async def test_a_silent_daemon_leaves_a_gap(bench: ViewBench, history: sqlite3.Connection) -> None:
     now = T
     sampler = HistorySampler(bench.view.client, history, lambda: now)
