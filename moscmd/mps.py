@@ -100,7 +100,7 @@ def with_column(text: str, places: Places, order: str = "") -> str:
         if not pid.isdecimal():
             out.append(_insert(line, column, after, ""))
             continue
-        if int(pid) in places.guests:
+        if _is_left_out(int(pid), places):
             continue
         shown = _insert(line, column, after, str(places.node(int(pid))))
         place = places.of(int(pid))
@@ -108,6 +108,12 @@ def with_column(text: str, places: Places, order: str = "") -> str:
             shown = with_true_use(shown, out[0].split(), use_of(place, int(pid)))
         out.append(shown)
     return "\n".join(out) + "\n"
+
+
+def _is_left_out(pid: int, places: Places) -> bool:
+    """While jobs are away, a process that has ended since ps saw it may have been one of them, or its helper."""
+    has_ended = places.earlier is not None and pid not in places.by_pid and not os.path.exists(f"/proc/{pid}")
+    return places.hides(pid) or (has_ended and any(place.where for place in places.by_pid.values()))
 
 
 def _end_of_column(header: str, index: int) -> int:
@@ -145,7 +151,7 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery
         return listed.returncode
     places = ask_places(with_cantmove=True)
     rows = [_row(line, names, places) for line in listed.stdout.splitlines() if line.strip()]
-    rows = [row for row in rows if not (row["pid"].isdecimal() and int(row["pid"]) in places.guests)]
+    rows = [row for row in rows if not (row["pid"].isdecimal() and _is_left_out(int(row["pid"]), places))]
     if own_sort:
         rows.sort(key=lambda row: _sort_value(row, own_sort.lstrip("+-")), reverse=own_sort.startswith("-"))
     if as_json:

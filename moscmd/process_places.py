@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from omprotocol.control import request
 from omprotocol.errors import MosixError
+from omprotocol.process_rows import local_pids
 from omprotocol.timeouts import scaled
 
 ANSWER_S = scaled(30.0)
@@ -50,12 +51,19 @@ class ProcessPlace:
 class Places:
     """The migration state of all processes of this node. `failure` is set if the daemon did not answer.
 
-    `guests` are the local PIDs of processes whose home is another node.
+    `guests` are the local PIDs of processes whose home is another node, `helpers` those of the children that serve a
+    deputy and have its command line. `earlier`: the processes that existed before the daemon was asked.
     """
 
     by_pid: dict[int, ProcessPlace] = field(default_factory=dict)
     failure: str = ""
     guests: frozenset[int] = frozenset()
+    helpers: frozenset[int] = frozenset()
+    earlier: frozenset[int] | None = None
+
+    def hides(self, pid: int) -> bool:
+        """Whether lists leave the process out, because another row or another node stands for it."""
+        return pid in self.guests or pid in self.helpers
 
     def of(self, pid: int) -> ProcessPlace:
         """Return the state of a process. One that the daemon did not list counts as local."""
@@ -68,6 +76,7 @@ class Places:
 
 def ask_places(with_cantmove: bool = False) -> Places:
     """Ask the daemon where the processes run. A failed request sets `failure` instead of raising."""
+    earlier = local_pids()
     try:
         answer = request("process.list", {"cantmove": with_cantmove}, timeout_s=ANSWER_S)
     except MosixError as error:
@@ -89,4 +98,6 @@ def ask_places(with_cantmove: bool = False) -> Places:
             for row in rows
         },
         guests=frozenset(row["pid"] for row in rows if row.get("jail_of", row.get("guest")) not in local),
+        helpers=frozenset(row["pid"] for row in rows if "part_of" in row),
+        earlier=earlier,
     )

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from moscmd.process_places import Places
+from omprotocol.process_rows import local_pids
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -59,17 +60,17 @@ class ProcessReader:
         self._memory_bytes = _total_memory()
 
     def look(self, places: Places, with_arguments: bool = False) -> list[Process]:
-        """Sample all processes except guests. The first sample averages CPU usage over each process's lifetime."""
+        """Sample the processes that are not hidden. The first sample averages CPU usage over each one's lifetime."""
         now = time.monotonic()
         uptime_s = time.clock_gettime(time.CLOCK_BOOTTIME)
         elapsed_s = now - self._sampled_at
         after: dict[tuple[int, int], float] = {}
         rows: list[Process] = []
-        for name in os.listdir("/proc"):
-            if not name.isdecimal() or int(name) in places.guests:
+        for pid in sorted(local_pids() if places.earlier is None else places.earlier):
+            if places.hides(pid):
                 continue
             try:
-                row = self._row(int(name), places, uptime_s, elapsed_s, after, with_arguments)
+                row = self._row(pid, places, uptime_s, elapsed_s, after, with_arguments)
             except (OSError, ValueError, IndexError):
                 continue  # the process exited while we were reading it
             rows.append(row)

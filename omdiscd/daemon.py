@@ -22,7 +22,9 @@ from migrated.core.compatibility import Profile, encode_profile
 from migrated.daemon.own_profile import read_own_profile
 from omdiscd import __version__
 from omdiscd.accounting.activity import ActivityRecorder
+from omdiscd.accounting.placed_use import PlacedUse
 from omdiscd.accounting.service import Accounting
+from omdiscd.accounting.timeline import JobTimeline
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.cluster.known_nodes_file import load_known_nodes
 from omdiscd.cluster.membership import Membership
@@ -159,6 +161,9 @@ class Daemon:
         accounting.on_loss(recorder.note_loss)
         self.services.append(placement := PlacementService(self.node, administration, migration, balancing, form))
         placement.on_start(recorder.note_start)
+        self.services.append(JobTimeline(migration, self.node.boot_id))
+        self.services.append(placed_use := PlacedUse(self.node, migration))
+        administration.service.processes.placed_use = placed_use.on_hosts
         serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled
         ports = PortTests(
             self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs

@@ -41,6 +41,8 @@ class Row(Protocol):
     @property
     def guest(self) -> int: ...
     @property
+    def jail_of(self) -> int: ...
+    @property
     def name(self) -> str: ...
 
 
@@ -68,8 +70,8 @@ class Wanted:
     """A query on the process list.
 
     `node`: None for any node, 0 for at home, -1 for away. An empty `user` or `text` matches all. `count` is the page
-    size. `guests`: whether guests are included, excluded or the only rows. `active_only` leaves out idle processes and
-    openMosix's own.
+    size. `guests`: whether guests are included, excluded or the only rows. Excluding them also excludes the other
+    processes in their jails. `active_only` leaves out idle processes and openMosix's own.
     """
 
     sort: str = "cpu"
@@ -114,7 +116,7 @@ def _is_active(row: Row) -> bool:
 def _matches(row: Row, wanted: Wanted) -> bool:
     if (wanted.user and row.user != wanted.user) or wanted.guests == ("none" if row.guest else "only"):
         return False
-    if wanted.active_only and not _is_active(row):
+    if (wanted.guests == "none" and row.jail_of) or (wanted.active_only and not _is_active(row)):
         return False
     if wanted.node is not None and (row.node == 0 if wanted.node == -1 else row.node != wanted.node):
         return False

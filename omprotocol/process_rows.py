@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import pwd
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
 from functools import lru_cache
 from typing import Any
@@ -32,7 +32,8 @@ class ProcessRow:
     `home` is the node that lists it, 0 for this one. For a guest, `guest` is its real home node and `home_pid` its PID
     there. `why_not` says why the requesting user may not control it, and is empty if they may. `waiting`: it is
     frozen because its host cannot be reached. For a process that is away, `repeat_s` is the work that the loss of its
-    host would repeat; if that is null, `why_lost` and `why_lost_code` say why it would be lost.
+    host would repeat; if that is null, `why_lost` and `why_lost_code` say why it would be lost. `jail_of`: for
+    a guest and every other process in its jail, the guest's home node.
     """
 
     pid: int
@@ -58,6 +59,7 @@ class ProcessRow:
     repeat_s: float | None = None
     why_lost: str = ""
     why_lost_code: str = ""
+    jail_of: int = 0
 
 
 class ProcessLook:
@@ -67,15 +69,18 @@ class ProcessLook:
         self._before: dict[tuple[int, int], tuple[float, float]] = {}  # (pid, start) -> (CPU seconds, share of a CPU)
         self._sampled_at = 0.0
 
-    def rows(self, places: Mapping[int, Mapping[str, Any]]) -> list[ProcessRow]:
-        """All processes except kernel threads, by PID. `places` holds the daemon's data by PID. Blocks on /proc."""
+    def rows(self, places: Mapping[int, Mapping[str, Any]], pids: Iterable[int] | None = None) -> list[ProcessRow]:
+        """The processes `pids`, or all, without kernel threads and the helpers of deputies. Blocks on /proc.
+
+        `places` holds the daemon's data by PID.
+        """
         now, uptime_s = time.monotonic(), time.clock_gettime(time.CLOCK_BOOTTIME)
         after: dict[tuple[int, int], tuple[float, float]] = {}
         found = []
-        for name in os.listdir("/proc"):
-            if name.isdecimal():
+        for pid in local_pids() if pids is None else pids:
+            if "part_of" not in (place := places.get(pid, {})):
                 try:
-                    row = self._row(int(name), places.get(int(name), {}), now - self._sampled_at, uptime_s, after)
+                    row = self._row(pid, place, now - self._sampled_at, uptime_s, after)
                 except (OSError, ValueError, IndexError):
                     continue  # it exited while being read
                 if row is not None:
@@ -127,7 +132,13 @@ class ProcessLook:
             repeat_s=place.get("repeat_s"),
             why_lost=place.get("why_lost", ""),
             why_lost_code=place.get("why_lost_code", ""),
+            jail_of=int(place.get("jail_of", 0)),
         )
+
+
+def local_pids() -> frozenset[int]:
+    """The PIDs of this node.  Take them before asking the daemon, which cannot say where a later process runs."""
+    return frozenset(int(name) for name in os.listdir("/proc") if name.isdecimal())
 
 
 def as_plain(row: ProcessRow) -> dict[str, Any]:

@@ -10,6 +10,7 @@ STATIC = Path(__file__).parent / "static"
 PAGES = {
     "/": "main.html",
     "/processes": "processes.html",
+    "/timeline": "timeline.html",
     "/migmon": "migmon.html",
     "/analyzer": "analyzer.html",
     "/history": "history.html",

@@ -15,7 +15,7 @@ import msgspec
 
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.process_page import Wanted, page_of
-from omprotocol.process_rows import ProcessLook, ProcessRow
+from omprotocol.process_rows import ProcessLook, ProcessRow, local_pids
 from omprotocol.timeouts import scaled
 from openmosixview.control_client import ControlClient
 from openmosixview.live import Live
@@ -135,7 +135,7 @@ class ProcessLists:
 
     async def _own_rows(self, with_reasons: bool) -> tuple[list[ProcessRow], str]:
         """Return all local processes, and the error message if the daemon could not say where they run."""
-        failure = ""
+        failure, pids = "", await asyncio.to_thread(local_pids)
         try:
             args = {"cantmove": with_reasons}
             listed = (await self._client.request("process.list", args, timeout_s=REASONS_S)).get("processes", [])
@@ -143,7 +143,7 @@ class ProcessLists:
             listed, failure = [], error.message
         places = {row["pid"]: row for row in listed if isinstance(row, dict) and isinstance(row.get("pid"), int)}
         async with self._reader_lock:
-            return await asyncio.to_thread(self._process_reader.rows, places), failure
+            return await asyncio.to_thread(self._process_reader.rows, places, pids), failure
 
     def _with_permission(self, row: ProcessRow, is_for_sending: bool = False) -> ProcessRow:
         is_steered_at_home = row.guest and not is_for_sending

@@ -22,6 +22,7 @@ from openmosixview.node_orders import NodeOrders
 from openmosixview.pages import add_pages
 from openmosixview.process_orders import ProcessOrders
 from openmosixview.runs import mosrun_words, parallel_words
+from openmosixview.timeline_route import TimelineRoute
 from openmosixview.version import VERSION
 from openmosixview.view import ViewState
 
@@ -41,6 +42,7 @@ def make_app(view: ViewState, names: frozenset[str] = frozenset()) -> web.Applic
     CollectorOrders(view).add_to(app)
     ClusterOrders(view).add_to(app)
     MetricsRoute(view.client).add_to(app)
+    TimelineRoute(view.lists).add_to(app)
     _General(view).add_to(app)
 
     async def lifetime(_app: web.Application) -> AsyncIterator[None]:

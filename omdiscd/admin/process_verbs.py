@@ -51,7 +51,7 @@ class ProcessVerbs:
         places = {row["pid"]: row for row in await self._processes.listing(args.get("cantmove") is True)}
         async with self._sampler_lock:
             rows = await asyncio.to_thread(
-                lambda: [_as_seen_by(caller, row, is_for_sending) for row in self._sampler.rows(places)]
+                lambda: [_as_seen_by(caller, row, is_for_sending) for row in self._sampler.rows(places, places)]
             )
         if "pid" in args:
             page = [row for row in rows if row.pid == whole(args, "pid")]

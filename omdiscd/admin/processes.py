@@ -10,12 +10,14 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from migrated.core.reasons.staying import Why
+from migrated.probe.relatives import PROXY_CHILD_NAME
+from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.rules_file import load_rules, save_rules
@@ -40,6 +42,20 @@ def not_yours(pid: int) -> MosixError:
     return MosixError("permission", f"Permission denied: process {pid} belongs to another user.", EXIT_REFUSED)
 
 
+async def _nothing_known(_hosts: Collection[int]) -> Mapping[int, tuple[float, int]]:
+    return {}
+
+
+def _helpers_of(deputy: int, is_placed: bool) -> list[int]:
+    """The children that serve a deputy.  That of a placed job has no others, since the job forks on its host."""
+    helpers = []
+    for child in children_or_empty(deputy):
+        with contextlib.suppress(MosixError):  # it has ended
+            if is_placed or process_facts.read_stat(child).command == PROXY_CHILD_NAME:
+                helpers.append(child)
+    return helpers
+
+
 class ProcessSettings:
     """Rules of the processes of this node. All methods read a few files of /proc and do not wait."""
 
@@ -51,6 +67,8 @@ class ProcessSettings:
         self._known: set[ProcessIdentity] = set()
         self._survey_lock = asyncio.Lock()
         self._listeners: list[Callable[[], None]] = []
+        self.placed_use: Callable[[Collection[int]], Awaitable[Mapping[int, tuple[float, int]]]] = _nothing_known
+        """The CPU seconds and resident bytes of the jobs that are placed on these hosts, with their children's."""
 
     def on_change(self, listener: Callable[[], None]) -> None:
         """Call `listener` after each `set`, before its caller gets the answer."""
@@ -114,7 +132,8 @@ class ProcessSettings:
         """One row per local process for `mps`: location, nmigs, lock, usage if migrated, and optionally cantmove.
 
         For a guest, `guest` is its home node and `home_pid` its PID there. `jail_of` is that home node for every
-        process in a guest's jail. The cantmove reasons are collected in a thread, because that reads much of /proc.
+        process in a guest's jail. `part_of` marks a deputy's proxy child or witness, which has its job's command line.
+        The cantmove reasons are collected in a thread, because that reads much of /proc.
         """
         away = {pid: process for process in self._migration.away() for pid in process.tree}
         locked = self._locked()
@@ -123,7 +142,9 @@ class ProcessSettings:
         homes = ((process_facts.pid_namespace(guest.pid), guest.home) for guest in guests.values())
         jails = {namespace: home for namespace, home in homes if namespace not in no_jail}
         rows: list[dict[str, Any]] = []
-        for pid in process_facts.all_pids():
+        pids = process_facts.all_pids()
+        parts = {child: pid for pid, process in away.items() for child in _helpers_of(pid, process.is_placed)}
+        for pid in pids:
             process = away.get(pid)
             nmigs = process.nmigs if process else self._migration.nmigs(pid)
             where = process.node if process else 0
@@ -131,14 +152,21 @@ class ProcessSettings:
             if pid in guests:
                 guest = guests[pid]
                 rows[-1] |= {"guest": guest.home, "home_pid": guest.home_pid, "nmigs": guest.nmigs}
+            if pid in parts:
+                rows[-1]["part_of"] = parts[pid]
             if jails and (home := jails.get(process_facts.pid_namespace(pid))):
                 rows[-1]["jail_of"] = home
         asked = [row for row in rows if row["where"]][:MAX_ASKED]
-        uses = await asyncio.gather(*(self._migration.usage(row["pid"]) for row in asked))
+        placed, uses = await asyncio.gather(
+            self.placed_use({process.node for process in away.values() if process.is_placed}),
+            asyncio.gather(*(self._migration.usage(row["pid"]) for row in asked)),
+        )
         for row, usage in zip(asked, uses, strict=True):
             if usage is not None:
                 row |= {"cpu_s": usage.cpu_s, "rss_bytes": usage.rss_bytes, "waiting": usage.is_waiting}
                 row |= usage.outlook.as_fields()
+            if row["pid"] in placed:
+                row["cpu_s"], row["rss_bytes"] = placed[row["pid"]]
         if with_cantmove:
             async with self._survey_lock:
                 await asyncio.to_thread(self._add_reasons, rows)

@@ -23,6 +23,7 @@ from omdiscd.services.refused_users import RefusedUsers
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_USAGE, MosixError
 from omprotocol.node_activity import NodeActivity, NodeEvent
 from omprotocol.node_names import announced_name
+from omprotocol.version import VERSION
 
 DETAILS_VERB = "node.details"
 CACHE_S = 3.0
@@ -159,9 +160,11 @@ class NodeDirectory:
         }
 
     def _row(self, node: int, name: str, details: Details, refusals: list[str]) -> dict[str, Any]:
+        member = self._node.member(node)
         return {
             "node": node,
             "name": name,
+            "version": VERSION if node == self._node.number else member.version if member else "",
             "problems": self._problems_of(node),
             "refused_users": refusals,
             "guests": details.guests,

@@ -22,7 +22,7 @@ from omprotocol.process_rows import FIRST_ORDINARY_UID, user_name
 from omprotocol.timeouts import scaled
 
 PEER_VERB = "user-asks"
-READING = frozenset({"process.table", "process.get", "explain"})
+READING = frozenset({"process.table", "process.get", "explain", "timeline"})
 STEERING = frozenset({"migrate", "process.set", "process.renice", "process.signal", "guest.send"})
 READING_S = scaled(30.0)
 STEERING_S = 3600.0

@@ -59,6 +59,7 @@ class FindResult(TypedDict):
 class DetailsRow(TypedDict):
     node: int
     name: str
+    version: Annotated[str, "of its openMosix; empty if unknown"]
     problems: Annotated[list[str], "why it can take no guests, or none of this node"]
     refused_users: Annotated[list[str], "for each ordinary account of this node that it refuses, why"]
     guests: Annotated[int | None, "the process trees that it hosts; null if unknown"]

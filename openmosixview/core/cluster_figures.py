@@ -104,7 +104,7 @@ def _node_details(details: Mapping[str, Any], is_up: bool) -> dict[str, Any]:
     return {
         **state,
         "has_activity": activity is not None,
-        "name": str(details.get("name") or "")[:64],
+        **{name: str(details.get(name) or "")[:64] for name in ("name", "version")},
         **{name: _texts(details.get(name)) if is_up else [] for name in ("problems", "refused_users")},
         **{name: count if is_up and count >= 0 else None for name, count in counts.items()},
     }

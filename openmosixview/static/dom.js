@@ -50,6 +50,7 @@ const ICONS = {
   run: "M5 4l14 8-14 8z",
   save: "M5 4h11l3 3v13H5zM8 4v5h7V4M8 20v-6h8v6",
   list: "M4 6h16M4 12h16M4 18h16",
+  bars: "M4 6h9M9 12h11M6 18h8",
   chart: "M4 20V4M4 20h16M7 15l4-5 3 3 5-7",
   help: "M9 9a3 3 0 1 1 4 3c-1 .5-1 1-1 2M12 17.5v.5M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18",
   nodes: "M4 4h16v6H4zM4 14h16v6H4zM7.5 7h.5M7.5 17h.5",

@@ -11,6 +11,7 @@ const FIRST_ROWS = 12;
 // Key for what.js, heading, class of the column, and the value to sort by.
 const COLUMNS = [
   ["node", "node", "c-node", (row) => -row.node],
+  ["address", "address, version", "c-address", (row) => versionRank(row.version)],
   ["load", "load, last 5 min", "c-load", (row) => row.busy],
   ["memory", "used memory", "c-memory", (row) => row.used_percent],
   ["all-cpu", "CPUs", "c-count number", (row) => row.cpus],
@@ -51,7 +52,8 @@ export function nodeTable() {
     matching.sort((one, other) => (isHeld && sorted && place(one) - place(other)) || value(other) - value(one));
     const shown = showsAll ? matching : matching.slice(0, FIRST_ROWS);
     const why = known("user")?.why_not || (cluster.state === "ok" ? "" : cluster.message);
-    arrange(body, rows, shown, makeRow, (row, parts) => fillRow(row, parts, why));
+    const ownVersion = cluster.nodes.find((row) => row.node === cluster.own_node)?.version;
+    arrange(body, rows, shown, makeRow, (row, parts) => fillRow(row, parts, why, ownVersion));
     arrange(map, squares, isLarge ? cluster.nodes : [], makeSquare, fillSquare);
     map.hidden = filter.hidden = foot.hidden = !isLarge;
     more.hidden = matching.length <= FIRST_ROWS;
@@ -86,14 +88,21 @@ function arrange(parent, made, nodes, make, fill) {
   });
 }
 
+// Higher for an earlier version, so that sorting puts the nodes first that need an upgrade.
+function versionRank(version) {
+  return known("cluster").nodes.filter((row) => row.version.localeCompare(version, "en", { numeric: true }) > 0).length;
+}
+
 function matches(row, wanted) {
-  return String(row.node) === wanted || [row.name, row.address, stateOf(row), ...nodeMarks(row)].some((word) => word.toLowerCase().includes(wanted));
+  return String(row.node) === wanted || [row.name, row.address, row.version, stateOf(row), ...nodeMarks(row)].some((word) => word.toLowerCase().includes(wanted));
 }
 
 function makeRow(node) {
   const parts = {
     badge: h("span", { class: "badge" }),
     button: h("button", { type: "button", class: "name", onclick: () => openNodeWindow(node) }),
+    address: h("span", { class: "address" }),
+    version: h("span", { class: "version" }),
     chips: h("div", { class: "chips" }),
     graph: sparkline(`Load of node ${node} in the last five minutes`),
     load: h("span", { class: "number" }),
@@ -104,6 +113,7 @@ function makeRow(node) {
   };
   const contents = [
     h("div", { class: "node-cell" }, parts.badge, parts.button, parts.chips),
+    h("div", { class: "address-cell" }, parts.address, parts.version),
     h("div", { class: "load-cell" }, parts.graph.element, parts.load),
     h("div", { class: "memory-cell" }, parts.used.element, parts.memory),
     ...parts.counts,
@@ -113,13 +123,16 @@ function makeRow(node) {
   return { ...parts, element: h("tr", { "data-node": String(node) }, cells) };
 }
 
-function fillRow(row, parts, why) {
+function fillRow(row, parts, why, ownVersion) {
   const loads = known("loads");
   const marks = nodeMarks(row);
   attribute(parts.badge, "data-state", stateOf(row));
   text(parts.badge, `${row.node} ${stateOf(row)}`);
   text(parts.button, row.name || row.address);
-  attribute(parts.button, "title", `${row.name} ${row.address}`.trim());
+  attribute(parts.button, "title", row.name || null);
+  text(parts.address, row.address);
+  text(parts.version, row.version || "–");
+  parts.version.classList.toggle("differs", Boolean(row.up && row.version && ownVersion) && row.version !== ownVersion);
   attribute(parts.button, "aria-label", `Node ${row.node}, ${row.name || row.address}: settings`);
   if (parts.marks !== marks.join()) replace(parts.chips, marks.map((mark) => h("span", { class: "chip" }, mark)));
   parts.marks = marks.join();

@@ -149,10 +149,10 @@ export function openNodeWindow(node) {
       }
       replace(about, cluster.all ? facts([["Nodes up", `${cluster.all.up} of ${cluster.all.nodes}`], ["CPUs", String(cluster.all.cpus)], ["Memory", bytes(cluster.all.total_bytes)], ["Yardstick", String(cluster.yardstick)]]) : "");
     } else if (row) {
-      const key = JSON.stringify([row.address, stateOf(row), row.load, row.speed, row.used_percent, row.name, row.guests, row.away]);
+      const key = JSON.stringify([row.address, row.version, stateOf(row), row.load, row.speed, row.used_percent, row.name, row.guests, row.away]);
       if (key !== shownFor) {
         shownFor = key;
-        replace(about, facts([["Host name", row.name || "unknown"], ["Address", row.address], ["State", stateOf(row)], ["Guests", String(row.guests ?? "unknown")], ["Processes away", String(row.away ?? "unknown")], ["Load", loadOf(row)], ["Speed", String(row.speed)], ["CPUs", String(row.cpus)], ["Used memory", `${row.used_percent}% of ${megabytes(row.total_bytes)}`]]));
+        replace(about, facts([["Host name", row.name || "unknown"], ["Address", row.address], ["Version", row.version || "unknown"], ["State", stateOf(row)], ["Guests", String(row.guests ?? "unknown")], ["Processes away", String(row.away ?? "unknown")], ["Load", loadOf(row)], ["Speed", String(row.speed)], ["CPUs", String(row.cpus)], ["Used memory", `${row.used_percent}% of ${megabytes(row.total_bytes)}`]]));
       }
       if (remote.dataset.key !== String(row.up)) {
         remote.dataset.key = String(row.up);

@@ -93,7 +93,7 @@ function fill(made, row) {
   made.row = row;
   const [, home, node, user, state, cpu, memory, time, nice, nmigs, command] = made.cells;
   text(home, row.home ? placeName(row.home) : "");
-  text(node, row.node ? placeName(row.node) : row.guest ? "here" : "home");
+  text(node, row.node ? placeName(row.node) : row.guest || row.jail_of ? "here" : "home");
   node.title = row.node ? `It runs on node ${row.node}.` : "It is at home.";
   text(user, row.user);
   text(state, row.state);
@@ -102,7 +102,7 @@ function fill(made, row) {
   text(time, duration(row.time_s));
   text(nice, row.nice);
   text(nmigs, row.nmigs);
-  const marks = [row.guest ? `guest of node ${row.guest}` : "", row.waiting ? `waiting for node ${row.node}` : row.node ? "migrated" : "", recovery(row), row.lock ? "locked" : "", row.cantmove ? `cannot move: ${row.cantmove}` : ""].filter(Boolean);
+  const marks = [row.guest ? `guest of node ${row.guest}` : row.jail_of ? `part of a guest of node ${row.jail_of}` : "", row.waiting ? `waiting for node ${row.node}` : row.node ? "migrated" : "", recovery(row), row.lock ? "locked" : "", row.cantmove ? `cannot move: ${row.cantmove}` : ""].filter(Boolean);
   const key = `${row.command}\n${marks.join("\n")}`;
   if (made.key !== key) {
     made.key = key;

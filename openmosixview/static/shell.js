@@ -13,6 +13,7 @@ import { facts, openWindow } from "./window.js";
 const PAGES = [
   ["/", "Cluster", "nodes", "cluster"],
   ["/processes", "Processes", "list", "procs"],
+  ["/timeline", "Timeline", "bars", "timeline"],
   ["/migmon", "Migration monitor", "picture", "migmon"],
   ["/analyzer", "Analyzer", "chart", "analyzer"],
   ["/history", "History", "clock", "history"],

@@ -15,6 +15,7 @@ import msgspec
 from omdiscd.core.recent_events import RecentEvents, newest_events
 from omprotocol.node_activity import LOAD_STEPS, NodeActivity, NodeEvent, WaitingJobs
 from omprotocol.paths import Paths
+from omprotocol.version import VERSION
 from openmosixview.guard import has_session
 from openmosixview.listening import base_address, listen, serving
 from openmosixview.view import ViewState
@@ -24,6 +25,7 @@ from tests.support.view_bench import ADMIN, FakeControl, down_row, node_row
 
 STARTS_PER_S = 100
 DOWN, DRAINED, LENT, UNABLE = (17, 18, 94), 5, 9, 42
+OUTDATED = 4
 BLOCK = 16
 
 
@@ -93,6 +95,7 @@ class MadeUpCluster:
         return {
             "node": node,
             "name": f"node{node}",
+            "version": "0.2.0" if node == OUTDATED else VERSION,
             "problems": ["/dev/fuse is missing"] if self._is(node, UNABLE) else [],
             "guests": 0 if node == 1 or self._is(node, DRAINED, LENT, UNABLE) else 2,
             "away": 2 * self.size - 4 if node == 1 else 2 * (node == 3),

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from omlab import demo_build
 from omlab.process import NodeProcess
 from tests.browser.walk import ENTER, ESCAPE, PHONE, PORT, RIGHT, Walk, jobs, ref, served, walk
 from tests.browser.webdriver import until
@@ -20,6 +22,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.browser, pytest.mar
 SCREENSHOTS = Path(__file__).parents[2] / "docs/screenshots"
 NO_TOKEN = "mosctl join 10.77.0.1:5427/…"
 ROWS = "return document.querySelectorAll('.nodes tbody tr').length"
+JOBS_SHOWN = "return parseInt(document.querySelector('.page-head .soft').textContent) >= arguments[0]"
 
 
 @pytest.fixture(scope="module")
@@ -168,6 +171,23 @@ def test_markup_in_a_name_is_shown_as_text(visit: Walk) -> None:
         process.kill()
         process.wait(60)
         process.close()
+
+
+def test_a_build_on_the_timeline(visit: Walk) -> None:
+    demo_build.write_project(visit.home)
+    visit.open("/timeline")
+    with ThreadPoolExecutor() as thread:
+        build = thread.submit(demo_build.build, visit.home, 8)
+        visit.browser.wait(JOBS_SHOWN, "the build", 24)
+        visit.photograph("timeline")
+        visit.photograph("timeline-dark", is_dark=True)
+        visit.photograph("timeline-phone", PHONE)
+        build.result()
+    visit.click("5 min")
+    visit.click("Pause")
+    visit.browser.type(visit.browser.find("input[type='search']"), "part17")
+    visit.shows(".longest td", "part17.c")
+    visit.click("Follow")
 
 
 def test_the_history_pages(visit: Walk) -> None:

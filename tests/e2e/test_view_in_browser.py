@@ -5,8 +5,11 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
+from omprotocol.version import VERSION
 from tests.browser.walk import ENTER, RIGHT, Walk, jobs, ref, walk
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.browser, pytest.mark.timeout(400)]
@@ -24,6 +27,8 @@ def test_an_administrator_sees_and_steers_the_cluster(run_label: str) -> None:
         set_a_node(visit)
         move_a_process_by_its_window(visit, ours.pid)
         move_a_process_of_another_node(visit, theirs.pid)
+        see_the_timeline(visit)
+        see_names_as_text(visit)
         run_a_program(visit)
         see_and_print_the_load(visit)
         lose_a_node(visit)
@@ -34,6 +39,7 @@ def test_an_administrator_sees_and_steers_the_cluster(run_label: str) -> None:
 def see_three_nodes(visit: Walk) -> None:
     states = "return [...document.querySelectorAll('.badge')].map((one) => one.textContent).join()"
     visit.browser.wait(f"{states} === '1 up,2 up,3 up'", "three nodes up")
+    visit.shows("tr[data-node='2'] [data-what='address']", f"10.77.0.2{VERSION}")
 
 
 def set_a_node(visit: Walk) -> None:
@@ -81,6 +87,36 @@ def move_a_process_of_another_node(visit: Walk, pid: int) -> None:
     assert visit.where(pid, home=2) == 3
     away = "return document.querySelector(arguments[0])?.classList.contains('away')"
     visit.browser.wait(away, "it drawn away from home", process)
+
+
+def see_the_timeline(visit: Walk) -> None:
+    visit.open("/timeline")
+    for words in "/tmp/simulate.py", "node 3, from node 2":
+        visit.shows(".longest td", words)
+    drawn = """
+        const canvas = document.querySelector(".lanes[data-node='3'] canvas");
+        const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
+        const colours = Array.from({ length: data.length / 4 }, (_, at) => [...data.slice(4 * at, 4 * at + 3)]);
+        const wanted = getComputedStyle(document.querySelector("[data-how='moved']")).backgroundColor;
+        return colours.some((colour) => `rgb(${colour.join(", ")})` === wanted);
+    """
+    visit.browser.wait(drawn, "the bar of the moved job")
+
+
+def see_names_as_text(visit: Walk) -> None:
+    name, shown = "r\N{RIGHT-TO-LEFT OVERRIDE}gnp.exe", "r\\u202egnp.exe"
+    shutil.copy("/usr/bin/sleep", visit.home.path_of(f"/tmp/{name}"))
+    with visit.home.popen([f"/tmp/{name}", "600"], user="om") as job:
+        visit.home.run(["migrate", str(job.pid), "2"])
+        for page, selector, words in (
+            ("/", ".events strong", f"{shown} moved to node 2"),
+            ("/timeline", ".longest td", shown),
+            ("/migmon", ".process", shown),
+            ("/processes", "td.command", f"/tmp/{shown} 600"),
+        ):
+            visit.open(page)
+            visit.shows(selector, words)
+            assert name not in visit.browser.script("return document.documentElement.outerHTML")
 
 
 def run_a_program(visit: Walk) -> None:

@@ -15,6 +15,7 @@ PAIRS = {
         *[("ink", ground) for ground in ("ground", "card", "raised", "accent-soft", "warn-soft", "bad-soft")],
         *[("soft", ground) for ground in ("ground", "card", "raised", "accent-soft", "track", "bad-soft", "warn-soft")],
         *[("accent", ground) for ground in ("ground", "card")],
+        *[("ink", f"stay-{how}") for how in ("started", "placed", "moved", "returned")],
         ("on-accent", "accent"),
         ("good", "good-soft"),
         ("bad", "bad-soft"),
