@@ -12,19 +12,38 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from migrated.core.syscall_rules import INT, PASS_MARK, ByArgument, ByOption, ByProcess, Rule, is_intercepted
+from migrated.core.syscall_rules import (
+    HOOK_MARK,
+    HOOK_PAGE_OFFSET,
+    INT,
+    PASS_MARK,
+    ByArgument,
+    ByOption,
+    ByProcess,
+    Rule,
+    is_intercepted,
+)
 from migrated.core.syscall_table import RECALL, TABLE, entry_for
+from migrated.core.x86 import PAGE_BYTES
 
 NOTIFY: Final = 0x7FC0_0000
 ALLOW: Final = 0x7FFF_0000
 _ERRNO: Final = 0x0005_0000
 X86_64: Final = 0xC000_003E
 _LOAD, _AND, _JUMP, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x05, 0x15, 0x35, 0x06
-_NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
+_NUMBER_AT, _ARCHITECTURE_AT, _ADDRESS_AT, _ARGUMENTS_AT = 0, 4, 8, 16
 _MARK_AT: Final = _ARGUMENTS_AT + 5 * 8
 _FORMAT: Final = struct.Struct("=HBBI")
 _IDS_MAX: Final = 200
 """The most ids that the filter lists: a conditional jump skips at most 255 instructions."""
+_NUMBERS: Final = {name: number for number, (name, _) in TABLE.items()}
+_PASSED_IF_INJECTED: Final = (
+    "open stat sendmsg ioctl fcntl flock epoll_ctl madvise userfaultfd semop semctl timer_create prctl arch_prctl exit "
+    "set_tid_address get_robust_list prlimit64 setpriority kcmp kill rt_sigaction rt_sigqueueinfo rt_tgsigqueueinfo"
+)
+"""The calls that PASS_MARK lets pass.  A guest can set the mark too, so none may reach beyond the jail's namespaces."""
+_PASSED_IF_HOOKED: Final = "stat fstat lstat newfstatat statx rt_sigaction"
+"""The calls that HOOK_MARK lets pass."""
 Entries = Callable[[int], tuple[str, Rule]]
 """Gives the name and rule of a system call by its number."""
 
@@ -138,12 +157,25 @@ def _own_ids(ids: Sequence[int], unborn: range) -> _Code:
     )
 
 
+@functools.cache
 def _notify_unless_marked() -> _Code:
-    return (
-        _Instruction(_LOAD, _MARK_AT),
-        _Instruction(_IF_EQUAL, PASS_MARK & INT, 0, 3),
-        _Instruction(_LOAD, _MARK_AT + 4),
-        _Instruction(_IF_EQUAL, PASS_MARK >> 32, 0, 1),
-        *_ALLOWED,
-        _Instruction(_RETURN, NOTIFY),
-    )
+    in_page = _Instruction(_AND, PAGE_BYTES - 1)
+    at_hook = _if_equal(_ADDRESS_AT, HOOK_PAGE_OFFSET, _allow_calls(_PASSED_IF_HOOKED), in_page)
+    marked = (*_if_marked(HOOK_MARK, at_hook), *_if_marked(PASS_MARK, _allow_calls(_PASSED_IF_INJECTED)))
+    return (*marked, _Instruction(_RETURN, NOTIFY))
+
+
+def _if_marked(mark: int, then: _Code) -> _Code:
+    return _if_equal(_MARK_AT, mark & INT, _if_equal(_MARK_AT + 4, mark >> 32, then))
+
+
+def _if_equal(at: int, value: int, then: _Code, *masking: _Instruction) -> _Code:
+    """Run `then` if the 32 bits at offset `at` of struct seccomp_data are `value`; otherwise fall through."""
+    return (_Instruction(_LOAD, at), *masking, _Instruction(_IF_EQUAL, value, 0, len(then)), *then)
+
+
+def _allow_calls(names: str) -> _Code:
+    """Allow the calls with these names; otherwise fall through."""
+    *others, last = (_NUMBERS[name] for name in names.split())
+    tests = (_Instruction(_IF_EQUAL, number, len(others) - at) for at, number in enumerate(others))
+    return (_Instruction(_LOAD, _NUMBER_AT), *tests, _Instruction(_IF_EQUAL, last, 0, 1), *_ALLOWED)

@@ -11,11 +11,18 @@ from migrated.core.recall import Cause
 
 INT: Final = 0xFFFF_FFFF
 """Rules test only the lower half of an argument register, as the kernel does for a C int."""
-PASS_MARK: Final = 0x6F4D_6F73_7061_7373
-"""A call with this value in its sixth argument register (r9) is never intercepted.
+PASS_MARK: Final = 0x6F4D_6F73_696E_6A63
+"""The value in the sixth argument register (r9) of a call that openMosix injects, or that the spawner makes.
 
-It marks the calls that openMosix injects.  Code that sets it must clear it again before the program continues.
+No code of the program ever sees it: signals are blocked meanwhile, and the register is restored or cleared afterwards.
 """
+HOOK_MARK: Final = 0x6F4D_6F73_7061_7373
+"""The value in r9 of a call that the hooks in a process make (resources/identity/translate.c).
+
+A signal handler inherits the register, so this mark counts only at the hooks' own `syscall` instruction.
+"""
+HOOK_PAGE_OFFSET: Final = 0x41F
+"""Where that instruction ends in its page.  Hooks move between releases, so this and HOOK_MARK cannot change."""
 SCRATCH_MARK: Final = 0xEF4D_6F73
 """The descriptor argument of an injected mmap(2) of anonymous memory, whose sixth argument cannot be PASS_MARK."""
 

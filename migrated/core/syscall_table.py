@@ -95,6 +95,8 @@ _CLONE3: Final = ANYWHERE
 """Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
 """Such a process could not be captured.  The guest shim lets any other thread exit; processes use exit_group(2)."""
+_SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ANYWHERE))
+"""A new handler could make intercepted calls fail, unless the process has hooks that repeat them."""
 _SECCOMP: Final = Recall(Cause.SECCOMP)
 _PRCTL: Final = ByArgument(
     0,
@@ -266,7 +268,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     10: ("mprotect", ANYWHERE),
     11: ("munmap", ANYWHERE),
     12: ("brk", ANYWHERE),
-    13: ("rt_sigaction", ANYWHERE),
+    13: ("rt_sigaction", _SIGACTION),
     14: ("rt_sigprocmask", ANYWHERE),
     15: ("rt_sigreturn", ANYWHERE),
     16: ("ioctl", _IOCTL),

@@ -5,14 +5,16 @@ import os
 import shlex
 import shutil
 import struct
+import subprocess
 
 import pytest
 
+from migrated.core.syscall_rules import HOOK_MARK, PASS_MARK
 from omlab.process import PIPE
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_job_limits import scope  # noqa: F401
-from tests.e2e.test_recall import why_it_came
+from tests.e2e.test_recall import where, why_it_came
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
@@ -20,6 +22,7 @@ from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ANSWERS = 'echo ready; while read line; do eval "$line" 2>&1 | xargs; done'
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
+UNHOOKED_STAT = bytes.fromhex("b8040000000f05c3")  # mov eax, 4; syscall; ret
 NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
 
 
@@ -104,7 +107,9 @@ def test_what_proc_says_about_other_users_is_read_at_home(home, way, path):
 def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)
-        assert ask(process, "checked(libc.syscall(4, b'/dev/fuse', ctypes.create_string_buffer(144)))") == "0"
+        assert ask(process, f"(code := mmap.mmap(-1, 8, mmap.MAP_PRIVATE, 7)).write({UNHOOKED_STAT})") == "8"
+        function = "ctypes.CFUNCTYPE(ctypes.c_int)(ctypes.addressof(ctypes.c_char.from_buffer(code)))"
+        assert ask(process, f"{function}(b'/dev/fuse', ctypes.create_string_buffer(144))") == "0"
         assert "because it was about to use /dev/fuse" in why_it_came(home, process)
         ask(process, "os.chdir('/dev'), os.open('/proc/diskstats', 0)")
         with pytest.raises(MosixError, match=r"working directory is /dev.*/proc/diskstats"):
@@ -167,6 +172,66 @@ def test_only_landlock_keeps_a_process_with_no_new_privs_at_home(home):
         with pytest.raises(MosixError, match="confined by Landlock"):
             migrate(home, process, 2)
         assert (maps.read_text(), ask(process, "1 + 1")) == (before, "2")
+
+
+@pytest.fixture(scope="module")
+def programs(lab):
+    builds = {
+        "dynamic": ["interrupted.c", "-pthread"],
+        "static": ["interrupted.c", "-pthread", "-static"],
+        "no-library": ["no_library.c", "-static", "-nostdlib"],
+    }
+    for name, (source, *options) in builds.items():
+        built = lab.nodes[1].path_of(f"/tmp/{name}")
+        subprocess.run(["gcc", "-O1", "-Wall", *options, "-o", built, PROGRAMS / source], check=True)
+
+
+@contextlib.contextmanager
+def program_away(home, way, name):
+    if way == "placed":
+        wait_until_placing(home)
+    with start(home, *["mosrun", "-2"] * (way == "placed"), f"/tmp/{name}", user="om") as process:
+        if way == "moved":
+            migrate(home, process, 2)
+        assert (is_placed(home, process.pid), where(home, process)) == (way == "placed", 2)
+        yield process
+
+
+@pytest.mark.parametrize(("way", "name"), [("placed", "dynamic"), ("moved", "dynamic"), ("moved", "static")])
+def test_signals_interrupt_only_calls_that_block(home, programs, way, name):
+    with program_away(home, way, name) as process:
+        assert (ask(process, "storm"), ask(process, "block")) == ("", "")
+        assert ask(process, "again") == "ready"
+        assert (ask(process, "thread"), ask(process, "storm"), ask(process, "block")) == ("", "", "")
+        assert where(home, process) == 2
+        assert (ask(process, "storm-more"), ask(process, "block-more")) == ("", "")  # a placed job is recalled
+        if way == "moved":
+            assert where(home, process) == 2
+
+
+def test_a_signal_handler_does_not_inherit_the_right_to_pass_the_filter(home, programs):
+    with program_away(home, "moved", "dynamic") as process, start(home, "sh", "-c", ANSWERS, user="om") as other:
+        assert (ask(process, f"handler {other.pid}"), where(home, process)) == ("", 2)
+
+
+@pytest.mark.parametrize("mark", [PASS_MARK, HOOK_MARK])
+def test_a_mark_does_not_open_the_keyrings_of_the_host(home, mark):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        assert ask(process, f"libc.syscall(250, 0, -4, 0, 0, 0, ctypes.c_ulong({mark})) != 0") == "True"
+        assert "about to use a kernel keyring" in why_it_came(home, process)
+
+
+@pytest.mark.parametrize("way", ["placed", "moved"])
+def test_a_program_without_hooks_stays_at_home_with_a_handler_that_interrupts(home, programs, way):
+    with program_away(home, way, "no-library") as process:
+        assert (ask(process, "restart"), ask(process, "fault"), where(home, process)) == ("done", "done", 2)
+        assert ask(process, "interrupt") == "done"
+        assert "about to install a signal handler without SA_RESTART" in why_it_came(home, process)
+        with pytest.raises(MosixError, match="handler without SA_RESTART"):
+            migrate(home, process, 2)
+        assert ask(process, "restart") == "done"
+        migrate(home, process, 2)
 
 
 def test_a_job_with_limits_of_its_own_does_not_share_a_standing_jail(home, scope):  # noqa: F811

@@ -1,4 +1,4 @@
-"""A file has the device and inode numbers of home on every node, and a jail's interception causes no EINTR."""
+"""A file has the device and inode numbers of home on every node."""
 
 import subprocess
 from contextlib import closing
@@ -43,16 +43,6 @@ def test_every_way_to_ask_gives_the_numbers_of_home(home, programs, linking):
         for node in (3, "home"):
             migrate(home, process, node)
             assert ask(process, "look").split() == expected
-
-
-@pytest.mark.parametrize("linking", ["dynamic", "static"])
-def test_signals_interrupt_only_calls_that_block(home, programs, linking):
-    with closing(start(home, f"{programs}/{linking}", user="om")) as process:
-        migrate(home, process, 2)
-        assert (ask(process, "storm"), ask(process, "block")) == ("", "1 ")
-        assert ask(process, "again") == "ready"
-        assert (ask(process, "storm"), ask(process, "block")) == ("", "1 ")
-        assert where(home, process) == 2
 
 
 def test_cp_keeps_to_one_file_system_and_finds_hard_links(home):

@@ -41,6 +41,10 @@ class Why(Catalog):
     )
     SECCOMP = "seccomp filter", _START_THERE
     LANDLOCK = "confined by Landlock", _START_THERE
+    INTERRUPTING_HANDLER = (
+        "it has a signal handler without SA_RESTART, which only programs with a known glibc can have on a host",
+        _START_THERE,
+    )
     SECURITY_LABEL = "confined by a security module ({label})", _START_THERE
     NAMESPACE = "in another {namespaces} namespace", _START_THERE
     CHANGED_ROOT = "changed root directory", _START_THERE

@@ -27,7 +27,7 @@
 #include <linux/uio.h>
 #include <linux/wait.h>
 
-#define PASS_MARK 0x6F4D6F7370617373 /* as in core/syscall_rules.py */
+#define PASS_MARK 0x6F4D6F73696E6A63 /* as in core/syscall_rules.py */
 enum { SOL_SOCKET = 1, SCM_RIGHTS = 1, MSG_NOSIGNAL = 0x4000, MSG_CMSG_CLOEXEC = 0x40000000 };
 enum { SIGSET_BYTES = 8, SIGNALS = 64, WAIT_KILLABLE = 32 };
 

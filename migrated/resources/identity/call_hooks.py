@@ -2,7 +2,7 @@
 
 The stat(2) calls go through translate.c, which reports each file's identity at home without asking the guest shim.
 Other calls are repeated if they fail with EINTR, which they do if a signal arrives before the guest shim has received
-their seccomp notification.
+their seccomp notification.  For a library in which not all of them can be found, see signal_handlers.py.
 
 The process gets two pages of code.  In its private copy of the library, one instruction next to each call becomes a
 jump to them.  It is exactly one whole instruction, so a thread may be stopped anywhere.  No file changes.  The patch is
@@ -26,12 +26,20 @@ from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.probe.maps import Mapping, read_layout
 from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, relative
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.identity.call_sites import Excerpt, find_sites, library_code
-from migrated.resources.identity.trampolines import trampoline
+from migrated.resources.identity.call_sites import (
+    HOOKED_AT_COMMON_SITES,
+    Excerpt,
+    Read,
+    covers_library,
+    find_sites,
+    library_code,
+)
+from migrated.resources.identity.trampolines import BITMAP_BYTES, trampoline
 from migrated.resources.identity.translate import CODE
 
 _MARK: Final = b"\x0f\x0bomSTA1"  # the digit is the version of the table's layout
 _CODE_OFFSET: Final = 1024
+_BITMAP_OFFSET: Final = _CODE_OFFSET + len(CODE)
 _SIZE_BYTES: Final = 2 * PAGE_BYTES
 _WORD: Final = struct.Struct("=Q")
 _HEADER: Final = struct.Struct("=3Q")
@@ -84,6 +92,16 @@ def install_hooks(tracee: Tracee, identities: Identities, mappings: list[Mapping
         tracee.write(pages + distance, text)
 
 
+def can_repeat_calls(mappings: list[Mapping], read: Read) -> bool:
+    """Whether the hooks that a process has, or would get on a host, cover its C library.  Raises OSError."""
+    page = find_page(mappings, read, _MARK, _SIZE_BYTES)
+    if page is None:
+        return any(covers_library(find_sites(code, read)) for code in library_code(mappings)[:1])
+    if read(page + _CODE_OFFSET, len(CODE)) != CODE:
+        return True  # another release has hooked it, and it is no worse off than before
+    return bool(int.from_bytes(read(page + _BITMAP_OFFSET, BITMAP_BYTES), "little") >> Call.RT_SIGACTION & 1)
+
+
 def plan_for_own_library() -> None:
     """Search this process's C library, which most guests have too, and assemble its hooks.  Takes about 15 ms."""
     _relocatable(tuple(find_sites(code, ctypes.string_at) for code in library_code(read_layout(os.getpid()))))
@@ -124,20 +142,22 @@ def _changed_fields(plan: _Plan, moved: _Plan) -> Iterator[_Field]:
 def _assemble(parts: _Parts) -> _Plan:
     """The trampolines for the excerpts of these mappings, and the excerpts with jumps to them.
 
-    Addresses count from the start of the new pages.
+    Addresses count from the start of the new pages.  The trampolines begin with their bitmap, and are empty if there
+    is no site or they do not fit.
     """
-    trampolines, patches = b"", []
+    is_covered = any(covers_library(excerpts) for _, excerpts in parts[:1])
+    numbers = HOOKED_AT_COMMON_SITES if is_covered else HOOKED_AT_COMMON_SITES - {Call.RT_SIGACTION}
+    trampolines, patches = sum(1 << number for number in numbers).to_bytes(BITMAP_BYTES, "little"), []
     for start, excerpts in parts:
         for offset, original, sites in excerpts:
             begin, text = start + offset, bytearray(original)
             for one in sites:
-                at = _CODE_OFFSET + len(CODE) + len(trampolines)
-                replaced, code = trampoline(one._replace(address=begin + one.address), at)
-                if at + len(code) <= _SIZE_BYTES:
-                    text[replaced - begin : replaced - begin + JUMP_BYTES] = relative(JUMP, replaced, at)
-                    trampolines += code
+                at = _BITMAP_OFFSET + len(trampolines)
+                replaced, code = trampoline(one._replace(address=begin + one.address), at, _BITMAP_OFFSET)
+                text[replaced - begin : replaced - begin + JUMP_BYTES] = relative(JUMP, replaced, at)
+                trampolines += code
             patches.append((begin, bytes(text)))
-    return trampolines, patches
+    return trampolines if patches and _BITMAP_OFFSET + len(trampolines) <= _SIZE_BYTES else b"", patches
 
 
 def _table(identities: Identities, generation: int) -> bytes:

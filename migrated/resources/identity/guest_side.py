@@ -10,6 +10,7 @@ from functools import partial
 
 from migrated.core.devices import Identities, KnownDevices
 from migrated.core.errors import ProcessGone
+from migrated.core.x86 import Call
 from migrated.jail.jail import Jail
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
@@ -22,6 +23,7 @@ from migrated.resources.identity.identities import pair_with_home
 from migrated.resources.identity.messages import HomeNumbers, SeenDevices
 from migrated.resources.identity.mount_tables import show_mount_tables, store_mount_tables
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
+from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.identity.untagged import translate_by_path
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
@@ -30,7 +32,7 @@ _log = logging.getLogger(__name__)
 
 
 class GuestIdentity(GuestSide):
-    syscalls = (*STATS, SET_TID_ADDRESS)
+    syscalls = (*STATS, SET_TID_ADDRESS, Call.RT_SIGACTION)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -88,10 +90,12 @@ class GuestIdentity(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
-        elif self._emulator is not None and self._translates:
-            self._programs.take(listener, call, self._identities)
-        else:
+        elif self._emulator is None or not self._translates:
             answer(listener, call, None)
+        elif call.number == Call.RT_SIGACTION:
+            take_sigaction(self.guest, listener, call)
+        else:
+            self._programs.take(listener, call, self._identities)
         return True
 
     @contextlib.asynccontextmanager

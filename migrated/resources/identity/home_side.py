@@ -9,20 +9,35 @@ from typing import Final
 
 from migrated.core.devices import Identities, KnownDevices
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.core.reasons.staying import Why
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.mounts import devices_of_mounts, known_devices
+from migrated.probe.thread_activity import until_asleep
+from migrated.ptrace.freezer import Freezer
 from migrated.resources.identity.call_hooks import update_table
 from migrated.resources.identity.identities import describe_home
 from migrated.resources.identity.messages import SeenDevices
+from migrated.resources.identity.signal_handlers import has_interrupting_handler, unprotected
+from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import Prepare
+from omprotocol.timeouts import scaled
 
+_FREEZE_TIMEOUT_S: Final = scaled(10.0)
 _REMEMBERS_DEVICES: Final = WhyNotBack.HOST_DEVICE_NUMBERS()
 """Possible only after a stay with a guest shim that knows no tags."""
 
 
 class HomeIdentity(HomeSide):
+    def inject(self, freezer: Freezer) -> None:
+        if unprotected(self.home.pids):
+            must_stay = has_interrupting_handler(self.home.pids, freezer)
+            freezer.freeze(_FREEZE_TIMEOUT_S)
+            until_asleep(freezer.tree)
+            if must_stay:
+                raise CannotMove(self.home.pid, [Why.INTERRUPTING_HANDLER()])
+
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(describe_home(self.home.run_dir))
         devices = known_devices(self.home.tree) if move.dumped is None else move.dumped.section(SeenDevices).devices

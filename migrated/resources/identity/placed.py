@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property, partial
 
 from migrated.core.devices import DeviceRow, Identities
+from migrated.core.x86 import Call
 from migrated.jail.interface import TreeJail
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
@@ -14,6 +15,7 @@ from migrated.resources.identity.identities import pair_standing_jail
 from migrated.resources.identity.messages import HomeNumbers
 from migrated.resources.identity.mount_tables import store_mount_tables
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, hook_new_program
+from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.standing_site import JobSides, StandingSite
@@ -51,7 +53,7 @@ class JobIdentity(GuestSide):
     The calls are answered in threads, because they may wait for home.
     """
 
-    syscalls = (*STATS, SET_TID_ADDRESS)
+    syscalls = (*STATS, SET_TID_ADDRESS, Call.RT_SIGACTION)
 
     def __init__(self, guest: Guest, arrival: Arrival, shared: PlacedIdentity, threads: CallThreads) -> None:
         super().__init__(guest, arrival)
@@ -61,6 +63,9 @@ class JobIdentity(GuestSide):
         self.emulators.append(self._calls)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if call.number == Call.RT_SIGACTION:
+            take_sigaction(self.guest, listener, call)
+            return True
         work = self._emulator.answer if call.number in STATS else partial(hook_new_program, identities=self._identities)
         self._calls.take(listener, call, work)
         return True

@@ -11,42 +11,65 @@ from typing import Final
 
 from migrated.ptrace.code_pages import CALL, JUMP, JUMP_BYTES, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
-from migrated.resources.identity.call_sites import ANY_CALL, MAY_BLOCK, TRANSLATED, Site
-from migrated.resources.identity.translate import INTERRUPTED_OFFSET, STAT_CALL_OFFSET
+from migrated.resources.identity.call_sites import ANY_NUMBER, MAY_BLOCK, REPLACED, Site
+from migrated.resources.identity.translate import INTERRUPTED_OFFSET, MAKE_CALL_OFFSET
 
-_IS_EINTR: Final = bytes.fromhex("4883f8fc")  # cmp rax, -EINTR
-_IS_NUMBER: Final = b"\x48\x3d"  # cmp rax, a constant of 32 bits
-_IF_NOT, _SHORT_IF_NOT, _SHORT_JUMP = b"\x0f\x85", 0x75, 0xEB
+BITMAP_BYTES: Final = 64
+"""The size of the set of calls that are hooked at a common site."""
+_IS_EINTR: Final = bytes.fromhex("83f8fc")  # cmp eax, -EINTR
+_IS_IN_BITMAP: Final = struct.pack("=2sI", b"\x48\x3d", BITMAP_BYTES * 8)  # cmp rax, a constant
+_TEST_BIT: Final = b"\x0f\xa3\x05"  # bt [rip+...], eax
+_LOAD_CANCELLABLE_NUMBER: Final = bytes.fromhex("488b442420")  # mov rax, [rsp+32]
+_LOAD_EINTR: Final = bytes.fromhex("48c7c0fcffffff")  # mov rax, -EINTR
+_IF_NOT, _IF_NO_CARRY, _SHORT_IF_NOT, _SHORT_IF_NO_CARRY, _SHORT_JUMP = b"\x0f\x85", b"\x0f\x83", 0x75, 0x73, 0xEB
 _SHORT: Final = struct.Struct("=Bb")
 
 
-def trampoline(site: Site, at: int) -> tuple[int, bytes]:
+def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
     """The address of the instruction to replace in `site`, and the code for address `at` that takes its place.
 
     All addresses count from the start of the pages that hold translate.c.
     """
-    behind, load_number = site.address + len(site.call), site.call[:JUMP_BYTES]
-    if site.number in TRANSLATED:
-        code = site.call.removesuffix(SYSCALL_INSTRUCTION)
-        if site.call == ANY_CALL:
-            code += struct.pack("=2sI", _IS_NUMBER, site.number)
-            code += relative(_IF_NOT, at + len(code), behind - len(SYSCALL_INSTRUCTION))
-        code = _with_call(code, at, STAT_CALL_OFFSET)
-        return site.address, code + relative(JUMP, at + len(code), behind)
+    behind = site.address + len(site.call)
+    if site.number in REPLACED or (not site.check and site.number in (ANY_NUMBER, *MAY_BLOCK)):
+        return site.address, _instead_of_call(site, at, bitmap)
     if not site.check:
         code = site.call + _IS_EINTR
-        code += relative(_IF_NOT, at + len(code), behind) + load_number
+        code += relative(_IF_NOT, at + len(code), behind) + site.call[:JUMP_BYTES]
         to_syscall = len(site.call) - len(SYSCALL_INSTRUCTION) - len(code) - _SHORT.size
         return site.address, code + _SHORT.pack(_SHORT_JUMP, to_syscall)
-    again_at, again, jump = at + len(_IS_EINTR) + _SHORT.size, load_number, JUMP
-    if site.number in MAY_BLOCK:
-        again, jump = _with_call(load_number, again_at, INTERRUPTED_OFFSET) + _IS_EINTR, _IF_NOT
-    again += relative(jump, again_at + len(again), behind - len(SYSCALL_INSTRUCTION))
+    again = _after_eintr(site, at + len(_IS_EINTR) + _SHORT.size, bitmap)
     code = _IS_EINTR + _SHORT.pack(_SHORT_IF_NOT, len(again)) + again + site.check
     return behind, code + relative(JUMP, at + len(code), behind + len(site.check))
 
 
+def _instead_of_call(site: Site, at: int, bitmap: int) -> bytes:
+    """Has translate.c make the call.  At a common site, the library still makes those that are not in the bitmap."""
+    code = site.call.removesuffix(SYSCALL_INSTRUCTION)
+    if site.number == ANY_NUMBER:
+        in_library = site.address + len(code)
+        code += _IS_IN_BITMAP
+        code += relative(_IF_NO_CARRY, at + len(code), in_library)
+        code += relative(_TEST_BIT, at + len(code), bitmap)
+        code += relative(_IF_NO_CARRY, at + len(code), in_library)
+    code = _with_call(code, at, MAKE_CALL_OFFSET)
+    return code + relative(JUMP, at + len(code), site.address + len(site.call))
+
+
+def _after_eintr(site: Site, at: int, bitmap: int) -> bytes:
+    """Repeats the call in the library, or falls through with the result that translate.c has decided on."""
+    if site.number == ANY_NUMBER:
+        load = _LOAD_CANCELLABLE_NUMBER
+        code = load + relative(_TEST_BIT, at + len(load), bitmap) + _LOAD_EINTR
+        hooked = _with_call(load, at + len(code) + _SHORT.size, INTERRUPTED_OFFSET)
+        return code + _SHORT.pack(_SHORT_IF_NO_CARRY, len(hooked)) + hooked
+    code = site.call[:JUMP_BYTES]
+    if site.number in MAY_BLOCK:
+        return _with_call(code, at, INTERRUPTED_OFFSET)
+    return code + relative(JUMP, at + len(code), site.address + len(site.call) - len(SYSCALL_INSTRUCTION))
+
+
 def _with_call(code: bytes, at: int, function: int) -> bytes:
     """`code`, which is for address `at`, followed by a call of `function` that spares the red zone."""
-    code += bytes.fromhex("488d642480")  # lea rsp, [rsp-128]
-    return code + relative(CALL, at + len(code), function) + bytes.fromhex("488da42480000000")  # lea rsp, [rsp+128]
+    code += bytes.fromhex("4883c480")  # add rsp, -128; the function undoes that when it returns
+    return code + relative(CALL, at + len(code), function)

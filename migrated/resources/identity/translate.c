@@ -1,19 +1,23 @@
 /* Runs inside a process. It gives each file the identity that it has at home, in place of the stat(2) system calls, and
- * decides whether an interrupted call is to be repeated.
+ * repeats the calls that have failed with EINTR only because they were intercepted.
  *
  * Freestanding and position independent. call_hooks.py redirects the calls here and writes the table, which is empty at
  * home. `translate` does what Identities.at_home in core/devices.py does. The code takes no lock and preserves the
  * registers that a system call preserves, so it may run in any thread and in a signal handler. The process may move
  * between any two instructions, so a call is repeated unless the table's generation has stayed the same.
  */
-enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, EINTR = 4 };
-enum { STATFS = 137, FSTATFS = 138, FUSE_MAGIC = 0x65735546, O_PATH = 010000000, O_CLOEXEC = 02000000 };
-enum { OPEN = 2, CLOSE = 3, POLL = 7, SENDMSG = 46, FCNTL = 72, OPENAT = 257 };
-enum { O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, AT_FDCWD = -100 };
-enum { F_GETFL = 3, F_SETLKW = 7, F_OFD_SETLKW = 38, MSG_DONTWAIT = 0x40, POLLOUT = 4 };
+enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
+enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
+enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, GETSOCKOPT = 55, SENDMMSG = 307 };
+enum { SEMOP = 65, MSGSND = 69, MSGRCV = 70, SEMTIMEDOP = 220, IPC_NOWAIT = 04000 };
+enum { EINTR = 4, EAGAIN = 11, ENOMSG = 42, FUSE_MAGIC = 0x65735546 };
+enum { O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
+enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_OFD_SETLKW = 38, LOCK_NB = 4 };
+enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, SOL_SOCKET = 1, SO_DOMAIN = 39, AF_UNIX = 1 };
+enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TCSETSF2 = 0x542D };
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
-#define PASS_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
+#define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
 typedef unsigned long word;
 struct row { word device, inode, home_device, home_inode; };
@@ -21,15 +25,22 @@ struct table { word generation, served, asks, count; struct row rows[]; };
 struct registers { long rax, rdi, rsi, rdx, r10, r8, r9; };
 struct stat { word device, inode, links; unsigned mode, owners[3]; word sizes[4]; long atime, rest[8]; };
 struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[8]; unsigned major, minor; };
+struct sembuf { short number, change, flags; };
 
 #pragma GCC visibility push(hidden)
 extern const volatile struct table table;
 
-static long call(const struct registers *asked, long mark) {
-    register long r10 __asm__("r10") = asked->r10, r8 __asm__("r8") = asked->r8, r9 __asm__("r9") = mark;
-    long result = asked->rax;
-    __asm__ volatile("syscall" : "+a"(result) : "D"(asked->rdi), "S"(asked->rsi), "d"(asked->rdx), "r"(r10), "r"(r8), "r"(r9)
-                     : "rcx", "r11", "memory");
+/* Makes a call with `sixth` in r9. The filter knows where this `syscall` is: see HOOK_PAGE_OFFSET. */
+long call(const struct registers *asked, long sixth);
+__asm__(".pushsection .first, \"ax\"; call:\n"
+        "mov %rdi, %rdx; mov 32(%rdi), %r10; mov 40(%rdi), %r8; mov %rsi, %r9; mov (%rdi), %rax\n"
+        "mov 16(%rdx), %rsi; mov 8(%rdi), %rdi; mov 24(%rdx), %rdx; syscall; ret; .popsection");
+
+/* Makes a call that cannot block. */
+static long promptly(long number, long first, long second, long third) {
+    struct registers asked = {.rax = number, .rdi = first, .rsi = second, .rdx = third};
+    long result;
+    while ((result = call(&asked, HOOK_MARK)) == -EINTR) continue;
     return result;
 }
 
@@ -73,19 +84,19 @@ static int translate_result(const struct registers *asked) {
  * answer to fstatfs(2) replaces the result. */
 static long file_system_as_at_home(const struct registers *asked) {
     if (*(long *)asked->rsi != FUSE_MAGIC) return 0;
-    long fd = call(&(struct registers){.rax = OPEN, .rdi = asked->rdi, .rsi = O_PATH | O_CLOEXEC}, PASS_MARK);
-    if (fd < 0) return fd == -EINTR ? fd : 0;
-    long result = call(&(struct registers){.rax = FSTATFS, .rdi = fd, .rsi = asked->rsi}, 0);
-    call(&(struct registers){.rax = CLOSE, .rdi = fd}, PASS_MARK);
+    long fd = promptly(OPEN, asked->rdi, O_PATH | O_CLOEXEC, 0);
+    if (fd < 0) return 0;
+    long result = promptly(FSTATFS, fd, asked->rsi, 0);
+    call(&(struct registers){.rax = CLOSE, .rdi = fd}, 0);
     return result;
 }
 
-__attribute__((used)) static long status_as_at_home(const struct registers *asked) {
+static long status_as_at_home(const struct registers *asked) {
     long result;
     word generation;
     do {
         generation = table.generation;
-        result = call(asked, PASS_MARK);
+        result = call(asked, HOOK_MARK);
         if (result || !(table.count || table.asks)) continue;
         if (asked->rax == STATFS) result = file_system_as_at_home(asked);
         else if (!translate_result(asked)) result = call(asked, 0);
@@ -99,38 +110,92 @@ static int opens_promptly(long directory, long path, long flags) {
     if (!table.count || !(flags & (O_WRONLY | O_RDWR))) return 0;
     struct stat status;
     status.mode = 0;
-    struct registers asked = {.rax = NEWFSTATAT, .rdi = directory, .rsi = path, .rdx = (long)&status};
-    while (call(&asked, PASS_MARK) == -EINTR) continue;
+    promptly(NEWFSTATAT, directory, path, (long)&status);
     return flags & O_RDWR || (status.mode & TYPE) != FIFO;
 }
 
-/* A call that may block has failed with EINTR. Returns its number if it would not have blocked, and else -EINTR. */
-__attribute__((used)) static long repeat_unless_blocked(const struct registers *asked) {
-    int is_prompt;
-    if (asked->rax == OPEN) {
-        is_prompt = opens_promptly(AT_FDCWD, asked->rdi, asked->rsi);
-    } else if (asked->rax == OPENAT) {
-        is_prompt = opens_promptly(asked->rdi, asked->rsi, asked->rdx);
-    } else if (asked->rax == FCNTL) {
-        is_prompt = (int)asked->rsi != F_SETLKW && (int)asked->rsi != F_OFD_SETLKW;
-    } else {
-        struct { int fd; short wanted, found; } room = {asked->rdi, POLLOUT, 0};
-        long ready;
-        do ready = call(&(struct registers){.rax = POLL, .rdi = (long)&room, .rsi = 1}, PASS_MARK);
-        while (ready == -EINTR);
-        is_prompt = ready > 0 || (asked->rax == SENDMSG ? asked->rdx : asked->r10) & MSG_DONTWAIT ||
-                    call(&(struct registers){.rax = FCNTL, .rdi = asked->rdi, .rsi = F_GETFL}, PASS_MARK) & O_NONBLOCK;
-    }
-    return is_prompt ? asked->rax : -EINTR;
+static int sends_promptly(long socket, long flags) {
+    struct { int fd; short wanted, found; } room = {socket, POLLOUT, 0};
+    return flags & MSG_DONTWAIT || promptly(POLL, (long)&room, 1, 0) > 0 || promptly(FCNTL, socket, F_GETFL, 0) & O_NONBLOCK;
 }
 
+/* Whether a call cannot have been waiting for anything but the guest shim. */
+static int is_prompt(const struct registers *asked) {
+    long number = asked->rax;
+    unsigned short command = asked->rsi;
+    if (number == OPEN) return opens_promptly(AT_FDCWD, asked->rdi, asked->rsi);
+    if (number == CREAT) return opens_promptly(AT_FDCWD, asked->rdi, O_WRONLY);
+    if (number == OPENAT) return opens_promptly(asked->rdi, asked->rsi, asked->rdx);
+    if (number == SENDMSG) return sends_promptly(asked->rdi, asked->rdx);
+    if (number == SENDTO || number == SENDMMSG) return sends_promptly(asked->rdi, asked->r10);
+    if (number == IOCTL && command >= TCGETS && command <= TCSETSF2) return command == TIOCSCTTY;
+    if (number == FCNTL) return 1;
+    return table.count != 0; /* any other call that can block causes a recall first */
+}
+
+/* Makes the non-blocking variant of a call. If that fails with `busy`, the call itself would have waited. */
+static long unless_busy(const struct registers *variant, long busy) {
+    long result;
+    while ((result = call(variant, 0)) == -EINTR) continue;
+    return result == -busy ? -EINTR : result;
+}
+
+/* Only the connection of a unix socket is intercepted. It waits if the listener's backlog is full. */
+static long connect_again(const struct registers *asked) {
+    int domain = AF_UNIX, bytes = sizeof domain;
+    call(&(struct registers){GETSOCKOPT, asked->rdi, SOL_SOCKET, SO_DOMAIN, (long)&domain, (long)&bytes, 0}, 0);
+    if (domain != AF_UNIX) return -EINTR;
+    long flags = promptly(FCNTL, asked->rdi, F_GETFL, 0);
+    promptly(FCNTL, asked->rdi, F_SETFL, flags | O_NONBLOCK);
+    long result = unless_busy(asked, flags & O_NONBLOCK ? EINTR : EAGAIN);
+    promptly(FCNTL, asked->rdi, F_SETFL, flags);
+    return result;
+}
+
+/* A call has failed with EINTR. Returns the result of repeating it, or -EINTR if it would have been waiting at home. */
+__attribute__((used)) static long repeat_unless_blocked(const struct registers *asked) {
+    struct registers variant = *asked;
+    long number = asked->rax, result = -EINTR, busy = EAGAIN, no_time[] = {0, 0};
+    int command = asked->rsi;
+    if (number == CONNECT) return connect_again(asked);
+    if (number == FCNTL && (command == F_SETLKW || command == F_OFD_SETLKW)) {
+        variant.rsi = command == F_SETLKW ? F_SETLK : F_OFD_SETLK;
+    } else if (number == FLOCK) {
+        variant.rsi |= LOCK_NB;
+        if (command & LOCK_NB) busy = EINTR;
+    } else if (number == MSGSND) {
+        variant.r10 |= IPC_NOWAIT;
+        if (asked->r10 & IPC_NOWAIT) busy = EINTR;
+    } else if (number == MSGRCV) {
+        variant.r8 |= IPC_NOWAIT;
+        busy = asked->r8 & IPC_NOWAIT ? EINTR : ENOMSG;
+    } else if (number == SEMOP || number == SEMTIMEDOP) {
+        variant.rax = SEMTIMEDOP, variant.r10 = (long)no_time;
+        for (unsigned at = 0; at < (unsigned)asked->rdx; at++)
+            if (((const struct sembuf *)asked->rsi)[at].flags & IPC_NOWAIT) busy = EINTR;
+    } else {
+        while (result == -EINTR && is_prompt(asked)) result = call(asked, asked->r9);
+        return result;
+    }
+    return unless_busy(&variant, busy);
+}
+
+__attribute__((used)) static long call_as_at_home(const struct registers *asked) {
+    long number = asked->rax;
+    if (number == STAT || number == FSTAT || number == LSTAT || number == NEWFSTATAT || number == STATX || number == STATFS)
+        return status_as_at_home(asked);
+    long result = call(asked, number == RT_SIGACTION ? HOOK_MARK : asked->r9);
+    return result == -EINTR ? repeat_unless_blocked(asked) : result;
+}
+
+/* The caller has stepped over the red zone. */
 #define WITH_REGISTERS(function)                                                       \
     __asm__("push %r9; push %r8; push %r10; push %rdx; push %rsi; push %rdi; push %rax\n" \
             "mov %rsp, %rdi; call " #function "\n"                                      \
-            "pop %rcx; pop %rdi; pop %rsi; pop %rdx; pop %r10; pop %r8; pop %r9; ret")
+            "pop %rcx; pop %rdi; pop %rsi; pop %rdx; pop %r10; pop %r8; pop %r9; ret $128")
 
 /* Called in place of the instruction `syscall`. */
-__attribute__((naked)) void stat_call(void) { WITH_REGISTERS(status_as_at_home); }
+__attribute__((naked)) void make_call(void) { WITH_REGISTERS(call_as_at_home); }
 
 /* Called after a system call that has failed with EINTR, with its number in rax. */
 __attribute__((naked)) void interrupted(void) { WITH_REGISTERS(repeat_unless_blocked); }

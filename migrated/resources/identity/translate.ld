@@ -3,6 +3,6 @@ SECTIONS
 {
 	table = 8;
 	. = 1024;
-	.text : SUBALIGN(1) { *(.text*) *(.rodata*) }
+	.text : SUBALIGN(1) { *(.first) *(.text*) *(.rodata*) }
 	/DISCARD/ : { *(*) }
 }

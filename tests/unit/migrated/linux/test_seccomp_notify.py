@@ -12,8 +12,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import PASS_MARK, ByArgument, Recall, decide, is_intercepted
-from migrated.core.syscall_table import TABLE, entry_for
+from migrated.core.syscall_filter import compile_filter
+from migrated.core.syscall_rules import (
+    HOOK_MARK,
+    HOOK_PAGE_OFFSET,
+    PASS_MARK,
+    ByArgument,
+    Recall,
+    decide,
+    is_intercepted,
+    verdicts,
+)
+from migrated.core.syscall_table import RECALL, TABLE, entry_for
+from migrated.core.x86 import Call
+from migrated.jail.standing.syscalls import childless_entry_for
 from migrated.linux.seccomp_notify import (
     ARCH_PRCTL,
     BIND,
@@ -28,10 +40,13 @@ from migrated.linux.seccomp_notify import (
     OPENAT,
     QUEUE,
     SEMGET,
+    SENDMSG,
     STAT,
+    STATS,
     filter_program,
     is_jail_filter,
 )
+from migrated.resources.identity.translate import CODE
 from omprotocol.at_home import MARKER_PID
 
 ALLOW = 0x7FFF0000
@@ -39,9 +54,9 @@ X86_64, I386 = 0xC000003E, 0x40000003
 WRITE = 1
 
 
-def verdict(program: bytes, number: int, first: int = 0, architecture: int = X86_64, more: tuple[int, ...] = ()) -> int:
+def verdict(program, number, first=0, architecture=X86_64, more=(), address=0):
     """Interpret the filter for one call, as the kernel would.  It uses only loads, masks, jumps and returns."""
-    data = struct.pack("=iIQ6Q", number, architecture, 0, *(first, *more, 0, 0, 0, 0, 0)[:6])
+    data = struct.pack("=iIQ6Q", number, architecture, address, *(first, *more, 0, 0, 0, 0, 0)[:6])
     loaded, at = 0, 0
     while True:
         code, if_true, if_false, value = struct.unpack_from("=HBBI", program, at * 8)
@@ -111,10 +126,27 @@ def test_a_32_bit_program_runs_only_at_home():
     assert verdict(filter_program([40], range(1000, 2000), stats=False, is_at_home=True), WRITE, 1, I386) == ALLOW
 
 
-def test_a_marked_call_is_not_intercepted():
-    program = filter_program([40], range(1000, 2000), stats=False)
-    marks = (PASS_MARK, PASS_MARK ^ 1, PASS_MARK ^ 1 << 40)
-    assert [verdict(program, BIND, more=(0, 0, 0, 0, mark)) for mark in marks] == [ALLOW, NOTIFY, NOTIFY]
+def passed_with(mark, address=0):
+    """The numbers of the calls that pass a filter which would intercept all."""
+    program = compile_filter([40], range(0), frozenset(), allows_i386=False, entries=lambda _: ("", RECALL))
+    return {number for number in TABLE if verdict(program, number, more=(0, 0, 0, 0, mark), address=address) == ALLOW}
+
+
+def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
+    rules = {call: childless_entry_for(call)[1] for call in Call}
+    intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
+    not_into_guests = {Call.CLONE, Call.VFORK, Call.SOCKETPAIR, Call.SCHED_SETSCHEDULER}
+    of_the_spawner = {STAT, SENDMSG}
+    with_allowed_arguments = {Call.MMAP, Call.UNSHARE}
+    assert passed_with(PASS_MARK) == intercepted - not_into_guests - with_allowed_arguments | of_the_spawner
+    assert passed_with(PASS_MARK ^ 1) == passed_with(PASS_MARK ^ 1 << 40) == set()
+
+
+def test_the_mark_of_the_hooks_counts_only_at_their_instruction():
+    assert passed_with(HOOK_MARK, 0x7F12_3456_7000 + HOOK_PAGE_OFFSET) == {*STATS, Call.RT_SIGACTION}
+    assert passed_with(HOOK_MARK, 0x7F12_3456_7001 + HOOK_PAGE_OFFSET) == set()
+    assert passed_with(HOOK_MARK ^ 1, HOOK_PAGE_OFFSET) == set()
+    assert CODE[: HOOK_PAGE_OFFSET - 1024].endswith(b"\x0f\x05")
 
 
 @pytest.mark.parametrize(
@@ -144,7 +176,7 @@ def test_the_verdict(name, words, cause):
     assert getattr(decide(rule, (*words, 0, 0, 0, 0, 0, 0), {40}), "cause", None) is cause
 
 
-@pytest.mark.parametrize("number", [0, WRITE, 3, 13, 14, 24, 39, EXECVE, 202, 228, 435])
+@pytest.mark.parametrize("number", [0, WRITE, 3, 14, 24, 39, EXECVE, 202, 228, 435])
 def test_the_kernel_can_skip_the_filter_for_common_calls(number):
     """It does so where the verdict is reached without reading an argument."""
     program = filter_program([40], range(1000, 2000), stats=False)
