@@ -49,6 +49,7 @@ _INPUT_OUTAGES: Final = frozenset({"no-daemon", "busy", "waiting"})
 _NAME_CHARACTERS: Final = 200
 _ADDRESS: Final = re.compile("0x[0-9a-f]{1,16}")
 _OUTCOMES: Final = {ENDS_JOB: "the job is ended on its host", RUNS_AWAY: "it goes on where it is"}
+_RECEIVING: Final = "receive a descriptor from a process at home"
 _ENDED: Final = "the process that was moved has ended"
 
 
@@ -131,15 +132,23 @@ class HomeRecalls:
         while True:
             await home.recall_needed.wait()
             if not await self._can_read_input() and (obstacle := await self._retry(recall, now())):
-                _log.warning("home.called_in_vain", extra={"pid": home.pid, "why": obstacle})
-                home.relays.disable_recall()
+                self._input_failed(obstacle)
+
+    def _input_failed(self, obstacle: str) -> None:
+        """Passed descriptors would block their connection for good.  The resource kinds deal with other input."""
+        home = self._home
+        if home.relays.has_waiting_descriptors and home.session is not None:
+            self._give_up(home.session.link, RecallWanted(Cause.SYSTEM_CALL, home.pid, name=_RECEIVING), obstacle)
+        else:
+            _log.warning("home.called_in_vain", extra={"pid": home.pid, "why": obstacle})
+            home.relays.has_recall_failed = True
 
     async def _can_read_input(self) -> bool:
-        """Wait for any move in progress, and return whether the process runs on this node."""
+        """Wait for any move in progress, and return whether the process runs on this node, or is being ended."""
         home = self._home
         async with self._moving:
             home.recall_needed.clear()  # a failed attempt sets it again
-        return home.state is State.HOME or (home.session is not None and home.session.is_local)
+        return home.state is State.HOME or home.is_given_up or (home.session is not None and home.session.is_local)
 
     async def _serve_calls(self) -> None:
         """Answer the guest's requests one by one."""

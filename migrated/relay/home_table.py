@@ -47,6 +47,7 @@ class HomeRelays:
         """By key: the processes outside the tree that hold the same pipe or socket."""
         self.post: Post = _discard
         self.call_home: Callable[[], None] | None = None
+        self.has_recall_failed = False
         """Requests a recall of the process; None if a recall would not help."""
         self.is_paused = False
 
@@ -94,7 +95,7 @@ class HomeRelays:
 
         The resource kinds attach their sources and sinks afterwards.
         """
-        self.post, self.call_home = post, call_home
+        self.post, self.call_home, self.has_recall_failed = post, call_home, False
 
     def handle(self, message: Message) -> None:
         """Handle a relay message from the host.  A message about an unknown relay is ignored."""
@@ -176,14 +177,14 @@ class HomeRelays:
             if not relay.is_terminal:
                 relay.source.resume()
 
-    def disable_recall(self) -> None:
-        """The recall has failed: request no more, and resume reading."""
-        self.call_home = None
-        for relay in self.relays:
-            if isinstance(relay.source, SocketSource):
-                relay.source.disable_recall()
-                if not self.is_paused:
-                    relay.source.resume()
+    @property
+    def has_waiting_descriptors(self) -> bool:
+        """Whether a socket holds passed descriptors, which the process can only receive at home."""
+        return any(isinstance(relay.source, SocketSource) and relay.source.needs_home for relay in self.relays)
+
+    def widen_or_recall(self) -> None:
+        """Output is stalled.  Have the process brought home, or enlarge the pipes if it cannot come any nearer."""
+        (self.widen if self.call_home is None or self.has_recall_failed else self.call_home)()
 
     def detach(self, unread: dict[int, bytes]) -> None:
         """Close all sources and sinks.  `unread` input from the host is requeued, unless the next host has it."""

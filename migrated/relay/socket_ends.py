@@ -68,6 +68,8 @@ class SocketSource(Source):
         self._call_home = call_home
         self._channel = channel
         self._has_passed = False
+        self.needs_home = False
+        """Whether descriptors wait that cannot be forwarded."""
         super().__init__(relay, sock.fileno(), post, paused=paused)
 
     def report_if_closed(self) -> bool:
@@ -88,10 +90,6 @@ class SocketSource(Source):
         super().close()
         self._sock.detach()
 
-    def disable_recall(self) -> None:
-        """Request no more recalls after a failed one.  A message that passes descriptors now ends the connection."""
-        self._call_home = None
-
     def _may_read(self) -> bool:
         """Descriptors must be written before more is read, or they would pile up in the other shim."""
         self._has_passed &= self._in_flight > 0
@@ -109,6 +107,7 @@ class SocketSource(Source):
                 return self._read_descriptors(self._channel, count)
             if has_descriptors and self._call_home is not None:
                 self.pause()
+                self.needs_home = True
                 self._call_home()
                 raise BlockingIOError
             return read_socket(self._sock, most_bytes=count, with_sender=self._with_sender)

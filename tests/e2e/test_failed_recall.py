@@ -23,6 +23,17 @@ CLONE_VM, CLONE_FILES, CLONE_VFORK, SIGCHLD = 0x100, 0x400, 0x4000, 17
 top, flags = ctypes.byref(stack, len(stack)), CLONE_VM | CLONE_FILES | CLONE_VFORK | SIGCHLD
 os.waitpid(libc.clone(libc.chdir, top, flags, b"/run/openmosix/hpc/admin"), 0)
 """
+SENDS = """
+import socket, subprocess, sys
+ours, theirs = socket.socketpair()
+job = subprocess.Popen([sys.executable, "/tmp/recalled.py"], stdin=theirs, stdout=subprocess.PIPE)
+job.stdout.readline()
+subprocess.run(["migrate", str(job.pid), "2"], check=True)
+ours.send(b"bar_the_way_home()\\n")
+job.stdout.readline()
+socket.send_fds(ours, [b"0\\n"], [0])
+print("status", job.wait())
+"""
 NOTICE = (
     "It had to come home because it was about to use the hpc tree, and could not:"
     " a child of it has not yet begun its own program."
@@ -39,6 +50,14 @@ def test_a_job_without_a_recovery_point_is_killed(home: Node, screen: Screen) ->
     screen.expect(f"process {pid} is ended on node 2. {NOTICE}")
     assert "status 137" in screen.expect(PROMPT)
     assert "outcome='the job is ended on its host'" in home.log()
+
+
+@pytest.mark.slow
+def test_a_job_that_cannot_receive_a_descriptor_is_ended(home: Node, screen: Screen) -> None:
+    home.path_of("/tmp/sends.py").write_text(SENDS)
+    screen.type(f"{PYTHON} -S /tmp/sends.py\n")
+    screen.expect("because it was about to receive a descriptor from a process at home, and could not")
+    assert "status -9" in screen.expect(PROMPT)
 
 
 @pytest.mark.slow

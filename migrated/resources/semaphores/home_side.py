@@ -215,7 +215,7 @@ class HomeSemaphores(HomeSide):
         left_s = self._stalled_since.setdefault(call.thread, now()) + _STALLED_S - now()
         if left_s <= 0 or not await relays.written(left_s):
             self._stalled_since.pop(call.thread, None)
-            (relays.call_home or relays.widen)()
+            relays.widen_or_recall()
         self._ready(call.semaphore)
 
     def _ready(self, number: int) -> None:
