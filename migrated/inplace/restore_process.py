@@ -37,6 +37,7 @@ from migrated.deputy.outbox import OUTBOX_OFFSET
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
+from migrated.inplace.descriptor_room import DescriptorRoom
 from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
 from migrated.inplace.replace_exe import (
     become_program,
@@ -47,6 +48,7 @@ from migrated.inplace.replace_exe import (
 )
 from migrated.inplace.restore_event_fds import create_like, join_sets, leave_sets, set_like
 from migrated.inplace.restore_state import (
+    is_too_long,
     restore_credentials,
     restore_process_state,
     restore_thread_state,
@@ -122,6 +124,7 @@ class InPlaceRestore:
         self._mapped = mapped or {}
         self._tracees: list[Tracee] = []
         self._descriptors: DescriptorPlan | None = None
+        self._room: DescriptorRoom | None = None
         self._layout = HomeLayout(state.mappings)
         self.is_other_program = False
         """Whether the body has started another program with execve(2). Set by `plan`."""
@@ -141,7 +144,9 @@ class InPlaceRestore:
         self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
         reasons = list(self._descriptors.reasons)
         reasons += self._plan_locks(home, self._descriptors)
-        reasons += [WhyNotBack.DEPUTY_DESCRIPTOR(fd=e.fd) for e in state.files if e.fd in deputy.own_fds]
+        reasons += [WhyNotBack.LONG_PATH(fd=one.fd) for one in self._descriptors.opens if is_too_long(one.link)]
+        self._room = DescriptorRoom(self.pid, deputy, {one.fd for one in home}, {one.fd for one in state.files})
+        reasons += [WhyNotBack.DEPUTY_DESCRIPTOR(fd=fd) for fd in self._room.in_the_way]
         is_lost = state.cwd.endswith(DELETED) and state.cwd not in self._mapped
         if is_lost and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
             reasons.append(WhyNotBack.REMOVED_DIRECTORY())
@@ -210,7 +215,7 @@ class InPlaceRestore:
         `precopied`: ranges that already hold pages of the body, which are kept where the layout allows.  Raises
         InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
         """
-        if self._descriptors is None:
+        if self._room is None:
             raise InPlaceRestoreFailed(self.pid, "it was not planned")
         with self._as_restore_failure():
             self._tracees = seize_all(self.pid)
@@ -219,6 +224,7 @@ class InPlaceRestore:
                 self._prepare(tracee)
             match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
             main = self._tracees[0]
+            self._deputy = self._room.make(main)
             show_own_arguments(main, self._deputy)
             if self.is_other_program:
                 state = replace(self._state, mappings=self._layout.mappings)
@@ -282,6 +288,7 @@ class InPlaceRestore:
     def restore(self) -> None:
         """Step 1 of `finish`: restore everything except signals, timers, record locks and general registers."""
         assert self._descriptors is not None
+        assert self._room is not None
         threads = {thread.tid: thread for thread in self._state.threads}
         with self._as_restore_failure():
             leave_sets(self._tracees[0], self._epoll_sets, {*self._descriptors.replaced, *self._injected})
@@ -292,6 +299,7 @@ class InPlaceRestore:
             self._inject_descriptors()
             set_status_flags(self._tracees[0], self._state.files)
             restore_mlocks(self._tracees[0], self._state.locked)
+            self._room.restore_limit(self._tracees[0])
             restore_credentials(self._tracees, self._state, self._deputy.stack)
 
     def complete(self) -> None:
@@ -375,11 +383,12 @@ class InPlaceRestore:
     def abort(self) -> None:
         """Turn the process back into a deputy, unless `finish` has succeeded. Never raises; harmless before `begin`."""
         tracees, self._tracees = self._tracees, []
-        if not tracees:
+        if not tracees or self._room is None:
             return
         with contextlib.suppress(OSError, MosixError):
             for number in self._to_close:  # or the deputy would hold them open after the body closes them
                 tracees[0].call(Call.CLOSE, number)
+            self._deputy = self._room.undo(tracees[0])
             for tracee in tracees:
                 with contextlib.suppress(OSError):
                     tracee.unregister_rseq(tracee.rseq())

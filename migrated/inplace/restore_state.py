@@ -173,11 +173,15 @@ def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:
         main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
 
 
+def is_too_long(path: str) -> bool:
+    """Whether the path does not fit into the scratch memory."""
+    return len(os.fsencode(path)) > _PATH_BYTES_MAX
+
+
 def _path(path: str) -> bytes:
-    encoded = os.fsencode(path)
-    if len(encoded) > _PATH_BYTES_MAX:
+    if is_too_long(path):
         raise OSError(errno.ENAMETOOLONG, f"{path[:80]}...: path too long")
-    return encoded + b"\0"
+    return os.fsencode(path) + b"\0"
 
 
 def _actions(main: Tracee, state: BodyState, scratch: int) -> None:

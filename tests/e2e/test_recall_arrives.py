@@ -27,6 +27,7 @@ STATES = {
     "unread_connections": ["moved"],
     "workers": ["moved"],
     "locked_twice": ["moved"],
+    "many_descriptors": ["moved"],
     "traced_child": ["moved"],
     "thread_apart": [],
     "lasting_orphan": [],

@@ -16,7 +16,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.fault_lab import held
+from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -112,11 +112,13 @@ def _child_with_children_away(home: Node, then: str) -> Iterator[NodeProcess]:
 
 
 def test_nothing_is_left_of_children_forked_away_that_cannot_come_home(home: Node) -> None:
-    program = "import os; os.dup2(0, 1018); os.execlp('sleep', 'sleep', '778')"
-    then = f'/usr/bin/python3 -c "{program}" & until grep -q sleep /proc/$!/comm; do sleep 0.02; done'
+    child = f"(cd $(mktemp -d); {BAR_RESTORE_IN_PLACE}; exec sleep 778)"
+    then = f"{child} & until grep -q sleep /proc/$!/comm; do sleep 0.02; done"
     with _child_with_children_away(home, then) as shell:
         refused = home.run(["migrate", str(shell.pid), "2"], user="om", check=False)
-        assert re.search(r"unmovable: a child of it is away.*uses descriptor 1018", refused.stderr), refused.stderr
+        assert re.search(r"unmovable: a child of it is away.*descriptor 7 is longer than 2 kB", refused.stderr), (
+            refused.stderr
+        )
         assert home.run(["pgrep", "-c", "-s", str(shell.pid), "-x", "sh"]).stdout.strip() == "2"
         assert shell.stdin is not None
         shell.stdin.close()

@@ -45,6 +45,7 @@ class WhyNotBack(Catalog):
     CHANGED_DESCRIPTOR = "its {kind} was made or changed while away (descriptor {fd})"
     SHARED_EVENTS = "some of them may share a descriptor for events that was made while away"
     DEPUTY_DESCRIPTOR = "it uses descriptor {fd}"
+    LONG_PATH = "the path of its descriptor {fd} is longer than 2 kB"
     REMOVED_DIRECTORY = "it stands in a directory that it has removed while away"
     HOST_DEVICE_NUMBERS = "it remembers the device numbers that its files had on its host"
     CLOSED_LOCKED_FILE = "it has closed a file at home that it has locked"

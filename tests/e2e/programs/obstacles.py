@@ -8,6 +8,7 @@ import ctypes
 import fcntl
 import mmap
 import os
+import resource
 import select
 import signal
 import socket
@@ -245,6 +246,21 @@ def locked_twice() -> None:
         say(is_free(fcntl.flock, first.name))
 
 
+def many_descriptors() -> None:
+    """They have the numbers of the deputy's own, and go beyond the limit with which the process has left."""
+    without_local_guest()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1100, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    with open(__file__) as file, select.epoll() as waiting:
+        reader, writer = os.pipe()
+        for fd in range(1010, 1040):
+            os.dup2(file.fileno() if fd % 2 else reader, fd)
+        waiting.register(1018, select.EPOLLIN)
+        need_home()
+        os.write(writer, b"x")
+        say(waiting.poll(), os.read(1018, 1), os.read(1019, 3), os.read(1039, 4), len(os.listdir("/proc/self/fd")))
+        say(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+
+
 def traced_child() -> None:
     def work() -> None:
         assert libc.ptrace(0, 0, 0, 0) == 0  # PTRACE_TRACEME
@@ -281,6 +297,8 @@ if sys.argv[1] == "locked_twice":
     EARLY, WAS_PLACED = tempfile.NamedTemporaryFile(), is_away()
     if not WAS_PLACED:  # it would be recalled
         fcntl.lockf(EARLY, fcntl.LOCK_EX)
+if sys.argv[1] == "many_descriptors":
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 say("ready")
 sys.stdin.readline()
 globals()[sys.argv[1]]()

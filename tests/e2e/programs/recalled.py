@@ -86,8 +86,9 @@ def failed_execs(times: int) -> int:
 
 
 def bar_the_way_home() -> None:
-    """An orphan rules out a local guest, and a descriptor with a number of the deputy's a restore in place."""
-    os.dup2(0, 1018)
+    """An orphan rules out a local guest, and a directory with a very long path a restore in place."""
+    os.makedirs(path := "/tmp/" + ("d" * 200 + "/") * 11, exist_ok=True)
+    os.open(path, os.O_RDONLY)
     if not (child := os.fork()):
         if not os.fork():
             hangup = select.poll()

@@ -1,0 +1,76 @@
+"""Makes room in a deputy's descriptor table for the body's descriptors, during a restore in place.
+
+The body may use the numbers of the deputy's own descriptors, or numbers above the soft limit with which it left.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import resource
+import struct
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from migrated.core.x86 import Call
+from migrated.deputy.create import Deputy
+from migrated.ptrace.fd_state import read_limits
+from migrated.ptrace.tracee import InjectedCallFailed, Tracee
+
+_TEMPORARY_FDS: Final = 16
+"""How many numbers above the highest one a restore may need."""
+
+
+class DescriptorRoom:
+    """For one deputy.  `present`: its descriptors other than its own.  `wanted`: those of the body.
+
+    The methods take its prepared main thread, and raise OSError or ProcessGone.
+    """
+
+    def __init__(self, pid: int, deputy: Deputy, present: Collection[int], wanted: Collection[int]) -> None:
+        self._deputy = deputy
+        used = {*present, *wanted, *deputy.own_fds}
+        free = (fd for fd in itertools.count() if fd not in used)
+        self._spares = {fd: next(free) for fd in sorted(deputy.own_fds) if fd in wanted}
+        self._moved: dict[int, int] = {}
+        self._limit = soft, hard = read_limits(pid)[resource.RLIMIT_NOFILE]
+        self._needs_higher_limit = soft < hard and max(wanted, default=0) + _TEMPORARY_FDS >= soft
+        self.in_the_way = [fd for fd, spare in self._spares.items() if spare >= hard]
+        """The deputy's own descriptors for which no other number is left."""
+
+    def make(self, main: Tracee) -> Deputy:
+        """Returns the deputy's record with the numbers that its own descriptors have now."""
+        if self._needs_higher_limit:
+            self._set_limit(main, self._limit[1], self._limit[1])
+        for fd, spare in self._spares.items():
+            _move(main, fd, spare)
+            self._moved[fd] = spare
+        names = ("deputy_fd", "shim_fd", "signal_fd")
+        numbers = {name: getattr(self._deputy, name) for name in names}
+        return replace(self._deputy, **{name: self._moved.get(fd, fd) for name, fd in numbers.items()})
+
+    def restore_limit(self, main: Tracee) -> None:
+        """Call this once the body's descriptors are in place."""
+        if self._needs_higher_limit:
+            self._set_limit(main, *self._limit)
+
+    def undo(self, main: Tracee) -> Deputy:
+        """After a failed restore.  Returns the deputy's original record."""
+        while self._moved:
+            fd, spare = self._moved.popitem()
+            _move(main, spare, fd)
+        with contextlib.suppress(InjectedCallFailed):  # it has got the body's lower hard limit
+            self.restore_limit(main)
+        return self._deputy
+
+    def _set_limit(self, main: Tracee, soft: int, hard: int) -> None:
+        main.write(self._deputy.stack, struct.pack("=2Q", soft, hard))
+        main.call(Call.PRLIMIT64, 0, resource.RLIMIT_NOFILE, self._deputy.stack, 0)
+
+
+def _move(main: Tracee, source: int, target: int) -> None:
+    main.call(Call.DUP3, source, target, os.O_CLOEXEC)
+    main.call(Call.CLOSE, source)
