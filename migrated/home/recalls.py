@@ -141,7 +141,7 @@ class HomeRecalls:
             self._give_up(home.session.link, RecallWanted(Cause.SYSTEM_CALL, home.pid, name=_RECEIVING), obstacle)
         else:
             _log.warning("home.called_in_vain", extra={"pid": home.pid, "why": obstacle})
-            home.relays.has_recall_failed = True
+            home.relays.disable_recall()
 
     async def _can_read_input(self) -> bool:
         """Wait for any move in progress, and return whether the process runs on this node, or is being ended."""

@@ -47,7 +47,7 @@ class HomeRelays:
         """By key: the processes outside the tree that hold the same pipe or socket."""
         self.post: Post = _discard
         self.call_home: Callable[[], None] | None = None
-        self.has_recall_failed = False
+        self._has_recall_failed = False
         """Requests a recall of the process; None if a recall would not help."""
         self.is_paused = False
 
@@ -95,7 +95,7 @@ class HomeRelays:
 
         The resource kinds attach their sources and sinks afterwards.
         """
-        self.post, self.call_home, self.has_recall_failed = post, call_home, False
+        self.post, self.call_home, self._has_recall_failed = post, call_home, False
 
     def handle(self, message: Message) -> None:
         """Handle a relay message from the host.  A message about an unknown relay is ignored."""
@@ -182,9 +182,13 @@ class HomeRelays:
         """Whether a socket holds passed descriptors, which the process can only receive at home."""
         return any(isinstance(relay.source, SocketSource) and relay.source.needs_home for relay in self.relays)
 
+    def disable_recall(self) -> None:
+        """A recall for input or output has failed: `widen_or_recall` requests no more."""
+        self._has_recall_failed = True
+
     def widen_or_recall(self) -> None:
         """Output is stalled.  Have the process brought home, or enlarge the pipes if it cannot come any nearer."""
-        (self.widen if self.call_home is None or self.has_recall_failed else self.call_home)()
+        (self.widen if self.call_home is None or self._has_recall_failed else self.call_home)()
 
     def detach(self, unread: dict[int, bytes]) -> None:
         """Close all sources and sinks.  `unread` input from the host is requeued, unless the next host has it."""
