@@ -15,7 +15,7 @@ import msgspec
 from balancer.draw import Draw
 
 JOBS_PER_CPU_MAX: Final = 8
-"""On a host.  Up to this, the jobs of a `make -j` that exceeds the cluster are spread evenly; the rest stay at home."""
+"""On a host.  Up to this, jobs that exceed the cluster and are not queued are spread evenly; the rest stay at home."""
 SERVING_SHARE: Final = 0.12
 """What home spends on files and messages for each second of CPU time that its placed jobs use."""
 GOSSIP_LAG_S: Final = 4.0
@@ -23,6 +23,7 @@ FIRST_REST_S, LONGEST_REST_S = 0.5, 8.0
 KEPT_FREE_BYTES: Final = 192 << 20
 """On a host.  It is more than that at which a host sends its guests home."""
 _NOISE: Final = 0.5
+_SLOWEST_CPUS: Final = 0.1
 
 
 class NodeSize(msgspec.Struct, frozen=True, array_like=True):
@@ -33,6 +34,11 @@ class NodeSize(msgspec.Struct, frozen=True, array_like=True):
     speed: float
     load: float = 0.0
     free_bytes: float = math.inf
+
+
+def slowness_of(cpus: float) -> float:
+    """How many times longer everything takes on a node whose quota is a part of a processor; from 1 to 10."""
+    return 1 / min(1.0, max(_SLOWEST_CPUS, cpus))
 
 
 class _Host:
@@ -52,7 +58,7 @@ class _Host:
         return need_bytes + KEPT_FREE_BYTES <= free_bytes
 
     def note_peak(self, now: float) -> None:
-        if self.jobs >= self.peak or now - self.peak_at > GOSSIP_LAG_S:
+        if self.jobs >= self.peak or now - self.peak_at > GOSSIP_LAG_S * slowness_of(self.size.cpus):
             self.peak, self.peak_at = self.jobs, now
 
     @property
@@ -134,6 +140,14 @@ class Slots:
     def share_at_home(self) -> float:
         """The part of a processor that each job would get if none were placed."""
         return min(1.0, self.home.cpus / max(1.0, self.home_load + self.jobs_away))
+
+    def cpus_of(self, node: int) -> float:
+        """The processors of a host."""
+        return self._hosts[node].size.cpus
+
+    def load_of(self, node: int) -> float:
+        """The jobs that are counted on a host, and the gossiped load that they do not explain."""
+        return self._hosts[node].load
 
     def has_room_on(self, node: int) -> bool:
         """Whether a host has a free processor."""

@@ -9,11 +9,35 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import time
 
 BEAT_S = 0.2
 _EARLY_S = 0.002
 """uvloop's clock has millisecond resolution: a task woken just before a beat must not wait for the same beat again."""
 PHASE_S = os.getpid() % 100 / 100
+
+
+class Pace:
+    """Stretches the periods of a daemon's bookkeeping for a while.  A node with a quota needs that time for jobs."""
+
+    def __init__(self) -> None:
+        self._factor, self._until_s = 1.0, 0.0
+
+    def slow_down(self, factor: float, for_s: float) -> None:
+        """Stretch all periods by `factor`, from now on for `for_s`."""
+        self._factor, self._until_s = factor, time.monotonic() + for_s
+
+    def is_slowed(self) -> bool:
+        """Whether the time given to `slow_down` has not yet passed."""
+        return time.monotonic() < self._until_s
+
+    def of(self, every_s: float) -> float:
+        """The period that is in force."""
+        return every_s * self._factor if self.is_slowed() else every_s
+
+
+PACE = Pace()
+"""This process's.  The daemon slows it down while programs are placed."""
 
 
 def next_beat_s(now_s: float, every_s: float = BEAT_S) -> float:

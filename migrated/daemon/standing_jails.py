@@ -28,6 +28,7 @@ from migrated.linux.spawn import Shims
 from migrated.wire.placed_records import GATE, STANDING, JailUsage, ShimRecord, listed_jobs, read_shim, read_usage
 from migrated.wire.standing_offer import StandingOffer, StandingSpec
 from omprotocol.errors import MosixError
+from omprotocol.rhythm import PACE, next_beat
 
 _log = logging.getLogger(__name__)
 MAX_STANDING_JAILS = 64
@@ -81,7 +82,7 @@ class StandingJails:
                     self._has_jails.clear()
                     while self._jails:
                         self._update_gates()
-                        await asyncio.sleep(_GATES_S)
+                        await next_beat(PACE.of(_GATES_S))
                     await self._has_jails.wait()
         finally:
             self._background = None

@@ -23,7 +23,7 @@ from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.service import Migration
 from omprotocol.doctor_process import DOCTOR_PROCESS
 from omprotocol.errors import EXIT_USAGE, MosixError
-from omprotocol.rhythm import next_beat
+from omprotocol.rhythm import PACE, next_beat
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -74,7 +74,7 @@ class Accounting:
                 self._count_losses()
                 if sample % SAMPLES_PER_SAVE == 0:
                     self._save()
-                await next_beat(SAMPLE_S)
+                await next_beat(PACE.of(SAMPLE_S))
         finally:
             self._save()
 

@@ -20,7 +20,7 @@ from omdiscd.cluster.node import ThisNode
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import HOMEWARD_S
 from omprotocol.errors import MosixError
-from omprotocol.rhythm import next_beat
+from omprotocol.rhythm import PACE, next_beat
 
 log = logging.getLogger(__name__)
 PEER_VERB = "spread-workers"
@@ -47,7 +47,7 @@ class GuestWorkers:
     async def run(self) -> None:
         """Watch the guests until cancelled.  One goes at a time, so that the next is judged by the new load."""
         while True:
-            await next_beat(EVERY_S)
+            await next_beat(PACE.of(EVERY_S))
             if not self._core.policy.ushers or self._core.has_room():
                 continue
             guests = [guest for guest in self._migration.guests() if guest.home != self._node.number]

@@ -35,6 +35,7 @@ from balancer.leases import LeaseAsk
 from balancer.load import local_load
 from balancer.node import BalancerCore
 from balancer.settings import Settings
+from balancer.slots import slowness_of
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.arrivals import guest_arrived
 from omdiscd.balancing.away import AwayWatch
@@ -60,7 +61,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omdiscd.services.administration import Administration
 from omprotocol.errors import MosixError
-from omprotocol.rhythm import next_beat
+from omprotocol.rhythm import PACE, next_beat
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -71,6 +72,7 @@ NEW_CROWD_S = node_core.NEW_CROWD_S
 SUCCESSOR_S = 0.02
 """The delay of a tick after an exit, in which make or xargs starts the next job."""
 PLACING_S = 3.0
+SLOWEST_PACE = 5
 ASK_S = scaled(1.0)
 PLACE_LEASE_S = scaled(10.0)
 """The lease of a new program, which moves as soon as it has exec'd."""
@@ -94,7 +96,6 @@ class Balancing:
         self._delivery = CpuDelivery()
         self._capacity = Capacity()
         self._budget = Budget()
-        self._placing_until = 0.0
         self._tick_wanted = asyncio.Event()
         self._exits = Exits(self._report_exit)
         self._exited: set[int] = set()
@@ -108,7 +109,7 @@ class Balancing:
         incarnation = int(time.time()) & 0xFFFFFFFF
         self.core = BalancerCore(node.number, self._settings(), SystemRandom().getrandbits(63), incarnation)
         node.use_gossip(LoadGossip(self.core, self._vector, self._added_flags))
-        self._admin.on_change(lambda _settings: self._feed(SettingsChanged(self._settings())))
+        self._admin.on_change(lambda _settings: self._settings_changed())
         self._admin.on_clear(lambda pid: self._feed(ClearStatistics(pid)))
         advice = Advice(self.core, administration.service, migration, self._feed, self._report_exits)
         self._orders = Orders(node, migration, self._facts, advice, self._feed)
@@ -150,11 +151,11 @@ class Balancing:
             started = bursts.started()
             is_burst = started >= BURST and not self.core.are_all_brief
             if (now := time.monotonic()) >= due:
-                due = now + TICK_S * (1 - 0.5 / LOOKS_PER_TICK)
+                due = now + PACE.of(TICK_S) * (1 - 0.5 / LOOKS_PER_TICK)
                 self._try_tick()
             elif is_burst or self.core.wants_tick(started, now):
                 self._extra_tick()
-            await next_beat(TICK_S / LOOKS_PER_TICK)
+            await next_beat(PACE.of(TICK_S) if PACE.is_slowed() else TICK_S / LOOKS_PER_TICK)
 
     async def _tick_on_demand(self) -> None:
         while True:
@@ -165,7 +166,7 @@ class Balancing:
 
     def _extra_tick(self) -> None:
         now = time.monotonic()
-        if now >= self._placing_until and self._budget.allows(self.core.settings.cpus, now):
+        if not PACE.is_slowed() and self._budget.allows(self.core.settings.cpus, now):
             before_s = time.thread_time()
             self._try_tick()
             self._budget.spend(time.thread_time() - before_s)
@@ -218,8 +219,12 @@ class Balancing:
         self._facts.is_placeable = is_placeable
 
     def note_placement(self) -> None:
-        """A program was placed here or from here.  Home then fills free processors itself, without extra ticks."""
-        self._placing_until = time.monotonic() + PLACING_S
+        """A program was placed here or from here.  Home then fills free processors itself, without extra ticks.
+
+        A node with a part of a processor also ticks less often.  A whole factor keeps its timers on common beats.
+        """
+        factor = min(SLOWEST_PACE, int(slowness_of(self.core.settings.cpus)))
+        PACE.slow_down(factor, PLACING_S * factor)
 
     def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: Callable[[], dict[str, object]]) -> None:
         """Set the functions that add to `explain` and `balancing.decisions` what was decided at exec."""
@@ -270,9 +275,15 @@ class Balancing:
         is_short = self._delivery.is_short
         self._feed(Tick(processes=tuple(processes), mem_total=total, mem_used=used, away=away, is_short=is_short))
         self._lending.observe(core.processes, now)
+        if self._lending.is_owner_active and not settings.block:
+            self._settings_changed()
         self._sample_listener(processes, now)
         jobs = [sample.pid for sample in processes if sample.program or sample.home != core.node]
         self._exits.watch([*core.departures.pids(), *(sample.pid for sample in away), *jobs])
+
+    def _settings_changed(self) -> None:
+        self._feed(SettingsChanged(self._settings()))
+        self._migration.guests()  # this opens or closes the gates of the standing jails at once
 
     def _report_arrivals(self) -> None:
         """Report new guests to the core, so that their leases are released and do not block the next request."""

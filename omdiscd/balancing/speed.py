@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from balancer.speed import MAX_SPEED, MIN_SPEED, calibration_loop, speed_from_rounds
+from omprotocol.rhythm import PACE
 
 FILE = "measured-speed"
 ROUNDS = 50_000
@@ -59,6 +60,8 @@ async def keep_measuring(state_dir: Path, speed_is: Callable[[int], None]) -> No
     if highest:
         await asyncio.sleep(pause_s)
     while True:
+        while highest and PACE.is_slowed():  # it would take time from placed jobs, and they from it
+            await asyncio.sleep(FIRST_REPEAT_S)
         if (speed := await asyncio.to_thread(measure, state_dir)) > highest:
             speed_is(highest := speed)
         await asyncio.sleep(pause_s)

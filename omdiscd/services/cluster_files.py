@@ -29,7 +29,7 @@ from omdiscd.configuration.sections import FilesForm
 from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerRegistry
 from omprotocol.errors import MosixError
-from omprotocol.rhythm import next_beat
+from omprotocol.rhythm import PACE, next_beat
 
 log = logging.getLogger(__name__)
 
@@ -94,7 +94,7 @@ class ClusterFiles:
                         self._end(SERVER)
                     else:
                         await self._ensure_running(SERVER, self._server())
-                await next_beat(LOOK_S)
+                await next_beat(PACE.of(LOOK_S))
         finally:
             self._end(SERVER)
             if not self._admin.migration.guests():

@@ -17,6 +17,7 @@ from omdiscd.balancing.arrivals import came_home, guest_arrived
 from omdiscd.balancing.automatic import exempt_reason
 from omdiscd.balancing.sampler import Seen
 from omdiscd.balancing.speed import FILE, keep_measuring, kept_speed, measure
+from omprotocol.rhythm import Pace
 
 JOB = Seen(
     pid=500,
@@ -124,6 +125,22 @@ async def test_a_busy_moment_does_not_mark_a_node_as_slow(tmp_path: Path, monkey
     measuring.cancel()
     await asyncio.wait([measuring])
     assert kept_speed(tmp_path) == 30000
+
+
+async def test_no_speed_is_measured_while_programs_are_placed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / FILE).write_text("10000")
+    pace, told = Pace(), asyncio.Queue[int]()
+    pace.slow_down(5, 3600)
+    monkeypatch.setattr("omdiscd.balancing.speed.PACE", pace)
+    monkeypatch.setattr("omdiscd.balancing.speed.FIRST_REPEAT_S", 0.0)
+    monkeypatch.setattr("omdiscd.balancing.speed.measure", lambda _state_dir: 20000 + int(pace.of(1)))
+    measuring = asyncio.create_task(keep_measuring(tmp_path, told.put_nowait))
+    for _ in range(10):
+        await asyncio.to_thread(int)
+    pace.slow_down(5, 0)
+    assert await told.get() == 20001
+    measuring.cancel()
+    await asyncio.wait([measuring])
 
 
 @pytest.mark.parametrize("text", ["", "fast", "0", "-3", "70000"])
