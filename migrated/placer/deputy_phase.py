@@ -132,10 +132,10 @@ class DeputyPhase:
 
     @property
     def why_recalled(self) -> Reason:
-        """The cause of the recall; NO_REASON if the job was brought home on request."""
+        """The recall's reason, whose code is its `Cause`; NO_REASON if the job was brought home on request."""
         if (wanted := self._recalls.last_wanted) is None:
             return NO_REASON
-        return Reason(RULES[wanted.cause].text.format(name=wanted.name))
+        return Reason(RULES[wanted.cause].text.format(name=wanted.name), wanted.cause.value)
 
     def close(self) -> None:
         """Release what a new shim for this process would need."""
