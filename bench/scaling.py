@@ -45,7 +45,7 @@ class Round:
         self._options = options
         self.quota_percent: int = options.quota or TOTAL_QUOTA_PERCENT // count
         self.copies: int = options.copies or max(2, count // 2)
-        self._make = f"make -s -C lua -j{JOBS_PER_NODE * count}"
+        self._make = f"make -s -C lua -j{options.jobs or JOBS_PER_NODE * count}"
 
     def run(self, methods: Sequence[str]) -> dict[str, Timed]:
         """Raises if a build fails."""
@@ -134,6 +134,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--peers", type=_peers, default=list(_PEERS), help="default: distcc,icecream; or none")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--copies", type=int, default=0, help="of Lua (default: half the nodes, at least 2)")
+    parser.add_argument("--jobs", type=int, default=0, help="for make's -j (default: three for each node)")
     parser.add_argument("--quota", type=int, default=0, metavar="PERCENT", help="of each node (default: 160 / nodes)")
     parser.add_argument("--alone", action="store_true", help="also time one node, which is otherwise calculated")
     rig.add_cluster_options(parser)
@@ -147,8 +148,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Print the table.  The exit status is 1 if two builds gave different objects."""
     parser = _parser()
     options = parser.parse_args(arguments)
-    if options.rounds < 1 or options.copies < 0 or not 0 <= options.quota <= 100:
-        parser.error("--rounds and --copies must be at least 1, and --quota from 1 to 100")
+    if options.rounds < 1 or min(options.copies, options.jobs) < 0 or not 0 <= options.quota <= 100:
+        parser.error("--rounds, --copies and --jobs must be at least 1, and --quota from 1 to 100")
     try:
         results = load(options.load or [])
     except (OSError, ValueError) as error:

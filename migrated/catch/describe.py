@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import os
 import resource
+import signal
 import time
 from collections.abc import Iterable
 from typing import Final
@@ -34,6 +35,8 @@ _CAPABILITIES: Final = ("CapInh", "CapPrm", "CapEff", "CapAmb")
 _POLICIES: Final = (os.SCHED_OTHER, os.SCHED_BATCH, os.SCHED_IDLE)
 _PERSONALITY: Final = 0x0020000 | 0x0040000 | 0x0200000  # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT
 _SYS_KCMP, _KCMP_FILE, _KCMP_FS = 312, 0, 3
+_IGNORED_BY_DEFAULT: Final = sum(1 << signo - 1 for signo in (signal.SIGCHLD, signal.SIGURG, signal.SIGWINCH))
+"""The kernel queues even an ignored signal for a traced process."""
 _SPARE_DESCRIPTORS: Final = 6  # for the deputy, after a recall
 _LIMITS_KEPT_S: Final = 2.0
 _limits_by_group: dict[tuple[str, ...], tuple[float, JobLimits]] = {}
@@ -51,6 +54,14 @@ def check_processor_use(arguments: Iterable[bytes]) -> None:
     """Raise StaysHome if the arguments ask a compiler to detect the processor, or name a file with more arguments."""
     if native := native_argument(list(arguments)):
         raise StaysHome(NotPlaced.START_NATIVE(argument=native))
+
+
+def check_signals(status: dict[str, str]) -> None:
+    """Raise StaysHome if a signal is pending that would act on a new program, or has stopped or killed it."""
+    pending = int(status["SigPnd"], 16) | int(status["ShdPnd"], 16)
+    discarded = (_IGNORED_BY_DEFAULT | int(status["SigIgn"], 16)) & ~int(status["SigBlk"], 16)
+    if pending & ~discarded or status["State"][0] in "TZX":
+        raise StaysHome(NotPlaced.START_SIGNAL_PENDING())
 
 
 def describe(pid: int) -> ProgramStart:
@@ -71,8 +82,7 @@ def _describe(pid: int) -> ProgramStart:
     ppid, pgid, sid, tty_device, foreground_pgid = map(int, stat[1:6])
     _check_privileges(pid, owner, status)
     _check_confinement(pid, status)
-    if int(status["SigPnd"], 16) or int(status["ShdPnd"], 16) or stat[0] == "T":
-        raise StaysHome(NotPlaced.START_SIGNAL_PENDING())
+    check_signals(status)
     if children_of_thread(pid):
         raise StaysHome(NotPlaced.START_HAS_CHILDREN())
     if libc.syscall(_SYS_KCMP, pid, ppid, _KCMP_FS, 0, 0) == 0:

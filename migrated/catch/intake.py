@@ -25,6 +25,7 @@ from migrated.catch.messages import (
 )
 from migrated.catch.packets import PacketChannel
 from migrated.catch.tracing import Traced
+from migrated.core.reasons.placing import NotPlaced
 
 _DECODER = msgspec.msgpack.Decoder(Caught)
 
@@ -74,7 +75,10 @@ class Intake:
     def _caught(self, caught: Caught) -> None:
         try:
             held = HeldProcess(caught, self._report)
-        except OSError:  # if it still lives, the catcher releases it
+        except ProcessLookupError:
+            self._report(RunsAtHome(caught.pid, NotPlaced.START_ENDED().to_wire()))
+            return
+        except OSError:  # the catcher releases it
             self._report(StillStarting())  # the catcher sends nothing more to a placer that it has found silent
             return
         self._held[caught.pid] = caught.node

@@ -1,7 +1,7 @@
 """ptrace for a process with one thread, with waits that do not block the event loop.
 
 `migrated.ptrace.tracee` polls for each stop, which suits a shim with one job.  A catcher or a placer has many, and on
-an overloaded node each may need milliseconds to stop.  Everything here runs in the main thread, the tracer.
+an overloaded node each may need milliseconds to stop.  The tracer is a thread: the main thread for a `Traced`.
 """
 
 from __future__ import annotations
@@ -23,9 +23,11 @@ from migrated.ptrace.child_events import on_child_event
 _CONT, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 12, 13, 17, 24
 _SETOPTIONS, _GETSIGINFO, _SEIZE, _INTERRUPT, _LISTEN = 0x4200, 0x4202, 0x4206, 0x4207, 0x4208
 _GETSIGMASK, _SETSIGMASK = 0x420A, 0x420B
-_O_TRACESYSGOOD, _O_EXITKILL = 1, 0x100000
-_EVENT_STOP: Final = 128
+_O_TRACESYSGOOD, _O_TRACEEXEC, _O_EXITKILL = 1, 0x10, 0x100000
+_EVENT_EXEC, _EVENT_STOP = 4, 128
 _WAIT_ALL: Final = 0x40000000
+_PEEK: Final = os.WEXITED | os.WNOHANG | os.WNOWAIT | _WAIT_ALL
+"""For waitid(2), which also reports the stops of a tracee without being asked."""
 _SIGINFO_BYTES: Final = 128
 
 
@@ -40,6 +42,11 @@ class PtraceStop(NamedTuple):
         return os.WSTOPSIG(self.status) == signal.SIGTRAP | 0x80
 
     @property
+    def is_exec(self) -> bool:
+        """Whether it has loaded a new program, and is still inside execve(2)."""
+        return self.status >> 16 == _EVENT_EXEC
+
+    @property
     def arriving(self) -> int:
         """The signal that is about to be delivered, or 0."""
         return 0 if self.status >> 16 or self.is_call else os.WSTOPSIG(self.status)
@@ -51,68 +58,23 @@ class PtraceStop(NamedTuple):
         return signo if self.status >> 16 == _EVENT_STOP and signo != signal.SIGTRAP else 0
 
 
-class Traced:
-    """One seized process.  Every method raises ProcessGone if it has died.
+class SeizedProcess:
+    """One seized process.  Only the thread that has made it may use it.  Every method raises ProcessGone if it died."""
 
-    A stop that `stop` or `step` waits for goes to them, any other to `on_stop`.  `on_death` is called once, after the
-    parent has been told.
-    """
+    def __init__(self, pid: int, *, dies_with_us: bool = False, stops_at_exec: bool = False) -> None:
+        """Seize the process without stopping it.  Raises PermissionError if it has a tracer.
 
-    _all: ClassVar[dict[int, Traced]] = {}
-
-    def __init__(self, pid: int, *, dies_with_us: bool = False) -> None:
-        """Seize the process without stopping it.  Raises PermissionError if it has a tracer."""
+        Blocks while the process is inside execve(2) and has not yet replaced its memory.
+        """
         self.pid = pid
-        self.on_stop: Callable[[PtraceStop], None] = lambda _stop: None
-        self.on_death: Callable[[], None] = lambda: None
-        self._awaited: asyncio.Future[PtraceStop] | None = None
-        self.listen_for_stops()
-        self._request(_SEIZE, 0, _O_TRACESYSGOOD | (_O_EXITKILL if dies_with_us else 0))
-        self._all[pid] = self
+        options = (_O_EXITKILL if dies_with_us else 0) | (_O_TRACEEXEC if stops_at_exec else 0)
+        self._request(_SEIZE, 0, _O_TRACESYSGOOD | options)
 
-    @classmethod
-    def listen_for_stops(cls) -> None:
-        """Take over SIGCHLD in the running loop, unless that has been done."""
-        on_child_event(cls._collect)
-
-    @classmethod
-    def _collect(cls) -> None:
-        for traced in list(cls._all.values()):
-            try:
-                pid, status = os.waitpid(traced.pid, _WAIT_ALL | os.WNOHANG)
-            except ChildProcessError:
-                pid, status = traced.pid, 0
-            if pid:
-                traced._changed(status)
-
-    def _changed(self, status: int) -> None:
-        awaited, self._awaited = self._awaited, None
-        if awaited is not None and awaited.cancelled():
-            awaited = None
-        if not os.WIFSTOPPED(status):
-            del self._all[self.pid]
-            if awaited is not None:
-                awaited.set_exception(ProcessGone(self.pid))
-            self.on_death()
-        elif awaited is not None:
-            awaited.set_result(PtraceStop(status))
-        else:
-            with contextlib.suppress(ProcessGone):  # its death is the next change
-                self.on_stop(PtraceStop(status))
-
-    def stop(self) -> asyncio.Future[PtraceStop]:
-        """Ask the process to stop, at once.  The first stop of any kind is the result."""
-        self.interrupt()
-        return self._next_stop()
-
-    def step(self) -> asyncio.Future[PtraceStop]:
-        """Let it run until it enters or leaves a system call."""
-        self._request(_SYSCALL)
-        return self._next_stop()
-
-    def _next_stop(self) -> asyncio.Future[PtraceStop]:
-        self._awaited = asyncio.get_running_loop().create_future()
-        return self._awaited
+    def wait_for_stop(self) -> PtraceStop:
+        """Block until it stops.  If it dies instead, its parent is told."""
+        if not os.WIFSTOPPED(status := os.waitpid(self.pid, _WAIT_ALL)[1]):
+            raise ProcessGone(self.pid)
+        return PtraceStop(status)
 
     def interrupt(self) -> None:
         """Cause a stop."""
@@ -129,7 +91,6 @@ class Traced:
     def detach(self, signo: int = 0) -> None:
         """End a stop and the tracing."""
         self._request(_DETACH, 0, signo)
-        del self._all[self.pid]
 
     def die_with_us(self) -> None:
         """Have the kernel kill the stopped process when its tracer dies."""
@@ -167,3 +128,80 @@ class Traced:
             if (number := ctypes.get_errno()) == errno.ESRCH:
                 raise ProcessGone(self.pid)
             raise OSError(number, f"ptrace {request:#x} of {self.pid}: {os.strerror(number)}")
+
+
+class Traced(SeizedProcess):
+    """A process whose stops the event loop waits for.
+
+    A stop that `stop` or `step` waits for goes to them, any other to `on_stop`.  `on_death` is called once, after the
+    parent has been told.
+    """
+
+    _all: ClassVar[dict[int, Traced]] = {}
+
+    def __init__(self, pid: int, *, dies_with_us: bool = False) -> None:
+        """Seize the process without stopping it.  Raises PermissionError if it has a tracer."""
+        self.on_stop: Callable[[PtraceStop], None] = lambda _stop: None
+        self.on_death: Callable[[], None] = lambda: None
+        self._awaited: asyncio.Future[PtraceStop] | None = None
+        self.listen_for_stops()
+        super().__init__(pid, dies_with_us=dies_with_us)
+        self._all[pid] = self
+
+    @classmethod
+    def listen_for_stops(cls) -> None:
+        """Take over SIGCHLD in the running loop, unless that has been done."""
+        on_child_event(cls._collect)
+
+    @classmethod
+    def _collect(cls) -> None:
+        """Ask the kernel which process has changed: asking about each one would cost in proportion to the jobs."""
+        with contextlib.suppress(ChildProcessError):
+            while (changed := os.waitid(os.P_ALL, 0, _PEEK)) is not None and changed.si_pid in cls._all:
+                cls._all[changed.si_pid]._poll()
+            if changed is None:
+                return
+        for traced in list(cls._all.values()):  # a child or tracee that is not ours hides those behind it
+            traced._poll()
+
+    def _poll(self) -> None:
+        try:
+            pid, status = os.waitpid(self.pid, _WAIT_ALL | os.WNOHANG)
+        except ChildProcessError:
+            pid, status = self.pid, 0
+        if pid:
+            self._changed(status)
+
+    def _changed(self, status: int) -> None:
+        awaited, self._awaited = self._awaited, None
+        if awaited is not None and awaited.cancelled():
+            awaited = None
+        if not os.WIFSTOPPED(status):
+            del self._all[self.pid]
+            if awaited is not None:
+                awaited.set_exception(ProcessGone(self.pid))
+            self.on_death()
+        elif awaited is not None:
+            awaited.set_result(PtraceStop(status))
+        else:
+            with contextlib.suppress(ProcessGone):  # its death is the next change
+                self.on_stop(PtraceStop(status))
+
+    def stop(self) -> asyncio.Future[PtraceStop]:
+        """Ask the process to stop, at once.  The first stop of any kind is the result."""
+        self.interrupt()
+        return self._next_stop()
+
+    def step(self) -> asyncio.Future[PtraceStop]:
+        """Let it run until it enters or leaves a system call."""
+        self._request(_SYSCALL)
+        return self._next_stop()
+
+    def _next_stop(self) -> asyncio.Future[PtraceStop]:
+        self._awaited = asyncio.get_running_loop().create_future()
+        return self._awaited
+
+    def detach(self, signo: int = 0) -> None:
+        """End a stop and the tracing."""
+        super().detach(signo)
+        del self._all[self.pid]

@@ -18,7 +18,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from migrated.catch.tracing import Traced
+from migrated.catch.tracing import SeizedProcess, Traced
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import PAGE_BYTES, WORD, Call, Registers
 from migrated.probe.relatives import PROXY_CHILD_NAME
@@ -92,7 +92,7 @@ class WaitState(NamedTuple):
     has_settings: bool
 
 
-def make_wait(traced: Traced, deadline_ns: int) -> bool:
+def make_wait(traced: SeizedProcess, deadline_ns: int) -> bool:
     """Make the stopped process wait once it is detached.  False if it is not at the start of a 64-bit program.
 
     It must have no seccomp filter.  Raises ProcessGone, or OSError with the process unchanged.

@@ -26,6 +26,7 @@ class ExecCaller(NamedTuple):
     pid: int
     parent: int
     owner: JobOwner
+    session: int
 
 
 class NotWanted(Exception):
@@ -41,7 +42,7 @@ def read_caller(pid: int) -> ExecCaller:
         raise StaysHome(NotPlaced.START_TRACED())
     if status["Threads"] != "1":
         raise StaysHome(NotPlaced.START_THREADS())
-    return ExecCaller(pid, int(status["PPid"]), owner_of(status))
+    return ExecCaller(pid, int(status["PPid"]), owner_of(status), int(status["NSsid"].split()[0]))
 
 
 def allowed_nodes(pid: int, rules: CatchRules) -> frozenset[int] | None:

@@ -2,7 +2,8 @@
 
 While home has a processor for each job, the marks only tell of execs and delay none.  Once it is crowded, they delay
 each exec until the catcher has answered.  A delayed exec goes on when the catcher ends, and the kernel ends a catcher
-that stops answering.  Nothing here waits for the daemon or a placer.
+that stops answering.  A process that may be placed is stopped after its exec, and `Admission` says when and where it
+starts.  The event loop never waits for the daemon, a placer or an exec.
 """
 
 from __future__ import annotations
@@ -11,21 +12,21 @@ import asyncio
 import os
 import socket
 import time
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
+from balancer.admission import HOME, Admission, StartTicket
 from balancer.lifetimes import Executable
 from balancer.memory_needs import UNKNOWN_BYTES
-from balancer.slots import Slots
+from balancer.slots import Slots, slowness_of
+from migrated.catch.describe import describe
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
 from migrated.catch.kill_timer import KillTimer
 from migrated.catch.messages import BEAT_S, Caught, FromPlacer
 from migrated.catch.packets import PacketChannel
-from migrated.catch.stop_at_exec import StoppingExec
-from migrated.catch.tracing import Traced
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from omdiscd.placement.candidates import (
     ExecCaller,
@@ -36,6 +37,7 @@ from omdiscd.placement.candidates import (
     read_caller,
     runnable_on,
 )
+from omdiscd.placement.exec_thread import ExecOutcome, ExecThread
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import (
     CatchLoads,
@@ -46,7 +48,7 @@ from omdiscd.placement.messages import (
     OrderTaken,
     ToCatcher,
 )
-from omdiscd.placement.placers import SILENT_S, PlacerEnd, PlacerEnds
+from omdiscd.placement.placers import SILENT_S, OwnerLinks, PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
 from omprotocol.timeouts import scaled
 
@@ -56,45 +58,42 @@ LINK_WAIT_S: Final = 0.35
 """For how long an exec may wait for a link that is being opened.  Home's processors are busy meanwhile."""
 DELAY_S: Final = 0.95
 """For that and the placer's commit together."""
+BUILD_DELAY_S: Final = 3.0
+"""How much longer one of several compilers waits for its host.  At home it would slow down the service of the rest."""
 KILLED_AFTER_S: Final = 0.8
-SLOWEST_CPUS: Final = 0.1
 LOADS_VALID_S: Final = 3.0
 CROWDED_S: Final = 2.0
 """For how long execs are still delayed after home was last crowded."""
 ORDER_S: Final = 5.0
-QUEUED_MAX: Final = 128
+STOPPED_MAX: Final = 1024
 _TIMER_SLACK_S: Final = 0.001
 _DECODER: Final = msgspec.msgpack.Decoder(ToCatcher)
 
 
-@dataclass
-class _Delayed:
-    event: ExecEvent
+class _StoppedExec(NamedTuple):
     caller: ExecCaller
-    path: str
-    allowed: frozenset[int] | None
-    order: CatchOrder | None
-    since: float
-    until: float
+    attempt: ProgramAttempt
+    thread: ExecThread
 
 
 class Catcher:
     """Serves in `tasks` until the daemon closes `connection`.  The constructor raises OSError without fanotify."""
 
     def __init__(self, run_dir: Path, connection: socket.socket, tasks: asyncio.TaskGroup) -> None:
-        self._tasks = tasks
         self._events, self._kill_timer = ExecEvents(), KillTimer()
         self._is_real_time = os.sched_getparam(0).sched_priority > 0
         self._is_closed = False
         self._daemon: PacketChannel[ToCatcher] = PacketChannel(connection, _DECODER, self._told, self._close)
         self._slots = Slots(int.from_bytes(os.urandom(7)))
         self._home = HomeLoad(self._slots)
-        self._starts = Starts(self._slots, self._home, tasks.create_task, self._daemon.send)
+        self._admission = Admission(self._slots)
+        self._starts = Starts(self._slots, self._admission, self._home, tasks.create_task, self._daemon.send)
         self._placers = PlacerEnds(run_dir, self._placer_said, self._daemon.send)
         self._wanted, self._rules = CatchPrograms(), CatchRules()
         self._loads: CatchLoads | None = None
         self._orders: dict[int, tuple[CatchOrder, float]] = {}
-        self._queue: list[_Delayed] = []
+        self._stopped: dict[StartTicket, _StoppedExec] = {}
+        self._is_admission_due = False
         self._crowded_until = self._told_at = 0.0
         self._marks: tuple[list[ProgramFile], list[ProgramFile]] = [], []
         self._paths: dict[tuple[int, int], str] = {}
@@ -103,20 +102,19 @@ class Catcher:
 
     async def run(self) -> None:
         """Keep the kill timer from firing, while an exec depends on this process."""
-        Traced.listen_for_stops()
         self._placers.connect_all()
         self._starts.release_leftovers()
         asyncio.get_running_loop().add_reader(self._events.fd, self._read_events)
         while not self._is_closed:
             await self._delays.wait()
-            while self._marks[1] or self._queue or self._starts.is_any_waiting:
+            while self._marks[1] or self._stopped or self._starts.is_any_waiting:
                 self._postpone_kill()
                 await asyncio.sleep(BEAT_S)
-                self._retry_soon()  # a job at home may have ended, or the daemon fallen silent
+                self._admit_soon()  # a job at home may have ended, or the daemon fallen silent
                 self._mark()
             self._delays.clear()
             self._read_events()  # those from before the marks were changed
-            if not self._queue and not self._starts.is_any_waiting:
+            if not self._stopped and not self._starts.is_any_waiting:
                 self._kill_timer.set(0)
             else:
                 self._delays.set()
@@ -124,6 +122,8 @@ class Catcher:
     def _close(self) -> None:
         self._is_closed, self._loads = True, None
         self._orders.clear()
+        for stopped in self._stopped.values():
+            stopped.thread.let_go()
         self._mark()
         self._delays.set()
 
@@ -135,10 +135,11 @@ class Catcher:
                 self._needs = {file.path: need for file, need in zip(message.files, message.needs, strict=False)}
             case CatchRules():
                 self._rules = message
+                for ticket, stopped in self._stopped.items():
+                    ticket.allowed = self._allowed(stopped.caller.pid, stopped.attempt.program.path)
             case CatchLoads():
                 self._loads = message
-                self._starts.uncount_old(now)
-                self._slots.offer(message.home, message.hosts, now)
+                self._admission.offer(message.home, message.hosts, now)
                 self._home.replace(message.busy, message.at)
             case CatchOrder():
                 self._orders[message.pid] = message, now + ORDER_S
@@ -146,16 +147,16 @@ class Catcher:
                 self._daemon.send(OrderTaken(message.pid))
             case LinkOutcome():
                 self._placers.link_settled(message, now)
-                self._retry_soon()
+                self._admit_soon()
         self._mark()
 
     def _placer_said(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
         self._starts.heard(placer, message)
-        self._retry_soon()
+        self._admit_soon()
 
     @property
     def _slowness(self) -> float:
-        return scaled(1 / min(1.0, max(SLOWEST_CPUS, self._slots.home.cpus)))
+        return scaled(slowness_of(self._slots.home.cpus))
 
     def _postpone_kill(self) -> None:
         """Without real-time priority the catcher shares its node's quota, and is slow without being hung."""
@@ -201,95 +202,94 @@ class Catcher:
         self._home.add(event.tid, time.monotonic())
 
     def _consider(self, event: ExecEvent) -> None:
-        """Answer the event, or queue it."""
+        """Let the exec go on, and stop the process after it if it may be placed."""
         pid, now, status = event.tid, time.monotonic(), os.fstat(event.fd)
         self._daemon.receive()  # a lock that the process has just set
         path = self._paths.get((status.st_dev, status.st_ino), "")
-        order = self._orders.pop(pid)[0] if pid in self._orders else None
+        node = self._orders.pop(pid)[0].node if pid in self._orders else HOME
+        ticket = StartTicket(now, self._needs.get(path, UNKNOWN_BYTES), ordered_node=node)
+        attempt = ProgramAttempt(pid, -1, Executable(path), ticket)
         try:
-            if not path or not (order or self._may_place(now)) or not self._home.is_ours(pid):
+            is_possible = path and len(self._stopped) < STOPPED_MAX and (node or self._may_place(now))
+            if not is_possible or not self._home.is_ours(pid):
                 raise NotWanted
-            allowed = None if order else runnable_on(allowed_nodes(pid, self._rules), pid, path, self._loads)
-            if not order and not self._slots.better_hosts(now, allowed, self._need_bytes(path)):
-                raise NotWanted
-            caller = read_caller(pid)
-            if not order:
-                check_before_exec(caller, path, self._wanted)
-        except (NotWanted, StaysHome, OSError) as error:
+            caller = read_caller(pid) if node else self._candidate(attempt, now)
+            check = partial(self._check, caller, attempt, is_first=not self._placers.has_links(caller.owner))
+            told = partial(self._queue, ticket), partial(self._pass_on, ticket)
+            thread = ExecThread(self._events, event, self._slowness, check, *told)
+        except (NotWanted, StaysHome, OSError, RuntimeError) as error:
             self._start_here(event)
             if isinstance(error, StaysHome):
-                attempt = ProgramAttempt(pid, order.node if order else 0, -1, Executable(path), None, bool(order))
                 self._starts.stays(attempt, error.reason)
             return
         self._home.remove(caller.parent, pid)
-        wait_s = LINK_WAIT_S * self._slowness if len(self._queue) < QUEUED_MAX else 0.0
-        delayed = _Delayed(event, caller, path, allowed, order, now, now + wait_s)
-        if not self._decide(delayed, now):
-            self._queue.append(delayed)
-            asyncio.get_running_loop().call_at(delayed.until, self._retry)
+        self._stopped[ticket] = _StoppedExec(caller, attempt, thread)
 
-    def _need_bytes(self, path: str) -> int:
-        return self._needs.get(path, UNKNOWN_BYTES)
+    def _allowed(self, pid: int, path: str) -> frozenset[int] | None:
+        return runnable_on(allowed_nodes(pid, self._rules), pid, path, self._loads)
 
-    def _retry_soon(self) -> None:
-        if self._queue:
-            asyncio.get_running_loop().call_soon(self._retry)
+    def _candidate(self, attempt: ProgramAttempt, now: float) -> ExecCaller:
+        """Complete the ticket of a process that is inside its exec.  Raises NotWanted, StaysHome, OSError."""
+        ticket, program = attempt.ticket, attempt.program
+        ticket.allowed = allowed = self._allowed(attempt.pid, program.path)
+        has_host = bool(self._slots.better_hosts(now, allowed, ticket.need_bytes))
+        if not has_host and not (program.is_compiler and self._slots.jobs_away and allowed != frozenset()):
+            raise NotWanted
+        caller = read_caller(attempt.pid)
+        ticket.build = (caller.owner, caller.session) if program.is_compiler else None
+        ticket.parent = caller.parent
+        if not has_host and not self._admission.is_running(ticket.build):
+            raise NotWanted
+        check_before_exec(caller, program.path, self._wanted)
+        return caller
 
-    def _retry(self) -> None:
-        queue, self._queue = self._queue, []
+    def _check(self, caller: ExecCaller, attempt: ProgramAttempt, *, is_first: bool) -> None:
+        """In the thread of the stopped process: find its program.  Raises NotWanted, StaysHome, OSError."""
+        attempt.uid = caller.owner.uid
+        if not attempt.is_ordered:
+            attempt.program = check_after_exec(caller, attempt.program.path, self._wanted)
+            if is_first:
+                describe(caller.pid)  # no link is opened for a process that the placer would refuse
+
+    def _queue(self, ticket: StartTicket) -> None:
+        ticket.since = time.monotonic()
+        self._admission.add(ticket, OwnerLinks(self._placers, self._stopped[ticket].caller.owner))
+        self._admit()
+        if not ticket.node:
+            asyncio.get_running_loop().call_later(LINK_WAIT_S * self._slowness, self._admit_soon)
+
+    def _admit_soon(self) -> None:
+        if self._stopped and not self._is_admission_due:
+            self._is_admission_due = True
+            asyncio.get_running_loop().call_soon(self._admit)
+
+    def _admit(self) -> None:
+        self._is_admission_due, now = False, time.monotonic()
         self._home.update()
-        self._queue += [delayed for delayed in queue if not self._decide(delayed, time.monotonic())]
+        link_wait_s = LINK_WAIT_S * (self._slowness if now < self._told_at + SILENT_S else 1.0)
+        for ticket in self._admission.admit(now, link_wait_s - _TIMER_SLACK_S):
+            caller, attempt, thread = self._stopped[ticket]
+            if ticket.node == HOME:
+                thread.let_go()
+                self._starts.stays(attempt, NotPlaced.START_NO_LINK() if ticket.had_no_link else None)
+            else:
+                thread.leave_waiting(DELAY_S - min(now - ticket.since, LINK_WAIT_S))
+                attempt.placer = self._placers.known(caller.owner)
+                self._starts.begin(attempt)
 
-    def _decide(self, delayed: _Delayed, now: float) -> bool:
-        """Start the program here or pass it to a placer.  False if it is to wait for a link."""
-        owner, order = delayed.caller.owner, delayed.order
-        placer = self._placers.of(owner)
-        need_bytes = self._need_bytes(delayed.path)
-        better = [order.node] if order else self._slots.better_hosts(now, delayed.allowed, need_bytes)
-        if placer is not None and placer.is_late:
-            better = []
-        node = next((node for node in better if placer is not None and node in placer.nodes), 0)
-        if better and node != better[0] and not (node and self._slots.has_room_on(node)):
-            closed = better[: better.index(node)] if node else better
-            until = min(delayed.until, max(delayed.since + LINK_WAIT_S, self._told_at + SILENT_S))
-            if self._placers.open_some(owner, closed, now) and now < until - _TIMER_SLACK_S:
-                return False
-        attempt = ProgramAttempt(
-            delayed.caller.pid, node, owner.uid, Executable(delayed.path), placer, bool(order), need_bytes
-        )
-        if node:
-            self._catch(delayed, attempt)
-        else:
-            self._events.allow(delayed.event)
-            self._starts.stays(attempt, NotPlaced.START_NO_LINK() if better or order else None)
-        return True
-
-    def _catch(self, delayed: _Delayed, attempt: ProgramAttempt) -> None:
-        try:
-            stopping = StoppingExec(self._events, delayed.event)
-        except StaysHome as error:
-            self._starts.stays(attempt, error.reason)
+    def _pass_on(self, ticket: StartTicket, outcome: ExecOutcome) -> None:
+        """The thread has ended.  Its process waits for a placer, or else runs at home."""
+        attempt = self._stopped.pop(ticket).attempt
+        self._admission.withdraw(ticket)
+        if not isinstance(outcome, int):
+            self._starts.stays(attempt, outcome.reason if outcome else None)
+            self._admit_soon()
             return
-        self._starts.begin(attempt)
-        self._tasks.create_task(self._hold(stopping, delayed, attempt))
-
-    async def _hold(self, stopping: StoppingExec, delayed: _Delayed, attempt: ProgramAttempt) -> None:
-        waited_s = attempt.began - delayed.since
-
-        def check() -> None:
-            if delayed.order is None:
-                attempt.program = check_after_exec(delayed.caller, delayed.path, self._wanted)
-
-        try:
-            deadline_ns = await stopping.make_wait(DELAY_S - min(waited_s, LINK_WAIT_S), check)
-        except StaysHome as error:
-            self._starts.stays(attempt, error.reason)
-        except NotWanted:
-            self._starts.stays(attempt, None)
-        else:
-            is_alike = self._loads is not None and attempt.node in self._loads.alike
-            extra_ns = int(DELAY_S * (self._slowness - 1) * 1e9)
-            is_compiler = attempt.program.is_compiler
-            may_fork = is_compiler or not attempt.is_ordered or self._wanted.may_all_fork
-            how = attempt.is_ordered, is_alike, extra_ns, may_fork, is_compiler
-            self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, deadline_ns, *how))
+        is_alike = self._loads is not None and attempt.node in self._loads.alike
+        extra_s = DELAY_S * (self._slowness - 1)
+        if self._admission.has_others(ticket):
+            extra_s += BUILD_DELAY_S * self._slowness
+        is_compiler = attempt.program.is_compiler
+        may_fork = is_compiler or not attempt.is_ordered or self._wanted.may_all_fork
+        how = attempt.is_ordered, is_alike, int(extra_s * 1e9), may_fork, is_compiler
+        self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, outcome, *how))

@@ -42,7 +42,7 @@ def main() -> int:
     with contextlib.suppress(PermissionError):  # in a container: more processes are then caught too late
         os.setpriority(os.PRIO_PROCESS, 0, -20)
     with contextlib.suppress(PermissionError):
-        os.sched_setscheduler(0, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))  # its threads inherit that
     return asyncio.run(_serve(run_dir, socket.socket(fileno=0)))
 
 

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from balancer.slots import Slots
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.linux.procfs import status_field
 
 COUNTED_MAX: Final = 512
 
@@ -67,8 +67,8 @@ class HomeLoad:
         started, self._started = self._started, {}
         for pid, since in started.items():
             if self.is_ours(pid):
-                with contextlib.suppress(ProcessVanished):
-                    self._drop(parent_of(pid))
+                with contextlib.suppress(OSError):  # it has ended
+                    self._drop(int(status_field(pid, "PPid")))  # reading its `stat` would wait for its exec
                     self._put(pid, 1.0, since)
         self._sum()
 

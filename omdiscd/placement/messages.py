@@ -82,7 +82,10 @@ class OrderTaken(msgspec.Struct, tag=True):
 
 
 class StartEvent(msgspec.Struct, array_like=True):
-    """What has become of a process that was meant for `node`.  `why` is empty if it came home on request."""
+    """What has become of a process that was meant for `node`.  `why` is empty if it came home on request.
+
+    `code`: that of the `Reason`; for a recall, its `Cause`.
+    """
 
     at: float
     pid: int
@@ -91,6 +94,7 @@ class StartEvent(msgspec.Struct, array_like=True):
     path: str
     why: str = ""
     is_ordered: bool = False
+    code: str = ""
 
 
 class CatchReport(msgspec.Struct, tag=True):

@@ -8,7 +8,7 @@ import struct
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -75,6 +75,14 @@ class PlacerEnds:
             placer.channel.receive()
         return self._by_owner.get(owner)
 
+    def known(self, owner: JobOwner) -> PlacerEnd | None:
+        """The same as of the last message that was read."""
+        return self._by_owner.get(owner)
+
+    def has_links(self, owner: JobOwner) -> bool:
+        """Whether the owner has a placer, or is getting one."""
+        return owner in self._by_owner or any(one == owner for one, _ in self._opening)
+
     def open_some(self, owner: JobOwner, nodes: list[int], now: float) -> bool:
         """Have links to the first of `nodes` opened.  Returns whether one of them is being opened."""
         opening = {node for one, node in self._opening if one == owner}
@@ -125,3 +133,20 @@ class PlacerEnds:
                 self._by_path[path] = PlacerEnd(path, connection, self)
                 return
             connection.close()
+
+
+class OwnerLinks(NamedTuple):
+    """The `HostLinks` of one owner.  A placer that is late has none, and gets none."""
+
+    placers: PlacerEnds
+    owner: JobOwner
+
+    def open_nodes(self) -> frozenset[int]:
+        """The hosts that can start a program now."""
+        placer = self.placers.of(self.owner)
+        return frozenset() if placer is None or placer.is_late else placer.nodes
+
+    def open_some(self, nodes: list[int], now: float) -> bool:
+        """See `PlacerEnds.open_some`."""
+        placer = self.placers.known(self.owner)
+        return (placer is None or not placer.is_late) and self.placers.open_some(self.owner, nodes, now)

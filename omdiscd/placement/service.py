@@ -22,7 +22,7 @@ from balancer.speed import relative_speed
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile, markable
 from migrated.catch.messages import BEAT_S
-from migrated.core.recall import RULES, Cause
+from migrated.core.recall import Cause
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.balancing.programs import selection_of
 from omdiscd.cluster.node import MemberView, ThisNode
@@ -251,7 +251,7 @@ class PlacementService:
             if event.what == "placed":
                 for listener in self._start_listeners:
                     listener(event.path, event.node)
-            is_worth_a_move = event.what != "placed" and event.why not in ("", RULES[Cause.MEMORY].text)
+            is_worth_a_move = event.what != "placed" and event.why and event.code != Cause.MEMORY
             if event.is_ordered and not self._orders.settle(event) and is_worth_a_move:
                 self._spawn(self._orders.send_again(event.pid, event.node))
         for run in report.runs:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
+from balancer.admission import Admission, StartTicket
 from balancer.lifetimes import CRAWLING, Executable, PlacedRun
 from balancer.slots import Slots
 from migrated.catch.messages import (
@@ -27,36 +28,41 @@ from migrated.probe.status import state_of
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import CatchReport, StartEvent
 from omdiscd.placement.placers import PlacerEnd
-from omprotocol.reason import Reason
+from omprotocol.reason import NO_REASON, Reason
 
 log = logging.getLogger(__name__)
 
-COUNTED_S: Final = 10.0
-"""For how long a placed job counts as load on its host.  After that the gossip knows better: the job may sleep."""
 _REPORT_S, _REPORT_ENTRIES = 0.25, 64
 _POLL_S: Final = 0.1
 _OF_THE_HOST: Final = frozenset({NotPlaced.START_HOST_FULL.code, NotPlaced.START_HOST_FAILED.code})
 _OF_THE_MOMENT: Final = _OF_THE_HOST | {
-    why.code for why in (NotPlaced.START_LATE, NotPlaced.START_SLOW, NotPlaced.START_ENDED, NotPlaced.START_NO_LINK)
+    *(why.code for why in (NotPlaced.START_LATE, NotPlaced.START_SLOW, NotPlaced.START_NO_LINK)),
+    *(why.code for why in (NotPlaced.START_ENDED, NotPlaced.START_SIGNAL_PENDING)),
 }
 
 
 @dataclass
 class ProgramAttempt:
-    """A process that is meant for `node`.  `uid` is -1 if it is unknown."""
+    """A process that may be placed.  `uid` is -1 if it is unknown."""
 
     pid: int
-    node: int
     uid: int
     program: Executable
-    placer: PlacerEnd | None
-    is_ordered: bool = False
-    need_bytes: int = 0
-    began: float = 0.0
+    ticket: StartTicket
+    placer: PlacerEnd | None = None
     share_at_home: float = 1.0
-    is_counted: bool = False
     is_committed: bool = False
     timer: asyncio.TimerHandle | None = None
+
+    @property
+    def node(self) -> int:
+        """The host that it is meant for, or 0."""
+        return self.ticket.node or self.ticket.ordered_node
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether its user has asked for that node."""
+        return bool(self.ticket.ordered_node)
 
 
 class Starts:
@@ -65,11 +71,12 @@ class Starts:
     def __init__(
         self,
         slots: Slots,
+        admission: Admission,
         home: HomeLoad,
         spawn: Callable[[Coroutine[Any, Any, object]], object],
         send: Callable[[CatchReport], object],
     ) -> None:
-        self._slots, self._home, self._spawn, self._send = slots, home, spawn, send
+        self._slots, self._admission, self._home, self._spawn, self._send = slots, admission, home, spawn, send
         self._attempts: dict[int, ProgramAttempt] = {}
         self._report = CatchReport([], [])
         self._is_report_due = False
@@ -80,14 +87,11 @@ class Starts:
         return any(not attempt.is_committed for attempt in self._attempts.values())
 
     def begin(self, attempt: ProgramAttempt) -> None:
-        """Count a process as a job of its host."""
+        """Record a process that has been admitted to a host."""
         if (before := self._attempts.get(attempt.pid)) is not None:
             self._forget(before)
-        attempt.began, attempt.is_counted = time.monotonic(), True
         self._attempts[attempt.pid] = attempt
         self._home.remove(attempt.pid)
-        self._slots.count(attempt.node, 1, attempt.began)
-        self._slots.reserve(attempt.node, attempt.need_bytes)
         attempt.share_at_home = self._slots.share_at_home
 
     def pass_on(self, attempt: ProgramAttempt, caught: Caught) -> None:
@@ -128,7 +132,7 @@ class Starts:
             self._slots.failed(attempt.node, time.monotonic())
         elif reason.code not in _OF_THE_MOMENT:
             self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "refused", reason.sentence))
-        self._add_event(attempt, "stayed", reason.sentence)
+        self._add_event(attempt, "stayed", reason)
 
     def heard(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
         """Handle a placer's message; None means that it is gone, and with it its deputies."""
@@ -141,7 +145,7 @@ class Starts:
         elif isinstance(message, RanAway):
             self._forget(attempt)
             if message.cpu_s is not None:
-                home_cpu_s = (time.monotonic() - attempt.began) * attempt.share_at_home
+                home_cpu_s = (time.monotonic() - attempt.ticket.began) * attempt.share_at_home
                 self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", message.cpu_s, home_cpu_s))
         else:
             self._came_home(attempt, message)
@@ -150,8 +154,8 @@ class Starts:
         attempt.is_committed = True
         if attempt.timer is not None:
             attempt.timer.cancel()
-        self._slots.succeeded(attempt.node)
-        self._add_event(attempt, "placed", "")
+        self._admission.started(attempt.ticket)
+        self._add_event(attempt, "placed", NO_REASON)
 
     def _came_home(self, attempt: ProgramAttempt, message: RunsAtHome) -> None:
         reason = Reason.from_wire(message.reason)
@@ -161,43 +165,33 @@ class Starts:
         self.stays(attempt, None)
         if reason:
             self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "recalled", reason.sentence))
-        self._add_event(attempt, "came home", reason.sentence)
+        self._add_event(attempt, "came home", reason)
 
     def _reconcile(self, placer: PlacerEnd, jobs: dict[int, int]) -> None:
         for attempt in list(self._attempts.values()):
             if attempt.placer is placer and attempt.is_committed and attempt.pid not in jobs:
                 self._forget(attempt)
         for pid in jobs.keys() - self._attempts.keys():
-            self.begin(ProgramAttempt(pid, jobs[pid], -1, Executable(""), placer, is_committed=True))
-
-    def uncount_old(self, now: float) -> None:
-        """Leave the jobs that are older than COUNTED_S to the gossip."""
-        for attempt in self._attempts.values():
-            if now - attempt.began > COUNTED_S:
-                self._uncount(attempt)
-
-    def _uncount(self, attempt: ProgramAttempt) -> None:
-        if attempt.is_counted:
-            attempt.is_counted = False
-            self._slots.count(attempt.node, -1, time.monotonic())
+            self._admission.begin(ticket := StartTicket(node=jobs[pid]), time.monotonic())
+            self._admission.started(ticket)
+            self.begin(ProgramAttempt(pid, -1, Executable(""), ticket, placer, is_committed=True))
 
     def _forget(self, attempt: ProgramAttempt) -> None:
         if self._attempts.get(attempt.pid) is attempt:
             del self._attempts[attempt.pid]
-            self._slots.reserve(attempt.node, -attempt.need_bytes)
         if attempt.timer is not None:
             attempt.timer.cancel()
-        self._uncount(attempt)
+        self._admission.end(attempt.ticket, time.monotonic())
 
     def _add_run(self, attempt: ProgramAttempt, run: PlacedRun) -> None:
         if not attempt.is_ordered and attempt.uid >= 0:
             self._report.runs.append(run)
             self._report_soon(is_urgent=run.end == "recalled" or run.cpu_s < CRAWLING * run.home_cpu_s)
 
-    def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: str) -> None:
-        path, is_ordered = attempt.program.path, attempt.is_ordered
-        self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, path, why, is_ordered))
-        self._report_soon(is_urgent=is_ordered)
+    def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: Reason) -> None:
+        facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code
+        self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts))
+        self._report_soon(is_urgent=attempt.is_ordered)
 
     def _report_soon(self, *, is_urgent: bool) -> None:
         if is_urgent or len(self._report.events) + len(self._report.runs) >= _REPORT_ENTRIES:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from migrated.catch.exec_events import ExecEvents, markable
-from migrated.catch.stop_at_exec import StoppingExec
+from migrated.catch.stop_at_exec import leave_waiting, stopped_at_exec
 from migrated.linux.poll import until_readable
 
 
@@ -25,11 +25,10 @@ class MarkedProgram:
         try:
             await until_readable(self._events.fd)
             (event,) = self._events.read()
-            with _on_one_processor(event.tid):
-                stopping = StoppingExec(self._events, event)
+            with _on_one_processor(event.tid), stopped_at_exec(self._events, event) as process:
+                return event.tid, leave_waiting(process, wait_s)
         finally:
             os.close(self._events.fd)
-        return event.tid, await stopping.make_wait(wait_s, lambda: None)
 
 
 @contextlib.contextmanager

@@ -1,4 +1,7 @@
-"""A placer without hosts: each job ends at once with status 40 + its node.  With "slow" it commits late."""
+"""A placer without hosts: each job ends at once with status 40 + its node.
+
+With "slow" it commits late.  With "long" it prints the PID of each job, which then runs until it is killed.
+"""
 
 import asyncio
 import sys
@@ -20,7 +23,10 @@ async def place(held: HeldProcess) -> None:
     except StaysHome as error:
         await held.release(error.reason)
     else:
-        await held.end(40 + held.node << 8, 0.1)
+        if "long" in sys.argv:
+            print(held.pid, flush=True)
+        else:
+            await held.end(40 + held.node << 8, 0.1)
 
 
 async def main() -> None:

@@ -18,7 +18,8 @@ import pytest
 from balancer.lifetimes import Executable
 from balancer.slots import NodeSize
 from migrated.catch.description import JobOwner
-from migrated.catch.exec_events import markable
+from migrated.catch.exec_events import ExecEvents, markable
+from migrated.probe.status import state_of
 from omdiscd.io.program_keys import script_checksum
 from omdiscd.placement import catcher_process
 from omdiscd.placement.messages import (
@@ -39,6 +40,7 @@ JOB = "echo ran"
 AT_HOME, PLACED = "ran\n0\n", "42\n"
 PROMISED_S = 1.0
 BUSY_MACHINE_S = 2.0
+AS_USER = {"user": 1000, "group": 1000, "extra_groups": []}
 
 
 class Rig:
@@ -47,7 +49,8 @@ class Rig:
         self.shell = str(shutil.copy("/bin/dash", directory / "dash"))
         self.file = markable(self.shell)
         self.hosts = [NodeSize(2, 1.0, 1.0), NodeSize(3, 1.0, 0.9)]
-        self.idlers = [self.keep(subprocess.Popen(["sleep", "600"])).pid for _ in range(2)]
+        self.idlers = [self.keep(subprocess.Popen(["sleep", "600"])).pid for _ in range(3)]
+        self.unexpected: list[FromCatcher] = []
         self.start_catcher()
 
     def keep(self, process: subprocess.Popen) -> subprocess.Popen:
@@ -74,8 +77,12 @@ class Rig:
 
     def expect(self, kind: type):
         while not isinstance(message := msgspec.msgpack.decode(self.daemon.recv(1 << 17), type=FromCatcher), kind):
-            pass
+            self.unexpected.append(message)
         return message
+
+    def learn(self, path: Path) -> None:
+        """Make this the only program that is worth placing."""
+        self.send(CatchPrograms([markable(str(path))], frozenset({Executable(str(path))})))
 
     def load(self, busy: int, cpus: float = 1.0) -> None:
         """Tell the catcher of that many busy processes, and wait until it has acted on that."""
@@ -93,9 +100,9 @@ class Rig:
         self.send(LinkOutcome(OWNER, 2, True))
         self.load(2)
 
-    def job(self, code: str = JOB) -> subprocess.Popen:
-        command = ["bash", "-c", f'{self.shell} -c "{code}"; echo $?']
-        options = {"user": 1000, "group": 1000, "extra_groups": [], "start_new_session": True, "cwd": "/"}
+    def job(self, code: str = JOB, wrapper: str = "") -> subprocess.Popen:
+        command = ["bash", "-c", f'{wrapper} {self.shell} -c "{code}"; echo $?']
+        options = {**AS_USER, "start_new_session": True, "cwd": "/"}
         return self.keep(
             subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=-1, stderr=-1, text=True, **options)
         )
@@ -113,6 +120,15 @@ class Rig:
             if (output := self.job().communicate(timeout=20)[0]) != AT_HOME:
                 break
         return output
+
+
+@pytest.fixture
+def one_processor() -> Iterator[None]:
+    """With its real-time priority, the catcher then wins every race, and the test runs only while it is idle."""
+    cpus = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {min(cpus)})
+    yield
+    os.sched_setaffinity(0, cpus)
 
 
 @pytest.fixture
@@ -152,6 +168,68 @@ def test_an_exec_waits_briefly_for_a_link_that_is_being_opened(rig: Rig) -> None
     assert [rig.expect(LinkWanted), rig.expect(LinkWanted)] == [LinkWanted(OWNER, 2), LinkWanted(OWNER, 3)]
     rig.link()
     assert rig.placed() == PLACED
+
+
+def test_an_exec_that_is_not_placed_asks_for_no_link(rig: Rig) -> None:
+    """Without a link its user gets no placer and no standing jail, and it has nothing to wait for."""
+    rig.load(2)
+    assert rig.run("echo other") == "other\n0\n"
+    rig.load(2)
+    assert rig.job(wrapper="setpriv --no-new-privs").communicate(timeout=20)[0] == AT_HOME
+    rig.load(2)
+    assert [message for message in rig.unexpected if isinstance(message, LinkWanted)] == []
+
+
+def test_an_exec_does_not_wait_for_that_of_another_process(rig: Rig) -> None:
+    """One exec is kept where it holds the lock that a seize needs, as one of low priority is on a busy machine."""
+    loader = "/lib64/ld-linux-x86-64.so.2"
+    shutil.copy(loader, rig.directory / "loader")
+    slow, script = Path(shutil.copy("/bin/dash", rig.directory / "slow")), rig.directory / "script"
+    slow.write_bytes(slow.read_bytes().replace(loader.encode(), b"./loader".ljust(len(loader), b"\0"), 1))
+    script.write_text(f"#!{slow}\necho late\n")
+    script.chmod(0o755)
+    rig.send(CatchPrograms([rig.file, markable(str(slow))]))
+    rig.load(2, cpus=0.1)
+    events = ExecEvents()
+    rig.ends.callback(os.close, events.fd)
+    events.mark([], [markable(str(rig.directory / "loader"))])
+    held = rig.keep(subprocess.Popen(["bash", "-c", "./script; true"], cwd=rig.directory, stdout=-1, **AS_USER))
+    assert select.select([events.fd], [], [], 20)[0]
+    (event,) = events.read()
+    assert rig.job().communicate(timeout=20)[0] == AT_HOME
+    rig.load(2, cpus=0.1)  # the catcher still answers
+    events.allow(event)
+    assert held.communicate(timeout=20)[0] == b"late\n"
+
+
+def test_compilers_wait_for_a_slot_take_signals_and_run_at_home_without_a_catcher(
+    one_processor: None, rig: Rig
+) -> None:
+    def start() -> subprocess.Popen:
+        rig.load(3, cpus=0.4)
+        return rig.keep(subprocess.Popen([gcc, "-c", JOB], cwd="/", stdin=subprocess.DEVNULL, stdout=-1, **AS_USER))
+
+    def queued() -> subprocess.Popen:
+        job = start()
+        wait_for(lambda: state_of(job.pid) == "t", "a stopped process", 20)
+        return job
+
+    del rig.hosts[1:]
+    rig.learn(gcc := Path(shutil.copy("/bin/dash", rig.directory / "gcc")))
+    rig.link("long")
+    placed = []
+    for _ in range(3):
+        placed.append(start())
+        assert int(rig.placer.stdout.readline()) == placed[-1].pid
+    resized, terminated, last = queued(), queued(), queued()
+    resized.send_signal(signal.SIGWINCH)
+    terminated.terminate()
+    assert terminated.wait(20) == -signal.SIGTERM
+    placed[0].kill()
+    assert int(rig.placer.stdout.readline()) == resized.pid
+    assert state_of(last.pid) == "t"
+    rig.catcher.kill()
+    assert last.communicate(timeout=20)[0] == b"ran\n"
 
 
 @pytest.mark.parametrize("signo", [signal.SIGSTOP, signal.SIGKILL])

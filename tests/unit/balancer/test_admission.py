@@ -1,0 +1,126 @@
+"""When a caught program starts, and where."""
+
+from balancer.admission import AWAY_MAX, COUNTED_S, HOME, STARTS_MAX, STARTS_PER_HOST_MAX, Admission, StartTicket
+from balancer.slots import NodeSize, Slots
+
+LINK_WAIT_S = 0.35
+
+
+class Home:
+    """A node of one processor that is busy with one job, and idle hosts."""
+
+    def __init__(self, hosts: int, *, is_linked: bool = True) -> None:
+        self.slots = Slots()
+        self.admission = Admission(self.slots)
+        self.hosts = range(2, 2 + hosts)
+        self.linked, self.asked = set(self.hosts if is_linked else ()), set()
+        self.can_link = True
+        self.slots.home_load = 1
+        self.gossip(0.0)
+
+    def gossip(self, now: float, load: float = 0.0) -> None:
+        self.admission.offer(NodeSize(1, 1, 1), [NodeSize(node, 1, 1, load) for node in self.hosts], now)
+
+    def open_nodes(self) -> set[int]:
+        return self.linked
+
+    def open_some(self, nodes: list[int], now: float) -> bool:
+        self.asked.update(nodes)
+        return self.can_link
+
+    def add(self, count: int, **fields) -> list[StartTicket]:
+        tickets = [StartTicket(**fields) for _ in range(count)]
+        for ticket in tickets:
+            self.admission.add(ticket, self)
+        return tickets
+
+    def admit(self, now: float = 0.0, *, commits: bool = True) -> list[StartTicket]:
+        admitted = []
+        for ticket in self.admission.admit(now, LINK_WAIT_S):
+            admitted.append(ticket)
+            if ticket.node == HOME:
+                self.slots.home_load += 1
+            elif commits:
+                self.admission.started(ticket)
+        return admitted
+
+
+def nodes_of(tickets: list[StartTicket]) -> list[int]:
+    return sorted(ticket.node for ticket in tickets)
+
+
+def test_compilers_beyond_the_cluster_start_in_order_as_others_end() -> None:
+    home = Home(1)
+    tickets = home.add(20, build="make")
+    first = home.admit()
+    assert (first, nodes_of(first)) == (tickets[:5], [HOME, HOME, 2, 2, 2])
+    home.admission.withdraw(tickets[5])
+    home.admission.end(tickets[0], 1.0)
+    assert home.admit(1.0) == [tickets[6]]
+
+
+def test_other_programs_are_not_queued() -> None:
+    home = Home(1)
+    assert home.add(20) == home.admit(commits=False)
+
+
+def test_a_build_does_not_wait_for_the_queue_of_another() -> None:
+    home = Home(1)
+    large = home.add(20, build="large")
+    home.admit()
+    small = home.add(2, build="small")
+    assert home.admit() == small[:1]
+    for ticket in large[:5]:
+        home.admission.end(ticket, 1.0)
+    assert home.admit(1.0)[:2] == [large[5], small[1]]
+
+
+def test_compilers_that_sleep_let_the_queue_go_on_and_busy_ones_do_not() -> None:
+    for load, expected in ((0.0, [2, 2, 2]), (3.0, [HOME])):
+        home = Home(1)
+        home.add(5, build="make")
+        home.admit()
+        home.add(len(expected), build="make")
+        assert home.admit(COUNTED_S) == []
+        home.gossip(COUNTED_S + 1, load)
+        home.gossip(COUNTED_S + 6, load)
+        assert nodes_of(home.admit(COUNTED_S + 6)) == expected
+
+
+def test_the_starts_under_way_are_limited() -> None:
+    for hosts, limit in ((20, STARTS_MAX), (2, 2 * STARTS_PER_HOST_MAX)):
+        home = Home(hosts)
+        home.add(50, build="make")
+        starting = [ticket for ticket in home.admit(commits=False) if ticket.node != HOME]
+        assert len(starting) == limit
+        home.admission.started(starting[0])
+        assert [ticket.node != HOME for ticket in home.admit(commits=False)].count(True) == 1
+
+
+def test_the_jobs_away_are_limited() -> None:
+    home = Home(100)
+    home.add(250, build="make")
+    assert len([ticket for ticket in home.admit() if ticket.node != HOME]) == AWAY_MAX
+
+
+def test_a_host_that_fails_does_not_send_the_queue_home() -> None:
+    home = Home(1)
+    home.add(50, build="make")
+    home.admit()
+    home.slots.failed(2, 0.0)
+    assert home.admit() == []
+
+
+def test_the_jobs_of_one_parent_give_up_on_a_link_one_by_one() -> None:
+    for fields, at_once in (({"build": "make"}, 1), ({"parent": 7}, 1), ({}, 5)):
+        home = Home(1, is_linked=False)
+        home.add(5, **fields)
+        assert (home.admit(), home.asked) == ([], {2})
+        assert [ticket.had_no_link for ticket in home.admit(LINK_WAIT_S)] == [True] * at_once
+
+
+def test_nothing_waits_for_a_link_that_cannot_be_opened() -> None:
+    home = Home(1, is_linked=False)
+    home.can_link = False
+    home.add(20, build="make")
+    assert nodes_of(home.admit()) == [HOME] * 20
