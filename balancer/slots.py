@@ -16,7 +16,7 @@ from balancer.draw import Draw
 
 JOBS_PER_CPU_MAX: Final = 8
 """On a host.  Up to this, jobs that exceed the cluster and are not queued are spread evenly; the rest stay at home."""
-SERVING_SHARE: Final = 0.12
+SERVING_SHARE: Final = 0.06
 """What home spends on files and messages for each second of CPU time that its placed jobs use."""
 GOSSIP_LAG_S: Final = 4.0
 FIRST_REST_S, LONGEST_REST_S = 0.5, 8.0

@@ -32,7 +32,7 @@ def test_home_is_filled_first() -> None:
 def test_more_jobs_than_processors_are_spread_evenly() -> None:
     assert start(cluster(1), 4) == {1: 2, 2: 2}
     jobs = start(cluster(7, cpus=0.2), 24)
-    assert (jobs[1], {jobs[node] for node in range(2, 9)}) == (1, {3, 4})
+    assert (jobs[1], {jobs[node] for node in range(2, 9)}) == (2, {3, 4})
     assert start(cluster(1), 100)[2] == JOBS_PER_CPU_MAX
 
 
