@@ -20,14 +20,14 @@ from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
-from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.lookup_prefetch import JAIL_PATHS
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
-from migrated.mfs.server.session import ServerOptions
+from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.probe.status import descendants
 from migrated.probe.tree import Survey
@@ -43,7 +43,7 @@ _Answer = TypeVar("_Answer")
 async def open_session(home: HomeState, reservation: Reservation) -> HostSession:
     """Connect to the guest shim.  Raises PeerUnreachable, PeerRefused; nothing stays open then."""
     destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
-    invalidations = InvalidationOrder(ServerOptions().attr_timeout_s)
+    invalidations = SearchingOrder(ServerConfig().cache_s, MappedForWriting())
     try:
         link = await connect(destination.address, ports.control, home.identity, destination.node, hello, invalidations)
     except BaseException:
@@ -64,6 +64,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         files_port=ports.files,
         streamed=reservation.streamed,
     )
+    session.mapped = invalidations.mapped
     parts = [part for part in session.serving.enter(kind.serving(session) for kind in home.kinds) if part is not None]
     for_server = [end for part in parts for end in part.sockets]
     if session.has_file_server:
@@ -156,9 +157,7 @@ def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPa
     if session.undo is not None:
         session.undo.note_paths(paths)
     foretold = (*JAIL_PATHS, *dict.fromkeys(paths))
-    options = ServerOptions(
-        heartbeat_s=home.spec.lease_s / 2, watch=True, foretold=foretold, ahead=True, may_tag_devices=True
-    )
+    options = ServerConfig(ServerMode.BODY, heartbeat_s=home.spec.lease_s / 2, foretold=foretold)
     arguments = FileServerArguments()
     for part in parts:
         arguments.update(part.arguments())

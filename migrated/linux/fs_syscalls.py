@@ -66,6 +66,8 @@ _STATFS_WORDS: Final = 32
 _BTRFS_FS_INFO: Final = 0x8400941F  # linux/btrfs.h
 _BTRFS_INFO: Final = struct.Struct("=16x16s992x")
 _TIMESPECS: Final = struct.Struct("=qqqq")
+LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F52010, 0x01021994})
+"""ext2 to ext4, XFS, btrfs, F2FS, tmpfs: their listings are complete, and only this kernel changes them."""
 MODIFY, ATTRIB, MOVED, CREATE, DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
 DIRECTORY_EVENTS: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # IN_ONLYDIR
 

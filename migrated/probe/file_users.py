@@ -31,9 +31,14 @@ class MappedFile(NamedTuple):
     is_semaphore: bool
 
 
-def is_installed(name: str, status: FileStatus) -> bool:
+def is_installed(name: str, status: FileStatus | os.stat_result) -> bool:
     """Whether the file is a part of the system, such as glibc's gconv cache: those are replaced, but never written."""
     return name.startswith("/usr/") and status.st_uid == 0 and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+
+
+def is_data_file(name: str, status: FileStatus | os.stat_result) -> bool:
+    """Whether the file is neither a library nor installed, so that it may be written while others use it."""
+    return not (name.endswith(".so") or ".so." in name or is_installed(name, status))
 
 
 def is_below_mfs(pid: int, device: int) -> bool:
@@ -52,6 +57,15 @@ def mapped_files(pids: Iterable[int]) -> dict[FileKey, MappedFile]:
                 if line.is_shared and line.name.startswith("/") and not line.name.startswith(_NO_FILES):
                     _add_mapped(found, f"/proc/{pid}/map_files/{line.map_file}", line)
     return found
+
+
+def mapped_for_writing() -> set[FileKey]:
+    """The regular files that any process has mapped shared and writable."""
+    files = set()
+    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
+        with contextlib.suppress(OSError):  # it maps a file of a file system that is gone
+            files |= {file for file, mapped in mapped_files([pid]).items() if mapped.is_writable}
+    return files
 
 
 def _add_mapped(found: dict[FileKey, MappedFile], link: str, line: MapsLine) -> None:

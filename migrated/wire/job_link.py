@@ -133,8 +133,10 @@ class JobLink(MessageLink):
             self._receiver[1].set_result(None)
 
     def _envelope(self, message: Message) -> ForJob:
-        for first in self.updates() if message.is_observable else ():
-            self.post(first)
+        if message.is_observable:
+            self._standing.announce()
+            for first in self.updates():
+                self.post(first)
         body = enclose(message)
         self.bytes_sent += len(body)
         return ForJob(self._job, body)

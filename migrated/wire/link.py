@@ -63,6 +63,7 @@ class Link(MessageLink):
         self.certificate = b""
         """At home: the host's, which a new connection must show again."""
         self._connection = connection
+        self._order = order
         self._behind = WriteBarrier(order, self._write) if order is not None else None
         self.updates: Callable[[], Iterable[Message]] = tuple
         """Returns the messages that must precede every observable message."""
@@ -132,14 +133,21 @@ class Link(MessageLink):
             self.on_post(message)
         if self.is_closed:
             return
-        for first in self.updates() if message.is_observable else ():
-            self.post(first)
+        if message.is_observable:
+            self.announce()
+            for first in self.updates():
+                self.post(first)
         frame = pack(message)
         if self._behind is not None and not isinstance(message, _NEVER_HELD):
             self._behind.post(frame)
         else:
             self._write(frame)
         self.bytes_sent += len(frame)
+
+    def announce(self) -> None:
+        """A program can observe the next message, so that must also wait for changes that no event has reported."""
+        if self._order is not None:
+            self._order.announce()
 
     async def receive(self, handle: Handle | None = None) -> Message:
         """Receive the next message.  Raises LinkLost at the end of the link, and BadMessage for invalid data.

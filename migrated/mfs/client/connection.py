@@ -14,6 +14,7 @@ import os
 import ssl
 import struct
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -27,8 +28,16 @@ from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, 
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
 from migrated.mfs.protocol.fuse_init import HAS_COPIES, KNOWS_STANDING, REPORTS_OPENS, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, NO_ANSWER, REPLY_HEADER_BYTES, error_reply, reply, store_pages
-from migrated.mfs.protocol.invalidation_order import ECHO
+from migrated.mfs.protocol.fuse_wire import (
+    HEADER_BYTES,
+    NO_ANSWER,
+    REPLY_HEADER_BYTES,
+    error_reply,
+    invalidate_pages,
+    reply,
+    store_pages,
+)
+from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_PAGES, number_in
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
 from migrated.mfs.protocol.new_files import NewFiles
 from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache, open_report
@@ -59,6 +68,7 @@ _REQUEST: Final = struct.Struct("=IIQQ")
 _REPLY: Final = struct.Struct("=IiQ")
 _WANT_READ: Final = (BlockingIOError, ssl.SSLWantReadError)
 _ROUNDS: Final = 16
+_FORGETS_WANTED_MAX: Final = 64
 _INVAL_INODE: Final = struct.Struct("=16xQqq")
 
 
@@ -130,6 +140,7 @@ class ProxyConnection:
         self._releases = order.releases if isinstance(order, RequestOrder) else None
         self._unconfirmed: set[int] = set()
         """The RELEASEs that are answered here, but to which home replies too."""
+        self._forgets_wanted: deque[int] = deque(maxlen=_FORGETS_WANTED_MAX)
 
     def has_room(self) -> bool:
         """Whether the send buffer has room for another request."""
@@ -223,7 +234,7 @@ class ProxyConnection:
             _REQUEST.pack_into(request, 0, count, opcode, NO_ANSWER, node_id)
             may_wait = self._local_close.may_wait(request)
         elif opcode in UNANSWERED:
-            may_wait = opcode == Opcode.FORGET
+            may_wait = opcode == Opcode.FORGET and node_id not in self._forgets_wanted
         else:
             if opcode in _LOCKS:
                 self._local_close.locks(node_id)
@@ -364,6 +375,10 @@ class ProxyConnection:
         """Handle an unsolicited message. Invalidating names or pages can block; invalidating attributes cannot."""
         if code in (Notify.INVAL_ENTRY, ECHO):
             self._write_blocking(message)
+        elif code == STALE_PAGES:
+            self._write_blocking(memoryview(invalidate_pages(number_in(message))))
+        elif code == FORGET_WANTED:
+            self._forgets_wanted.append(number_in(message))
         elif code == NO_XATTRS:
             self._xattrs.record(message, time.monotonic())
         elif code == Notify.STORE:

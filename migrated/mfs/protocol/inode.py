@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import os
+from typing import Final
 
 from migrated.mfs.protocol.file_origin import FileOrigin
 
 Key = tuple[int, int]
+UNKNOWN_CTIME: Final = -1
+"""In `Inode.pages`: the cached pages may belong to any version."""
+_NEVER_OPENED: Final = 0
+_DROPPING_S: Final = 0.1
+"""The pages are dropped by the process that opens the file, which another process can overtake for this long."""
 
 
 class Inode:
@@ -36,11 +42,22 @@ class Inode:
         self.sent = (0, 0)  # mtime and size of the contents last pushed to the kernel's cache
         self.used_fd = -1  # the descriptor of one of the guest's open handles
         self.origin: FileOrigin | None = None  # at the last open, if the server keeps undo logs
+        self.pages = (_NEVER_OPENED, 0.0)  # ctime at the last open, and from when an open keeps the cached pages
         # Only on a standing connection:
         self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached
-        self.pages = (0, 0.0)  # ctime at the last open, and from when an open keeps the kernel's cached pages
         self.has_open_lease = False
         self.is_inherited = False  # a second node for a file, see mfs/server/standing/inherited_files.py
+
+    def keeps_pages(self, status: os.stat_result, now: float, *, shows_changes: bool) -> bool:
+        """Record an open of the file, and return whether the host's kernel may keep the pages that it has.
+
+        `shows_changes` says whether any further change of the contents will alter the ctime.
+        """
+        ctime_ns, valid_from_s = self.pages
+        if ctime_ns not in (_NEVER_OPENED, status.st_ctime_ns):
+            valid_from_s = now + _DROPPING_S
+        self.pages = status.st_ctime_ns if shows_changes else UNKNOWN_CTIME, valid_from_s
+        return now >= valid_from_s
 
     def is_like(self, status: os.stat_result) -> bool:
         """Whether `status` appears to describe this inode. Not certain, since inode numbers are reused."""

@@ -25,13 +25,33 @@ from migrated.mfs.protocol.sequence import Counts, Order
 
 ECHO: Final = NO_XATTRS << 4
 """Code of the message that the proxy echoes once its kernel has received all earlier messages."""
+STALE_PAGES: Final = NO_XATTRS + 8
+"""Code of the message that the kernel is to drop a file's pages. Only an echo waits for that: a reply could be the one
+to a READ that has such a page locked."""
+FORGET_WANTED: Final = NO_XATTRS + 9
+"""Code of the message that home waits for the FORGET of a node, which must therefore not be delayed."""
 _NUMBER: Final = struct.Struct("=Q")
-_WATCH_FD, _IS_UNSETTLED, _IS_RESTING = 0, 1, 2
+_WATCH_FD, _IS_UNSETTLED, _IS_RESTING, _IS_READING = range(4)
+
+
+def stale_pages(node_id: int) -> bytes:
+    """Build a STALE_PAGES message. The proxy of an older release ignores it."""
+    return notification(STALE_PAGES, _NUMBER.pack(node_id))
+
+
+def forget_wanted(node_id: int) -> bytes:
+    """Build a FORGET_WANTED message. The proxy of an older release ignores it."""
+    return notification(FORGET_WANTED, _NUMBER.pack(node_id))
+
+
+def number_in(message: bytes | memoryview) -> int:
+    """The node id in one of those two messages, or the number in an ECHO."""
+    return int.from_bytes(message[REPLY_HEADER_BYTES:][: _NUMBER.size], "little")
 
 
 def echo_of(message: bytes) -> bytes:
     """Build the proxy's response to an ECHO message."""
-    return request(Opcode.NOTIFY_REPLY, int.from_bytes(message[REPLY_HEADER_BYTES:][: _NUMBER.size], "little"), 0)
+    return request(Opcode.NOTIFY_REPLY, number_in(message), 0)
 
 
 class InvalidationOrder(Order):
@@ -48,7 +68,7 @@ class InvalidationOrder(Order):
         """An eventfd that is readable when the shim has requested a flush."""
         self._shared = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("i")
         self._shared[_WATCH_FD] = self._watch_fd = -1
-        self._checks = Counts()
+        self._checks, self._announcements = Counts(), Counts()
         self._poller = select.poll()
         self._has_invalidations = False
         self._last_echo = 0
@@ -66,10 +86,17 @@ class InvalidationOrder(Order):
             self.begins(1)
             os.eventfd_write(self.asked, 1)
 
+    def announce(self) -> None:
+        """In the shim: the next message may tell a job of a store to a mapping. Request a flush if that matters."""
+        if self._shared[_IS_READING] and self.asked >= 0:
+            self._announcements.begins(1)
+            self.begins(1)
+            os.eventfd_write(self.asked, 1)
+
     def check_everything(self) -> None:
         """In the shim: request a flush after which the host sees all that has happened at home. Never blocks.
 
-        The server must be a standing one. It compares everything that the host may have cached with the file system.
+        The server must be a standing one. It compares what inotify does not cover with the file system.
         """
         self._shared[_IS_RESTING] = False
         self._checks.begins(1)
@@ -94,6 +121,10 @@ class InvalidationOrder(Order):
         """Publish the server's inotify descriptor. This and the following methods run in the server."""
         self._shared[_WATCH_FD] = fd
 
+    def set_reading(self, *, is_reading: bool) -> None:
+        """Publish whether the host has a data file open, so that `announce` must request a flush."""
+        self._shared[_IS_READING] = is_reading
+
     def takes_events(self) -> None:
         """Mark invalidations as outstanding. Call this before reading inotify events."""
         self._shared[_IS_UNSETTLED] = True
@@ -110,10 +141,11 @@ class InvalidationOrder(Order):
 
     def takes_check(self) -> bool:
         """Whether `check_everything` has been called since the last call of this method. Call it after `question`."""
-        asked = self._checks.begun
-        is_new = asked != self._checks.done
-        self._checks.is_done(asked)
-        return is_new
+        return _takes(self._checks)
+
+    def takes_announcement(self) -> bool:
+        """Like `takes_check`, for `announce`."""
+        return _takes(self._announcements)
 
     def answer(self, question: int) -> bytes:
         """The ECHO to send after the invalidations. Empty if there are none, which completes the flush at once."""
@@ -129,3 +161,10 @@ class InvalidationOrder(Order):
         """Complete a flush whose echo has returned from the proxy."""
         self.is_done(question)
         self.has_taken(is_news=False)
+
+
+def _takes(requests: Counts) -> bool:
+    asked = requests.begun
+    is_new = asked != requests.done
+    requests.is_done(asked)
+    return is_new

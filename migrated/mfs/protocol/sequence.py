@@ -57,6 +57,9 @@ class Order(Counts):
     def poll(self) -> None:
         """Hook called before a message is sent, for subclasses that update `begun` on demand."""
 
+    def announce(self) -> None:
+        """Like `poll`, and before it, for a message that a program can observe."""
+
     def is_done(self, count: int) -> None:
         """Set the total amount of completed work, and wake the reader of `changed`."""
         super().is_done(count)

@@ -69,7 +69,7 @@ class AttrLeases:
         self.held_s = ATTR_LEASE_S
         self.are_enabled = 0 < period_s < ATTR_LEASE_S
         self.expiry = NameExpiry(nodes)
-        self._nodes = nodes
+        self.nodes = nodes
         self._period_s = period_s
         self._leases: dict[Slot, _Lease | None] = {}
         self._due: deque[tuple[float, Slot]] = deque()  # one item per slot in `_leases`, by time of next check
@@ -148,10 +148,10 @@ class AttrLeases:
     def _revalidate(self, slot: Slot, lease: _Lease) -> bool:
         """Queue invalidations for whatever has changed. Returns whether the name is still valid."""
         directory, name = slot
-        if self._nodes.known(lease.node.id) is None:
+        if self.nodes.known(lease.node.id) is None:
             return False
         try:
-            status = os.stat(name, dir_fd=self._nodes.get(directory).fd, follow_symlinks=False)
+            status = os.stat(name, dir_fd=self.nodes.get(directory).fd, follow_symlinks=False)
         except OSError:  # the kernel's own lookup will get the error
             status = None
         if status is None or not lease.node.is_like(status):

@@ -24,6 +24,7 @@ from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
+from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS as LOCAL_FILE_SYSTEMS
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.dir_leases import ANY_USER, User, caching_allowed, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
@@ -43,19 +44,9 @@ _BYTES_PER_TRIP, _FILES_PER_TRIP = 4096, 8
 NAMES_MAX, FILES_MAX = 8192, 2048
 _DIRECTORY_BYTES_MAX: Final = 256 << 10
 _TALLIES_MAX: Final = 1024
-LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F52010, 0x01021994})
-"""ext2 to ext4, XFS, btrfs, F2FS, tmpfs: their listings are complete, and only this kernel changes them."""
 _GET_FLAGS: Final = 0x80086601
 _UNLISTED_NAME_FLAGS: Final = 0x40000800  # FS_CASEFOLD_FL, FS_ENCRYPT_FL
 _UNLISTED: Final = (b".", b"..", *map(str.encode, (INNER_ROOT, KERNEL_DIRECTORY, INHERITED_DIRECTORY)), SOCKET_FILES)
-
-
-class GrantOptions(Protocol):
-    """What `session.ServerOptions` has for directory leases."""
-
-    entry_timeout_s: float = 1.0
-    attr_timeout_s: float = 1.0
-    posix_acl: bool = True
 
 
 class GrantSession(Protocol):

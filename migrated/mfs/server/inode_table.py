@@ -14,6 +14,7 @@ import errno
 import os
 import resource
 from collections import deque
+from collections.abc import Callable, Collection
 from itertools import chain
 from typing import Final
 
@@ -60,6 +61,7 @@ class NodeTable:
         self._next = self.root.id + 1
         self._making_room = False
         self.grants = Grants()
+        self.on_forget: Callable[[int], None] = lambda node_id: None
         self.contested: deque[tuple[int, bytes]] = deque(maxlen=_CONTESTED_MAX)
         """Directory and name of the latest files that were replaced at home between their lookup and their use."""
 
@@ -213,6 +215,24 @@ class NodeTable:
                 self._reopen(node)
             except OSError:
                 return
+
+    def renamed(self, parent: Inode, name: bytes) -> None:
+        """Call this after the guest has renamed something to `name`, for which it has called `name_changes`."""
+        with contextlib.suppress(OSError):  # it is gone again
+            status = os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
+            node = self._by_key.get((status.st_dev, status.st_ino))
+            if node is not None and node.id in self._open:
+                node.parent, node.name = parent, name
+
+    def held_at(self, slots: Collection[tuple[int, bytes]] | None) -> list[Inode]:
+        """The nodes that have a descriptor or a handle, and one of these names. None stands for all names."""
+        named = self._closed_names
+        closed = named.values() if slots is None else filter(None, map(named.get, slots))
+        return [node for node in closed if node.handles] + [
+            node
+            for node in self._open.values()
+            if node.parent is not None and (slots is None or (node.parent.id, node.name) in slots)
+        ]
 
     def unused(self, parent: Inode, name: bytes) -> Inode | None:
         """The node at this name if it is a closed regular file without handles, and so reachable only by the name."""
@@ -394,6 +414,7 @@ class NodeTable:
             if node.refs > 0 or node is self.root:
                 return
             del self._by_id[node.id]
+            self.on_forget(node.id)
             if self._by_key.get(node.key) is node:
                 del self._by_key[node.key]
             if node.fd >= 0:

@@ -7,6 +7,7 @@ the cache times out.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 from collections import deque
@@ -19,16 +20,21 @@ from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pa
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.attr_leases import MISSING
+from migrated.mfs.server.coherence.data_files import DataFiles
+from migrated.mfs.server.coherence.removed_nodes import RemovedNodes
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
 from migrated.mfs.server.inotify_log import CLOSE_WRITE
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
+from migrated.mfs.server.standing.mapped_files import SearchingOrder
 from migrated.mfs.server.standing.order import StandingOrder
+from migrated.mfs.server.standing.reported_names import ReportedNames
 
 MAX_DIRECTORIES: Final = 8192
 MAX_CHANGED_FILES: Final = 4096
 """Limit on the files remembered as changed since the last lock, whose cached pages the next lock drops."""
 _RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
 _RENAMED_MAX: Final = 64
+_IGNORED: Final = 0x8000
 
 
 def watch(believed_s: float, promises: Leases) -> Invalidator | None:
@@ -49,7 +55,7 @@ class Invalidator:
         self._standing = promises if isinstance(promises, StandingLeases) else None
         self._events = DIRECTORY_EVENTS | (CLOSE_WRITE if self._standing else 0)
         self._directories: dict[int, int] = {}
-        self._watched: dict[int, bool] = {}  # by node id: whether adding the watch succeeded
+        self._watched: dict[int, int] = {}  # by node id: the watch descriptor, or 0 if adding the watch failed
         self._sent: dict[tuple[int, bytes], int] = {}
         self._sent_before: dict[tuple[int, bytes], int] = {}
         self._prefetched: dict[tuple[int, bytes], int] = {}
@@ -61,19 +67,29 @@ class Invalidator:
         self.order: InvalidationOrder | None = None
         self.dir_leases: DirLeaseTable | None = None
         self._renamed: deque[tuple[int, bytes]] = deque(maxlen=_RENAMED_MAX)
+        self.removed = RemovedNodes(promises.nodes)
+        self.data_files: DataFiles | None = None
+        promises.nodes.on_forget = self._forget
+        if self._standing is not None:
+            self._standing.reported = ReportedNames(self.fd, self.enter)
 
     def close(self) -> None:
         """Close the inotify descriptor."""
         os.close(self.fd)
+        if self._standing is not None and self._standing.reported is not None:
+            self._standing.reported.close()
 
     def keep(self, order: InvalidationOrder) -> None:
         """From now on, keep the home shim's messages from overtaking invalidations."""
         self.order = order
         order.watches(self.fd)
+        if isinstance(order, SearchingOrder):
+            self.data_files = DataFiles(order.mapped, order)
         if self._standing is not None:
             self._standing.is_resting = order.is_resting
             if isinstance(order, StandingOrder):
                 self._standing.mapped = order.mapped
+                self.removed.look_up = order.tell_renamed
 
     def answer(self, order: InvalidationOrder) -> None:
         """Handle the home shim's request to flush invalidations."""
@@ -83,11 +99,27 @@ class Invalidator:
             if order.takes_check():
                 self._standing.check(time.monotonic())
             self.poll_leases()
+        if self.data_files is not None and order.takes_announcement():
+            self._add_invalidations(self.data_files.check())
         self._invalidations += order.answer(question)
+
+    def wait_s(self, now: float) -> float | None:
+        """Seconds until `poll_leases` has work; None if it has none."""
+        waits_s = self._attr_leases.wait_s(now), self.removed.wait_s(now)
+        return min((one for one in waits_s if one is not None), default=None)
 
     def poll_leases(self) -> None:
         """Queue the invalidations that the attribute leases have, so that the next flush waits for them too."""
-        if invalidations := self._attr_leases.poll(time.monotonic()):
+        now = time.monotonic()
+        self._add_invalidations(self._attr_leases.poll(now))
+        if self.removed.look_up is not None and self.removed.is_due(now):
+            messages, paths = self.removed.poll(now)
+            self._add_invalidations(messages)  # first, so that the shim's message waits for them
+            for path in paths:
+                self.removed.look_up(path)
+
+    def _add_invalidations(self, invalidations: bytes) -> None:
+        if invalidations:
             self._invalidations += invalidations
             if self.order is not None:
                 self.order.has_taken(is_news=True)
@@ -106,7 +138,7 @@ class Invalidator:
         """Watch a directory before its contents are sent to the host. Returns whether it is watched."""
         if directory.id not in self._watched:
             self._add(directory)
-        return self._watched.get(directory.id, False)
+        return bool(self._watched.get(directory.id))
 
     def listed(self, told: dict[tuple[int, bytes], int]) -> None:
         """Record that directory entries were sent to the kernel. Call `enter` for their directory first.
@@ -123,7 +155,7 @@ class Invalidator:
             return False  # the name may have appeared before the watch was added
         self._rotate()
         self._sent[directory.id, name] = MISSING
-        return self._watched[directory.id]
+        return bool(self._watched.get(directory.id))
 
     def record_prefetched(self, node: Inode, held_s: float) -> None:
         """Record that `node` was prefetched, so that the proxy may pass it to the kernel within `held_s`."""
@@ -139,6 +171,8 @@ class Invalidator:
         """
         self._written.add(node_id)
         self._mark_changed(node_id)
+        if self.data_files is not None:
+            self.data_files.writes(node_id)
 
     def skip_own_writes(self, node_id: int) -> None:
         """Call this before reading the attributes of a file for a reply.
@@ -157,20 +191,28 @@ class Invalidator:
         self._rotate()
         known, is_amended = len(self._invalidations), False
         stale: set[int] = set()
+        lost: set[tuple[int, bytes]] = set()
         if self.order is not None:
             self.order.takes_events()
         for number, mask, name in fs_syscalls.inotify_events(self.fd):
             directory = self._directories.get(number)
+            if directory is None or mask & _IGNORED:
+                self._handle_other_event(number, stale)
             if mask & CLOSE_WRITE:  # on tmpfs, a store to a page that was read first changes no time
                 if directory is not None and self._standing and (node_id := self._node_of(directory, name)):
                     self._standing.distrust_pages(node_id)
                 continue
             if self.dir_leases is not None and self.dir_leases.handle_event(number, mask, name):
                 is_amended |= directory != changed or name not in names
-            if directory is None or not name:
+            if directory is None:
                 continue
             node_id = self._node_of(directory, name)
-            if node_id == changed or name in names:
+            is_own = node_id == changed or name in names
+            if self._standing is not None:
+                self._standing.changed_in(directory, name, is_invalidated=not is_own)
+            if not name:
+                continue
+            if is_own:
                 self._mark_changed(node_id)  # a process at home may have changed it too
                 continue
             if mask & _RENAMED == _RENAMED:
@@ -179,17 +221,47 @@ class Invalidator:
                 self._mark_changed(node_id)
             if mask & (MOVED | CREATE | DELETE):
                 stale.add(directory)
+                if not mask & CREATE:
+                    lost.add((directory, name))
                 if node_id is not None:
                     self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
                     stale.add(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 stale.add(node_id)
         self._invalidations += b"".join(map(invalidate_attributes, stale))
+        if lost:
+            self.removed.lost(lost)
         if self._standing is not None:
             self._invalidations += self._standing.take()
             self._tell_renamed(self._standing)
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
+
+    def _handle_other_event(self, number: int, stale: set[int]) -> None:
+        """Handle an overflow of the queue, the end of a directory's watch, or an event of a watched file."""
+        leases = self._standing
+        if number < 0:
+            self.removed.lost(None)
+            if leases is not None:
+                leases.lost_events()
+        elif (directory := self._directories.pop(number, None)) is not None:
+            del self._watched[directory]
+            if leases is not None:
+                leases.uncover(directory)
+                leases.lost_events()
+        elif leases is not None and leases.reported is not None and (node_id := leases.reported.node_of(number)):
+            leases.uncover(node_id)
+            leases.distrust_pages(node_id)
+            stale.add(node_id)
+
+    def _forget(self, node_id: int) -> None:
+        """The kernel has forgotten the node, which needs no watch any more."""
+        if self._standing is not None:
+            self._standing.uncover(node_id)
+        if (number := self._watched.pop(node_id, 0)) and self._directories.get(number) == node_id:
+            del self._directories[number]
+            with contextlib.suppress(OSError):  # the directory is gone, and its watch with it
+                fs_syscalls.inotify_rm_watch(self.fd, number)
 
     def _tell_renamed(self, leases: StandingLeases) -> None:
         for parent, name in self.take_renamed():
@@ -231,14 +303,14 @@ class Invalidator:
     def _add(self, directory: Inode) -> None:
         if directory.fd < 0:
             return
-        self._watched[directory.id] = False
+        self._watched[directory.id] = 0
         if len(self._directories) >= MAX_DIRECTORIES:
             return
         try:
-            self._directories[fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), self._events)] = directory.id
+            number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), self._events)
         except OSError:
             return  # not readable for this user, or no watches left
-        self._watched[directory.id] = True
+        self._directories[number], self._watched[directory.id] = directory.id, number
 
     def _rotate(self) -> None:
         now = time.monotonic()

@@ -47,6 +47,7 @@ from migrated.mfs.protocol.fuse_structs import (
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, pack_entry, store_pages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.write_behind import ANSWERED
+from migrated.mfs.server.coherence.data_files import DataFiles
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
 from migrated.mfs.server.session import REGULAR, AnsweredLater, FuseOperation, ServerSession, checked_name
@@ -103,6 +104,7 @@ def open_ahead(session: ServerSession, directory: Inode, node: Inode, status: os
         os.close(fd)
         return
     handle, _ = _add_file(session, fd, node)
+    _note_reader(session, fd, node, status, os.O_RDONLY)
     node.handles, node.used_fd, node.sent = 1, fd, (status.st_mtime_ns, status.st_size)
     node.is_uncached, node.is_read_cached = False, True
     session.ahead += open_leases.grant_ahead(node.id, handle, OpenReply.KEEP_CACHE | OpenReply.NOFLUSH, contents)
@@ -113,11 +115,15 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
         file.log = common
     status, now, standing = os.fstat(fd), time.monotonic(), session.standing_opens
-    keeps_pages = session.options.cache_s > 0 and (standing is None or standing.keeps_pages(node, status, now))
+    data_files = _note_reader(session, fd, node, status, flags)
+    if standing is not None:
+        keeps_pages = standing.keeps_pages(node, status, now)
+    else:
+        keeps_pages = data_files is None or data_files.keeps_pages(node, fd, status, now)
     if flags & os.O_ACCMODE != os.O_RDONLY:
         _grant_credit(session, handle, file)
     elif not node.handles and (keeps_pages or standing is None):
-        _push_contents(session, fd, node, status)
+        keeps_pages |= _push_contents(session, fd, node, status, is_stale=not keeps_pages)
     if session.offers is not None:
         is_large = status.st_size > PUSH_MAX_BYTES
         session.ahead += session.offers.offer(fd, node, status) if is_large else session.offers.withdrawal(status)
@@ -125,10 +131,10 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     node.used_fd = fd
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
         session.track(node)  # the kernel is about to ask for its capabilities
-    how = OpenReply.KEEP_CACHE if keeps_pages else 0
+    how = OpenReply.KEEP_CACHE if keeps_pages and session.options.cache_s else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors and session.locks is None:
         how |= OpenReply.NOFLUSH  # otherwise any close of the file releases its owner's record locks
-    if _bypasses_cache(session, file, flags):
+    if _bypasses_cache(session, file, flags, is_mapped=data_files is not None and data_files.is_mapped(node)):
         how |= OpenReply.DIRECT_IO
     elif keeps_pages and standing is not None and standing.grants_lease(fd, node, status, flags, len(session.files)):
         how |= OpenReply.NOFLUSH  # a placed job is recalled before it takes a record lock
@@ -138,38 +144,48 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     return OPEN_OUT.pack(handle, how, 0)
 
 
-def _bypasses_cache(session: ServerSession, file: ServedFile, flags: int) -> bool:
+def _note_reader(session: ServerSession, fd: int, node: Inode, status: os.stat_result, flags: int) -> DataFiles | None:
+    """Returns the session's table of open data files, if this open belongs into it."""
+    data_files = None if session.watch is None else session.watch.data_files
+    is_read = flags & os.O_ACCMODE != os.O_WRONLY and not flags & FMODE_EXEC
+    return data_files if data_files is not None and is_read and data_files.opened(node, fd, status) else None
+
+
+def _bypasses_cache(session: ServerSession, file: ServedFile, flags: int, *, is_mapped: bool) -> bool:
     """Decide whether a file being opened bypasses the host's page cache.
 
     The cache would split an append at a page boundary, letting other writers' data in between. But a cached read
     returns zeros if another descriptor appends past the cache. So all of the guest's opens follow the choice made for
-    the first.
+    the first. A file that `is_mapped` for writing at home can change at any time without an event.
     """
     node, access = file.node, flags & os.O_ACCMODE
     if node.handles == 1:
         node.is_uncached = node.is_read_cached = False
-    appends = access != os.O_RDONLY and bool(flags & os.O_APPEND) and not node.is_read_cached
+    needs_home = (is_mapped or (access != os.O_RDONLY and bool(flags & os.O_APPEND))) and not node.is_read_cached
     may = access == os.O_WRONLY or session.maps_uncached
-    bypasses = file.log is not None or (may and (appends or node.is_uncached))
+    bypasses = file.log is not None or (may and (needs_home or node.is_uncached))
     node.is_uncached |= bypasses
     node.is_read_cached |= not bypasses and access != os.O_WRONLY
     return bypasses
 
 
-def _push_contents(session: ServerSession, fd: int, node: Inode, status: os.stat_result) -> None:
+def _push_contents(session: ServerSession, fd: int, node: Inode, status: os.stat_result, *, is_stale: bool) -> bool:
     """Push a small file's contents into the host's page cache before the OPEN reply, since a read usually follows.
 
     The guest must not have the file open already: the kernel could block on a pending read and deadlock.
+    `is_stale` says that the pages may be out of date although size and mtime are the same. Returns whether it pushed.
     """
     version = status.st_mtime_ns, status.st_size
-    if version == node.sent or not 0 < status.st_size <= min(PUSH_MAX_BYTES, session.options.max_write):
-        return
+    is_small = 0 < status.st_size <= min(PUSH_MAX_BYTES, session.options.max_write)
+    if not is_small or (version == node.sent and not is_stale):
+        return False
     if session.watch is None and time.time() - status.st_ctime < 2 * session.options.cache_s:
-        return  # the kernel may still have another size cached
+        return False  # the kernel may still have another size cached
     data = os.pread(fd, status.st_size, 0)
-    if len(data) == status.st_size:
+    if is_whole := len(data) == status.st_size:
         session.ahead += store_pages(node.id, data)
         node.sent = version
+    return is_whole
 
 
 def _open_kernel_file(session: ServerSession, node: Inode, flags: int) -> bytes:

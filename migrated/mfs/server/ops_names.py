@@ -161,6 +161,9 @@ def _rename(session: ServerSession, source: int, target: int, flags: int, names:
         fs_syscalls.renameat2(old_fd, old, new_fd, new, flags)
     else:
         os.rename(old, new, src_dir_fd=old_fd, dst_dir_fd=new_fd)
+    nodes.renamed(new_dir, new)
+    if flags:  # the names may have been exchanged
+        nodes.renamed(old_dir, old)
     session.attr_leases.renamed((old_dir.id, old), (new_dir.id, new), time.monotonic())
     return b""
 

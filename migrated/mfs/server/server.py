@@ -40,7 +40,6 @@ from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
 from migrated.mfs.server.standing.job_files import JobFiles, serve_releases
-from migrated.mfs.server.standing.leases import RESTING_S
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
@@ -48,7 +47,7 @@ _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
 _NEW_OBJECTS_MAX: Final = 50_000
 """Allocations between garbage collections. It is high because nodes are long-lived and a listing creates a thousand."""
-_EVENTS_PAUSE_S: Final = 1.0
+_EVENTS_PAUSE_S: Final = 0.2
 """After inotify has woken a standing server, it cannot do so again for this long. Otherwise every write of every job
 would wake the servers of all hosts. A flush, and a reply that could reveal a change, still read the events."""
 
@@ -122,6 +121,8 @@ def serve(
         session.inotify_log.old = old_events
     if socket_files is not None:
         session.socket_files = SocketFiles(socket_files, session.nodes)
+        if session.watch is not None:
+            session.watch.removed.look_up = session.socket_files.tell_removed
     if news is not None and session.watch is not None:
         session.watch.keep(news)
     if job_files is not None:
@@ -195,13 +196,11 @@ class _Poller:
     def __init__(self, stream: Stream, session: ServerSession) -> None:
         self._poller = _poller(stream, session)
         self._pausing_fd = session.watch.fd if session.watch is not None and session.options.is_standing else -1
-        self._leases = session.standing_leases
         self._paused_s = 0.0
 
     def poll(self, timeout_s: float | None) -> list[tuple[int, int]]:
-        if self._paused_s and self._leases is not None:
-            pause_s = RESTING_S if self._leases.is_resting() else _EVENTS_PAUSE_S
-            if (left_s := self._paused_s + pause_s - time.monotonic()) > 0:
+        if self._paused_s:
+            if (left_s := self._paused_s + _EVENTS_PAUSE_S - time.monotonic()) > 0:
                 timeout_s = left_s if timeout_s is None else min(timeout_s, left_s)
             else:
                 self._paused_s = 0.0
@@ -244,7 +243,7 @@ def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poll
         if watch is not None and socket_files is not None:
             socket_files.tell_renamed(watch.take_renamed())
         waits_s = [] if locks is None or not locks.waiting else [interval_s, locks.wait_s()]
-        timeout_s = connection.session.attr_leases.wait_s(time.monotonic())
+        timeout_s = (watch or connection.session.attr_leases).wait_s(time.monotonic())
         if waits_s:
             timeout_s = min(one for one in (*waits_s, timeout_s) if one is not None)
         events = poller.poll(timeout_s)

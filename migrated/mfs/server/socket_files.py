@@ -44,6 +44,9 @@ BOUND: Final = 1 << 16
 """
 RENAMED: Final = 2 << 16
 """In place of the type: the attached descriptor is a directory that the guest knows under an old name."""
+REMOVED: Final = 3 << 16
+"""In place of the type: nothing is attached, and a path follows that the guest knows and home no longer has."""
+PATH_BYTES: Final = 4096
 FOR_DATAGRAMS: Final = 0o1000
 """The mode bit (S_ISVTX, meaningless on sockets) that marks a socket created by the guest as a datagram socket."""
 ANSWER: Final = struct.Struct("=QI")
@@ -129,6 +132,11 @@ class SocketFiles:
                         socket.send_fds(self.channel, [REQUEST.pack(0, RENAMED)], [directory])
                 finally:
                     os.close(directory)
+
+    def tell_removed(self, path: bytes) -> None:
+        """Have the guest shim look up this path."""
+        with contextlib.suppress(ConnectionError):  # `poll` finds that the home shim is gone
+            self.channel.send(REQUEST.pack(0, REMOVED) + path)
 
     def poll(self) -> None:
         """Read one message from `channel`. Raises ConnectionError if the home shim is gone."""

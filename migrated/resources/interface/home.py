@@ -13,6 +13,7 @@ from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.linux.credentials import Credentials
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
+from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.probe.tree import Survey
 from migrated.relay.home_table import HomeRelays
 from migrated.wire.message_link import MessageLink
@@ -33,6 +34,7 @@ class Session:
 
     `is_local`: the guest shim runs on the home node.  A local guest uses home's files directly, and has no file server.
     `shared_locks`: for a placed job, the locks that the file server holds for all jobs.
+    `mapped`: for a moved job, where its file server reads the result of the search for mappings.
     """
 
     node: int
@@ -41,6 +43,7 @@ class Session:
     has_file_server: bool
     file_server_pid: int | None = field(default=None, init=False)
     shared_locks: SharedLockPage | None = field(default=None, init=False)
+    mapped: MappedForWriting | None = field(default=None, init=False)
     release_files: ReleaseFiles = field(default_factory=lambda: lambda wait=True: None, init=False)
 
 

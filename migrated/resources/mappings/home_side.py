@@ -17,7 +17,16 @@ from typing import Final
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.linux.clock import now
-from migrated.probe.file_users import FileKey, has_other_user, is_below_mfs, mapped_files, open_files, opened_by
+from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.probe.file_users import (
+    FileKey,
+    has_other_user,
+    is_below_mfs,
+    mapped_files,
+    mapped_for_writing,
+    open_files,
+    opened_by,
+)
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
@@ -121,7 +130,8 @@ class HomeMappings(HomeSide):
         self._departing, self._session = None, move.target
         self._stop_search()
         if move.target.file_server_pid is not None:
-            self._search = asyncio.create_task(self._search_writers(move.target.file_server_pid), name="writers")
+            search = self._search_writers(move.target.file_server_pid, move.target.mapped)
+            self._search = asyncio.create_task(search, name="writers")
         if not move.target.has_file_server:
             self.close()
 
@@ -212,12 +222,13 @@ class HomeMappings(HomeSide):
             self._watching().remove(file)
         return watched.is_checked
 
-    async def _search_writers(self, server: int) -> None:
+    async def _search_writers(self, server: int, mapped: MappedForWriting | None) -> None:
         """No event announces a mapping made at home, so look for one from time to time."""
         took_s = 0.0
         while True:
             await asyncio.sleep(max(_SEARCH_S, took_s / _SEARCH_SHARE))
-            self._written_outside, took_s = await asyncio.to_thread(_timed_search, server, self.home.own_pids())
+            own = self.home.own_pids()
+            self._written_outside, took_s = await asyncio.to_thread(_timed_search, server, own, mapped)
             self._ask_for_recall()
 
     def _stop_search(self) -> None:
@@ -248,9 +259,12 @@ def _is_shared(file: FileKey, watched: WatchedFile, own: Collection[int]) -> boo
     return has_other_user(file, own, only_writers=not watched.is_writable) or watched.is_wanted
 
 
-def _timed_search(server: int, own: Collection[int]) -> tuple[str, float]:
-    began = time.thread_time()
-    return written_outside(data_files([server]), own), time.thread_time() - began
+def _timed_search(server: int, own: Collection[int], mapped: MappedForWriting | None) -> tuple[str, float]:
+    began_s, began_ns, files = time.thread_time(), time.time_ns(), data_files([server])
+    if mapped is not None and (mapped.takes_want() or files):
+        mapped.publish(writable := mapped_for_writing(), began_ns)
+        files = {file: name for file, name in files.items() if file in writable}
+    return written_outside(files, own), time.thread_time() - began_s
 
 
 def _opened_in(session: Session) -> Collection[FileKey]:

@@ -11,7 +11,7 @@ import stat
 from collections.abc import Collection, Iterable, Mapping
 
 from migrated.linux.cached_stat import stat_cached
-from migrated.probe.file_users import FileKey, descends_from, is_installed, mapped_files, open_files
+from migrated.probe.file_users import FileKey, descends_from, is_data_file, mapped_files, open_files
 
 
 def data_files(pids: Iterable[int]) -> dict[FileKey, str]:
@@ -20,8 +20,7 @@ def data_files(pids: Iterable[int]) -> dict[FileKey, str]:
     for file, link in (item for pid in pids for item in open_files(pid).items()):
         with contextlib.suppress(OSError):  # closed meanwhile
             name = os.fsencode(os.readlink(link)).decode(errors="replace")
-            is_data = not (name.endswith(".so") or ".so." in name or is_installed(name, stat_cached(link)))
-            if is_data and os.lstat(link).st_mode & stat.S_IRUSR:
+            if is_data_file(name, stat_cached(link)) and os.lstat(link).st_mode & stat.S_IRUSR:
                 found[file] = name
     return found
 

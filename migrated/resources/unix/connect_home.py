@@ -15,7 +15,7 @@ import socket
 
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
-from migrated.mfs.server.socket_files import ANSWER, BOUND, RENAMED, REQUEST
+from migrated.mfs.server.socket_files import ANSWER, BOUND, PATH_BYTES, REMOVED, RENAMED, REQUEST
 from migrated.probe.unix_diag import unix_sockets
 from migrated.relay.ends import Post
 from migrated.relay.home_table import HomeRelays
@@ -113,7 +113,7 @@ class HomeProxies:
     def _read_request(self) -> None:
         assert self._channel is not None
         try:
-            request, files, _, _ = socket.recv_fds(self._channel, REQUEST.size, 1)
+            request, files, _, _ = socket.recv_fds(self._channel, REQUEST.size + PATH_BYTES, 1)
         except BlockingIOError:
             return  # `_listen` has taken it
         except OSError:
@@ -121,11 +121,14 @@ class HomeProxies:
         if not request:
             self.close()
             return
-        number, kind = REQUEST.unpack(request)
+        number, kind = REQUEST.unpack_from(request)
         if kind == BOUND:
             self._bound[number] = socket.socket(fileno=files[0])
             if len(self._bound) > PROXIES_MAX:
                 self._bound.pop(next(iter(self._bound))).close()
+            return
+        if kind == REMOVED:
+            self._post(DirectoryRenamed(path=request[REQUEST.size :]))
             return
         if kind == RENAMED:
             self._post(DirectoryRenamed(path=os.readlink(b"/proc/self/fd/%d" % files[0])))

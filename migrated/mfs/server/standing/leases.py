@@ -1,23 +1,27 @@
 """The attribute leases of a standing connection, on which new jobs start and must see all that has happened at home.
 
 Unlike `AttrLeases`, this table has every name and every attribute that the host's kernel may have cached, however
-briefly. `check` compares them all with the file system, at one stat(2) for each name. It runs before a job starts, and
-once in each period while jobs run. `now` is in monotonic seconds.
+briefly. `check` runs before a job starts, and once in each period while jobs run. It compares a name with the file
+system, at the cost of one stat(2), if inotify has reported it or does not cover it (see reported_names). `now` is in
+monotonic seconds.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import stat
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
+from migrated.mfs.protocol.inode import UNKNOWN_CTIME as UNKNOWN_CTIME
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import MISSING, AttrLeases, NameExpiry, Slot, facts_of, is_settled, slot_of
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.mfs.server.standing.reported_names import ReportedNames
 
 STANDING_LEASE_S: Final = 60
 MAX_NAMES: Final = 4096
@@ -25,34 +29,31 @@ MAX_NAMES: Final = 4096
 MAX_SEARCHED_DIRECTORIES, MAX_MISSING_NAMES = 512, 1024
 """Limits on the directories that have cached missing names, and on those names in each."""
 RESTING_S: Final = 15.0
-"""Interval of the checks while the host has no job. They only end leases, and so let go of deleted files."""
-UNKNOWN_CTIME: Final = -1
-"""In `Inode.pages`: the cached pages may belong to any version."""
-_SYSTEM_PERIODS: Final = 10
-"""While jobs run, root's files are checked only in every so many periods. inotify reports nearly all their changes."""
+"""Interval of the checks while the host has no job. They only end leases."""
 _UNSETTLED: Final = (-1,)
 """Stands for attributes that may change without a new ctime. They are equal to none."""
 
 
 class _Name:
-    __slots__ = ("is_leased", "is_roots", "node", "until_s")
+    __slots__ = ("is_leased", "node", "until_s")
 
     def __init__(self, node: Inode) -> None:
         self.node = node
-        self.is_leased = self.is_roots = False
+        self.is_leased = False
         self.until_s = 0.0
 
 
 class _Missing:
-    """The names that are cached as missing in one directory, which had `ctime_ns` then.
+    """The names that are cached as missing in one directory. They were last compared when it had `ctime_ns`.
 
-    If the proxy has had a listing, any name outside `listed` may be cached too.
+    If the proxy has had a listing, any name outside `listed` may be cached too. `is_covered`: by inotify.
     """
 
-    __slots__ = ("ctime_ns", "listed", "names", "until_s")
+    __slots__ = ("ctime_ns", "is_covered", "listed", "names", "until_s")
 
-    def __init__(self, ctime_ns: int) -> None:
-        self.ctime_ns = ctime_ns
+    def __init__(self, *, is_covered: bool) -> None:
+        self.ctime_ns = UNKNOWN_CTIME
+        self.is_covered = is_covered
         self.names: set[bytes] = set()
         self.listed: set[bytes] | None = None
         self.until_s = 0.0
@@ -71,12 +72,18 @@ class StandingLeases:
         self.expiry = NameExpiry(nodes)
         self.is_resting: Callable[[], bool] = lambda: False
         self.mapped: MappedForWriting | None = None
-        self._nodes = nodes
+        self.nodes = nodes
         self._period_s = period_s
         self._names: dict[Slot, _Name] = {}
         self._missing: dict[int, _Missing] = {}
-        self._uid = os.geteuid()
-        self._checked_s = self._all_checked_s = self._root_until_s = 0.0
+        self.reported: ReportedNames | None = None
+        self._covered: dict[int, Slot] = {}
+        """By node id: the name whose changes inotify reports."""
+        self._uncovered: set[Slot] = set()
+        self._suspects: set[Slot] = set()
+        """The names that only the next check compares: they were reported, or may have changed before their watch."""
+        self._has_lost_events = False
+        self._checked_s = self._expired_s = self._root_until_s = 0.0
         self._invalidations = bytearray()
 
     def record(self, node: Inode, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
@@ -92,17 +99,20 @@ class StandingLeases:
         if name is None or name.node is not node:
             if name is not None:
                 self._invalidate(name.node)
+                self._drop(slot)
             name = self._names[slot] = _Name(node)
+            self._uncovered.add(slot)
         is_leased = found_at is not None and (name.is_leased or len(self._names) <= MAX_NAMES)
-        name.is_leased |= is_leased
-        name.is_roots = is_leased and status.st_uid == 0 != self._uid and node.kind != stat.S_IFDIR
+        if is_leased and not name.is_leased:
+            name.is_leased = True
+            self._cover(slot, node, status)
         name.until_s = max(name.until_s, now + (self.held_s if is_leased else self._period_s))
         return is_leased
 
     def record_attributes(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
         self.record_unleased(node, status)
-        if node is self._nodes.root:
+        if node is self.nodes.root:
             self._root_until_s = now + self.held_s + self._period_s
             return True
         if (name := self._leased_name(node)) is not None:
@@ -117,21 +127,27 @@ class StandingLeases:
 
     def record_missing(self, directory: Inode, name: bytes, now: float) -> bool:
         """Record a failed lookup. Returns whether the kernel may cache it under a lease."""
-        status, missing = os.stat(directory.fd), self._missing.get(directory.id)
-        if missing is None:
-            if len(self._missing) >= MAX_SEARCHED_DIRECTORIES or not is_settled(status):
+        if (missing := self._missing.get(directory.id)) is None:
+            if len(self._missing) >= MAX_SEARCHED_DIRECTORIES:
                 return False
-            missing = self._missing[directory.id] = _Missing(status.st_ctime_ns)
-        if missing.ctime_ns != status.st_ctime_ns or len(missing.names) >= MAX_MISSING_NAMES:
+            is_covered = self.reported is not None and self.reported.covers_directory(directory)
+            missing = self._missing[directory.id] = _Missing(is_covered=is_covered)
+        if missing.listed is not None:
+            missing.listed.discard(name)
+        elif len(missing.names) < MAX_MISSING_NAMES:
+            missing.names.add(name)
+        else:
             return False
-        missing.names.add(name)
+        if (earlier := self._drop((directory.id, name))) is not None:
+            self._invalidate(earlier.node)
+        self._suspects.add((directory.id, name))
         missing.until_s = now + self.held_s
         return True
 
     def record_listing(self, directory: Inode, names: Iterable[bytes], now: float) -> bool:
         """Record a directory lease, after `record_missing`. Returns whether the kernel may cache all other names."""
         missing = self._missing.get(directory.id)
-        if missing is None or missing.ctime_ns != os.stat(directory.fd).st_ctime_ns:
+        if missing is None:
             return False
         missing.listed = set(names) if missing.listed is None else missing.listed.intersection(names)
         missing.until_s = now + self.held_s
@@ -149,15 +165,38 @@ class StandingLeases:
 
     def distrust_pages(self, node_id: int) -> None:
         """The file may have changed without a new ctime: have the next open drop its cached pages."""
-        if (node := self._nodes.known(node_id)) is not None and node.pages[0] > 0:
+        if (node := self.nodes.known(node_id)) is not None and node.pages[0] > 0:
             node.pages = UNKNOWN_CTIME, node.pages[1]
             self._invalidate(node)
+
+    def changed_in(self, directory: int, name: bytes, *, is_invalidated: bool) -> None:
+        """inotify has reported `name`, or with an empty one the directory itself.
+
+        `is_invalidated` is False if the event was taken for the guest's own, which it may not have been.
+        """
+        if (directory, name) in self._names or (not is_invalidated and self.node_at((directory, name)) == MISSING):
+            self._suspects.add((directory, name))
+        if (slot := self._covered.get(directory)) is not None:
+            self._suspects.add(slot)
+
+    def uncover(self, node_id: int) -> None:
+        """Compare the node's name at each check from now on: its inode has changed, or has lost its watch."""
+        if (missing := self._missing.get(node_id)) is not None:
+            missing.is_covered = False
+        if (slot := self._covered.pop(node_id, None)) is not None:
+            self._uncovered.add(slot)
+        if self.reported is not None:
+            self.reported.forget(node_id)
+
+    def lost_events(self) -> None:
+        """Have `poll` compare all names at once."""
+        self._has_lost_events = True
 
     def renamed_directory(self, parent: int, name: bytes) -> bytes | None:
         """The path of a directory that was renamed to `name`; None unless the kernel knows it."""
         with contextlib.suppress(OSError):  # it is gone again
-            directory = self._nodes.get(parent).fd
-            if self._nodes.knows(os.stat(name, dir_fd=directory, follow_symlinks=False)):
+            directory = self.nodes.get(parent).fd
+            if self.nodes.knows(os.stat(name, dir_fd=directory, follow_symlinks=False)):
                 return os.path.join(os.readlink(b"%d" % directory), name)
         return None
 
@@ -175,9 +214,10 @@ class StandingLeases:
 
     def renamed(self, old: Slot, new: Slot, now: float) -> None:
         """Swap the entries of two names after the guest has renamed or exchanged them."""
-        for slot, name in ((new, self._names.pop(old, None)), (old, self._names.pop(new, None))):
+        for slot, name in ((new, self._drop(old)), (old, self._drop(new))):
             if name is not None:
                 self._names[slot] = name
+                self._uncovered.add(slot)
 
     def wait_s(self, now: float) -> float | None:
         """Seconds until `poll` has a check to run; None if nothing is cached."""
@@ -187,7 +227,7 @@ class StandingLeases:
     def poll(self, now: float) -> bytes:
         """Run a check if one is due, and return the invalidations to send."""
         if now >= self._due_s():
-            self.check(now, with_roots=now >= self._all_checked_s + _SYSTEM_PERIODS * self._period_s)
+            self.check(now)
         return self.take()
 
     def take(self) -> bytes:
@@ -198,38 +238,66 @@ class StandingLeases:
         self._invalidations.clear()
         return invalidations
 
-    def check(self, now: float, *, with_roots: bool = True) -> None:
+    def check(self, now: float) -> None:
         """Queue invalidations for whatever has changed, which `poll` returns. Blocks as long as stat(2) does."""
         self._checked_s = now
-        if with_roots:
-            self._all_checked_s = now
+        is_full = self.reported is None or self.reported.takes_mount_change() or self._has_lost_events
+        self._has_lost_events = False
         for key in self.mapped.update() if self.mapped is not None else ():
-            if (node := self._nodes.with_key(key)) is not None:
+            if (node := self.nodes.with_key(key)) is not None:
                 self.distrust_pages(node.id)
-        root = self._nodes.root
+        root = self.nodes.root
         if root.told and root.told != facts_of(os.stat(root.fd)):
             self._invalidate(root)
         # A lease ends later for the kernel, which counts from the arrival of the reply.
         expired_s = now - self._period_s
-        names = (entry for entry in self._names.items() if with_roots or not entry[1].is_roots)
-        for slot in [slot for slot, name in names if not self._stays(slot, name, expired_s)]:
-            del self._names[slot]
+        suspects, self._suspects = self._suspects, set()
+        if now >= self._expired_s + RESTING_S:
+            self._expired_s = now
+            suspects.update(slot for slot, name in self._names.items() if name.until_s <= expired_s)
+        for slot in list(self._names) if is_full else suspects | self._uncovered:
+            if (name := self._names.get(slot)) is not None and not self._stays(slot, name, expired_s):
+                self._drop(slot)
+        for slot in suspects:
+            if self.node_at(slot) == MISSING:
+                self._expire_if_present(slot)
         for directory, missing in list(self._missing.items()):
-            if missing.until_s <= expired_s or not self._are_missing(directory, missing):
+            is_kept = missing.until_s > expired_s and self.nodes.known(directory) is not None
+            if not (is_kept and ((missing.is_covered and not is_full) or self._are_missing(directory, missing))):
                 del self._missing[directory]
 
     def _due_s(self) -> float:
+        if self._has_lost_events:
+            return 0.0
         return self._checked_s + (RESTING_S if self.is_resting() else self._period_s)
+
+    def _cover(self, slot: Slot, node: Inode, status: os.stat_result) -> None:
+        directory = self.nodes.known(slot[0])
+        if self.reported is None or directory is None or node.id in self._covered:
+            return
+        if self.reported.covers(directory, slot[1], node, status):
+            self._covered[node.id] = slot
+            self._uncovered.remove(slot)
+            self._suspects.add(slot)
+
+    def _drop(self, slot: Slot) -> _Name | None:
+        name = self._names.pop(slot, None)
+        if name is not None and self._covered.get(name.node.id) == slot:
+            del self._covered[name.node.id]
+            if self.reported is not None:
+                self.reported.forget(name.node.id)
+        self._uncovered.discard(slot)
+        return name
 
     def _stays(self, slot: Slot, name: _Name, expired_s: float) -> bool:
         """Queue the invalidations for one name. Returns whether the kernel may still have it cached afterwards."""
         node = name.node
-        if name.until_s <= expired_s or self._nodes.known(node.id) is None:
+        if name.until_s <= expired_s or self.nodes.known(node.id) is None:
             if node.has_open_lease:
                 self._invalidate(node)
             return False
         try:
-            status = os.stat(slot[1], dir_fd=self._nodes.get(slot[0]).fd, follow_symlinks=False)
+            status = os.stat(slot[1], dir_fd=self.nodes.get(slot[0]).fd, follow_symlinks=False)
         except OSError:  # the kernel's own lookup will get the error
             status = None
         if status is not None and node.is_like(status):
@@ -246,19 +314,29 @@ class StandingLeases:
     def _are_missing(self, directory: int, missing: _Missing) -> bool:
         """Queue the invalidations for one directory. Returns whether the kernel may still cache names as missing."""
         try:
-            status = os.stat(fd := self._nodes.get(directory).fd)
+            status = os.stat(fd := self.nodes.get(directory).fd)
         except OSError:
             return False  # the directory is gone, and its own name expires
         if status.st_ctime_ns == missing.ctime_ns:
             return True
-        names, missing.names = missing.names, set()
-        if missing.listed is not None:
-            with contextlib.suppress(OSError):  # the user may no longer read it; the next check tries again
+        names = set(missing.names)
+        with contextlib.suppress(OSError):  # the user may no longer read it; the next check tries again
+            if missing.listed is not None:
                 names |= set(os.listdir(b"%d" % fd)) - missing.listed
-                missing.ctime_ns = status.st_ctime_ns if is_settled(status) else UNKNOWN_CTIME
+            missing.ctime_ns = status.st_ctime_ns if is_settled(status) else UNKNOWN_CTIME
         for name in names:
-            self._invalidations += self.expiry.message(directory, name, self.node_at((directory, name)) or MISSING)
-        return missing.listed is not None
+            if (directory, name) not in self._names:
+                self._expire_if_present((directory, name))
+        return True
+
+    def _expire_if_present(self, slot: Slot) -> None:
+        try:
+            os.stat(slot[1], dir_fd=self.nodes.get(slot[0]).fd, follow_symlinks=False)
+        except OSError as error:
+            if error.errno == errno.ENOENT:
+                return
+        self._missing[slot[0]].names.discard(slot[1])
+        self._invalidations += self.expiry.message(*slot, MISSING)
 
     def _leased_name(self, node: Inode) -> _Name | None:
         name = self._names.get(slot_of(node))

@@ -14,14 +14,10 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import is_leasable
 from migrated.mfs.server.attr_leases import SETTLED_NS
-from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
-from migrated.mfs.server.standing.leases import UNKNOWN_CTIME, StandingLeases
+from migrated.mfs.server.standing.leases import StandingLeases
 
 MAX_OPEN_FILES: Final = 2048
 """No open lease is granted while the server has this many files open."""
-_DROPPING_S: Final = 0.1
-"""The pages are dropped by the process that opens the file, which another process can overtake for this long."""
-_NEVER_OPENED: Final = 0
 OPENS_AHEAD: Final = 64
 """After so many files have been opened at their lookup, the guest must ask for an open again for that to continue."""
 _ATIME_KEPT_NS: Final = 23 * 3600 * 10**9
@@ -58,11 +54,7 @@ class StandingOpens:
 
     def keeps_pages(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Record an open of the file, and return whether the host's kernel may keep the pages that it has."""
-        ctime_ns, valid_from_s = node.pages
-        if ctime_ns not in (_NEVER_OPENED, status.st_ctime_ns):
-            valid_from_s = now + _DROPPING_S
-        node.pages = status.st_ctime_ns if self._leases.shows_changes(status) else UNKNOWN_CTIME, valid_from_s
-        return now >= valid_from_s
+        return node.keeps_pages(status, now, shows_changes=self._leases.shows_changes(status))
 
     def grants_lease(self, fd: int, node: Inode, status: os.stat_result, flags: int, open_files: int) -> bool:
         """Whether the file, just opened as `fd`, gets an open lease.
@@ -74,7 +66,7 @@ class StandingOpens:
             self.may_lease
             and is_leasable(flags)
             and open_files < MAX_OPEN_FILES
-            and fs_syscalls.file_system_type(fd) in LOCAL_FILE_SYSTEMS
+            and fs_syscalls.file_system_type(fd) in fs_syscalls.LOCAL_FILE_SYSTEMS
             and not (status.st_mode & 0o111 and os.fstatvfs(fd).f_flag & os.ST_NOEXEC)
             and self._leases.record_open(node, status)
         )

@@ -7,24 +7,22 @@ import socket
 from collections.abc import Iterator
 from typing import Final
 
-from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.standing.leases import STANDING_LEASE_S
-from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 
 _PATH_BYTES: Final = 4096
 
 
-class StandingOrder(InvalidationOrder):
+class StandingOrder(SearchingOrder):
     """The server needs the descriptors `for_server`.  `renames` is readable when `take_renamed` has a path."""
 
     def __init__(self, mapped: MappedForWriting) -> None:
-        super().__init__(STANDING_LEASE_S)
-        self.mapped = mapped
+        super().__init__(STANDING_LEASE_S, mapped)
         self.renames, self._servers_end = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.for_server = {self.asked, self.tell, self._servers_end.fileno()}
 
     def tell_renamed(self, path: bytes) -> None:
-        """In the server: a directory that the host knows has got this path."""
+        """In the server: a directory that the host knows has got this path, or the path was removed."""
         with contextlib.suppress(BlockingIOError):  # the placer hangs
             self._servers_end.send(path)
 

@@ -110,29 +110,32 @@ def view(directory: Path) -> list[object]:
     return [*found, sorted(os.listdir(directory))]
 
 
-@pytest.mark.parametrize("files", ["settled", "just written", "beyond the limit", "of the system"])
+@pytest.mark.parametrize("files", ["settled", "just written", "beyond the limit", "of the system", "installed"])
 def test_a_job_sees_every_earlier_change_at_home(tmp_path: Path, files: str) -> None:
+    is_system = files in ("of the system", "installed")
+    home, away = (root / "usr" if files == "installed" else root for root in (HOME, AWAY))
+
     def work() -> None:
         if files == "beyond the limit":
             leases.MAX_NAMES = 2  # type: ignore[misc]
         fs_syscalls.mount("none", str(HOME), None, MS_SHARED)
         (HOME / "links").mkdir()
         for name in CHANGES:
-            (HOME / name).mkdir()
-            (HOME / name / "file").write_bytes(b"old")
-            if files == "of the system":  # the host's kernel caches the names that are missing there
-                os.utime(HOME / name, (0, 0))
+            (home / name).mkdir(parents=True)
+            (home / name / "file").write_bytes(b"old")
+            if is_system:  # the host's kernel caches the names that are missing there
+                os.utime(home / name, (0, 0))
         time.sleep(0 if files == "just written" else SETTLED_S)
-        with standing(user=USER if files == "of the system" else 0) as lab:
+        with standing(user=USER if is_system else 0) as lab:
             for name, change in CHANGES.items():
                 for _ in range(4):
                     lab.before_job()
-                    before = view(AWAY / name)
+                    before = view(away / name)
                 assert lab.news is not None
                 lab.news.rest()
-                change(HOME / name / "file")
+                change(home / name / "file")
                 lab.before_job()
-                assert view(AWAY / name) == view(HOME / name) != before, name
+                assert view(away / name) == view(home / name) != before, name
 
     in_lab(tmp_path, work)
 
@@ -384,6 +387,70 @@ def test_the_cost_of_a_check_does_not_grow_with_the_tree(tmp_path: Path) -> None
             for number in range(2000):
                 (AWAY / str(number)).stat()
             eventually(lambda: check_ns() < 1_500_000, "the check takes as long as 2000 calls of stat", 20)
+
+    in_lab(tmp_path, work)
+
+
+def installed(count: int) -> list[str]:
+    """Names whose changes inotify reports: directories, system files and symbolic links."""
+    names = [f"usr/{number}/{name}" for number in range(count) for name in ("file", "link")]
+    for number in range(count):
+        (HOME / f"usr/{number}").mkdir(parents=True)
+        (HOME / f"usr/{number}/file").write_bytes(b"old")
+        (HOME / f"usr/{number}/link").symlink_to("file")
+    return names
+
+
+def test_a_check_compares_only_what_inotify_has_reported_or_does_not_cover(tmp_path: Path) -> None:
+    def work() -> None:
+        calls, stays = memoryview(mmap.mmap(-1, 8)).cast("q"), leases.StandingLeases._stays
+
+        def counted(*arguments: object) -> bool:
+            calls[0] += 1
+            return stays(*arguments)
+
+        def compared_by_a_check() -> int:
+            before = calls[0]
+            lab.before_job()
+            return calls[0] - before
+
+        leases.StandingLeases._stays, leases.StandingLeases.poll = counted, lambda self, now: self.take()
+        names = installed(20)
+        (HOME / "data").write_bytes(b"old")
+        time.sleep(SETTLED_S)
+        with standing() as lab:
+            for name in (*names, "data"):
+                (AWAY / name).lstat()
+            assert compared_by_a_check() > len(names)  # once, for the changes before the watches
+            assert compared_by_a_check() == 1
+            with open(HOME / "data", "r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+                memory[:] = b"new"  # no event reports this
+                lab.before_job()
+                assert (AWAY / "data").stat().st_mtime_ns == (HOME / "data").stat().st_mtime_ns
+
+    in_lab(tmp_path, work)
+
+
+def test_a_watch_ends_when_the_host_forgets_its_inode(tmp_path: Path) -> None:
+    def work() -> None:
+        def watches() -> int:
+            lab.after_job()
+            count = 0
+            for info in Path(f"/proc/{lab.server_pid}/fdinfo").iterdir():
+                with contextlib.suppress(FileNotFoundError):
+                    count += info.read_text().count("inotify wd:")
+            return count
+
+        names = installed(5)
+        time.sleep(SETTLED_S)
+        with standing() as lab:
+            for name in names:
+                (AWAY / name).lstat()
+            assert watches() == len(["/", "usr"]) + 5 + len(names)
+            (HOME / "usr").rename(HOME / "other")
+            lab.before_job()
+            assert not (AWAY / "usr").exists()
+            eventually(lambda: watches() == 1, "the server keeps its watches")
 
     in_lab(tmp_path, work)
 

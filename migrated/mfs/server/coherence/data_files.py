@@ -1,0 +1,84 @@
+"""Keeps the host from reading cached pages that a shared mapping at home has since overwritten.
+
+No event reports a store to a mapping. The first store changes the file's ctime, and a search of /proc finds the
+mappings that exist (see `MappedForWriting`). So the host keeps the pages of a data file only while its ctime is the
+same and the last search vouches for it. That is checked at each open that home sees, and for the files that are open,
+before each message from home that a job can observe. `now` is in monotonic seconds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes
+from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
+from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.probe.file_users import is_data_file
+
+_TMPFS: Final = 0x01021994
+
+
+class DataFiles:
+    """The data files that the host has open for reading."""
+
+    def __init__(self, mapped: MappedForWriting, order: InvalidationOrder) -> None:
+        self._mapped, self._order = mapped, order
+        self._open: dict[int, Inode] = {}
+        self._written: set[int] = set()
+
+    def opened(self, node: Inode, fd: int, status: os.stat_result) -> bool:
+        """Record an open for reading, before its reply. Returns whether it is a data file."""
+        if not node.handles:
+            self._written.discard(node.id)
+        if is_data := is_data_file(os.readlink(str(fd)), status):
+            self._open[node.id] = node
+            self._order.set_reading(is_reading=True)
+        return is_data
+
+    def is_mapped(self, node: Inode) -> bool:
+        """Whether the last search has found the file mapped for writing."""
+        return node.key in self._mapped.update()
+
+    def keeps_pages(self, node: Inode, fd: int, status: os.stat_result, now: float) -> bool:
+        """Whether the host may keep the pages that it has of a file that a body opens.
+
+        On tmpfs it never may: a store to a page that was read first changes no time there.
+        """
+        if fs_syscalls.file_system_type(fd) == _TMPFS:
+            return node.keeps_pages(status, now, shows_changes=False)
+        self._mapped.update()
+        if not (is_safe := self._mapped.is_safe(status)):
+            self._mapped.want_search()
+        return node.keeps_pages(status, now, shows_changes=is_safe)
+
+    def writes(self, node_id: int) -> None:
+        """The host has written to the file, so its ctime says nothing about home until the file is closed."""
+        if node_id in self._open:
+            self._written.add(node_id)
+
+    def check(self) -> bytes:
+        """The invalidations for the open files that may have changed. Blocks as long as stat(2) does."""
+        mapped, invalidations = self._mapped.update(), bytearray()
+        for node in list(self._open.values()):
+            if node.used_fd < 0:
+                del self._open[node.id]
+                self._written.discard(node.id)
+            elif not node.is_uncached and (node.id not in self._written or node.key in mapped):
+                invalidations += self._compare(node)
+        self._order.set_reading(is_reading=bool(self._open))
+        return bytes(invalidations)
+
+    def _compare(self, node: Inode) -> bytes:
+        version = UNKNOWN_CTIME
+        with contextlib.suppress(OSError):  # the job's own read will get the error
+            if self._mapped.is_safe(status := os.fstat(node.used_fd)):
+                version = status.st_ctime_ns
+        if version == node.pages[0] != UNKNOWN_CTIME:
+            return b""
+        self._mapped.want_search()
+        node.pages = version, node.pages[1]
+        return invalidate_attributes(node.id) + stale_pages(node.id)

@@ -1,0 +1,86 @@
+"""Lets go of the files and directories that have been removed at home.
+
+The server's descriptor keeps such an inode alive: its space is not freed, and its watchers get no IN_DELETE_SELF. Only
+the host's kernel knows whether a job still uses it, for example as its working directory. So the host is asked to look
+up the old name. Its kernel then drops that name, and forgets the inode as soon as no job uses it.
+
+Invalidating the name is not enough. An expired name stays in the kernel's cache, and one that is dropped at once may
+by then belong to a new directory, in which getcwd(2) would fail. Only in a removed directory can there be no new one.
+`now` is in monotonic seconds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Callable, Collection
+from typing import Final
+
+from migrated.mfs.protocol.fuse_wire import invalidate_name
+from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.invalidation_order import forget_wanted
+from migrated.mfs.server.attr_leases import Slot, slot_of
+from migrated.mfs.server.inode_table import NodeTable
+
+_PERIOD_S: Final = 1.0
+"""Interval at which renamed inodes are checked, since no watch may cover their new names."""
+
+
+class RemovedNodes:
+    """Set `look_up` to a function that makes the host look up a path, after all earlier invalidations."""
+
+    def __init__(self, nodes: NodeTable) -> None:
+        self.look_up: Callable[[bytes], None] | None = None
+        self._nodes = nodes
+        self._displaced: dict[int, Slot] = {}
+        """By node id: the name that an inode with a descriptor has lost."""
+        self._due_s = 0.0
+
+    def lost(self, slots: Collection[Slot] | None) -> None:
+        """These names were removed, renamed or replaced at home. None stands for any name."""
+        if self.look_up is not None and (held := self._nodes.held_at(slots)):
+            self._displaced.update((node.id, slot_of(node)) for node in held)
+            self._due_s = 0.0
+
+    def wait_s(self, now: float) -> float | None:
+        """Seconds until `poll` has work; None if it has none."""
+        return max(0.0, self._due_s - now) if self._displaced else None
+
+    def is_due(self, now: float) -> bool:
+        """Whether `poll` has work."""
+        return bool(self._displaced) and now >= self._due_s
+
+    def poll(self, now: float) -> tuple[bytes, list[bytes]]:
+        """Returns the messages for the proxy, and the paths for `look_up`. Blocks as long as stat(2) does."""
+        self._due_s = now + _PERIOD_S
+        messages, paths = bytearray(), []
+        for node_id, slot in list(self._displaced.items()):
+            node = self._nodes.known(node_id)
+            if node is None or (fd := max(node.fd, node.used_fd)) < 0:
+                del self._displaced[node_id]
+            elif _is_removed(fd) or not (node.handles or node.kind == stat.S_IFDIR):
+                del self._displaced[node_id]
+                messages += forget_wanted(node_id)
+                with contextlib.suppress(OSError):  # the host has forgotten its directory, and so this name
+                    directory, name = slot_of(node)
+                    if _is_removed(above := self._nodes.get(directory).fd):
+                        messages += invalidate_name(directory, name, expire_only=False)
+                    else:
+                        paths.append(os.path.join(os.readlink(b"%d" % above), name))
+            elif slot_of(node) != slot or self._has_its_name(node):
+                del self._displaced[node_id]
+        return bytes(messages), paths
+
+    def _has_its_name(self, node: Inode) -> bool:
+        try:
+            return node.is_like(os.stat(node.name, dir_fd=self._nodes.get(slot_of(node)[0]).fd, follow_symlinks=False))
+        except OSError:
+            return False
+
+
+def _is_removed(fd: int) -> bool:
+    try:
+        return not os.stat(fd).st_nlink
+    except OSError:  # ESTALE on a network file system
+        return True
