@@ -8,8 +8,10 @@ import json
 import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -23,6 +25,8 @@ from migrated.jail.messages import (
 from migrated.jail.spec import JailSpec
 from migrated.linux import cgroup_limits
 from migrated.linux.cgroups import write_file
+from migrated.mfs.modes import ServerMode
+from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.survey import retry
 from migrated.wire.request_socket import lines_from_shim
 from omprotocol.alias_finder import AliasFinder
@@ -123,3 +127,55 @@ async def ask_shim(
             if progress is not None:
                 await progress(answer["progress"])
     return None
+
+
+@dataclass(frozen=True, slots=True)
+class ServerOptions:
+    """A `ServerConfig` that is given by flags.
+
+    `writeback`, `posix_acl`, `flush`, `max_readahead` and `request_timeout_s` are ignored: the server has no writeback
+    cache, always reports access control lists, and finds out itself whether a close can fail.
+    """
+
+    entry_timeout_s: float = 1.0
+    attr_timeout_s: float = 1.0
+    keep_cache: bool = True
+    writeback: bool = False
+    posix_acl: bool = True
+    flush: bool | None = None
+    max_write: int = 256 << 10
+    max_readahead: int = 256 << 10
+    max_fds: int | None = None
+    request_timeout_s: int = 0
+    heartbeat_s: float = 5.0
+    first_id: int = ROOT_ID
+    node: int = 0
+    watch: bool = False
+    foretold: tuple[str, ...] = ()
+    ahead: bool = False
+    may_tag_devices: bool = False
+    standing: bool = False
+
+    @property
+    def mode(self) -> ServerMode:
+        """The nearest mode."""
+        if self.watch:
+            return ServerMode.STANDING if self.standing else ServerMode.BODY
+        return ServerMode.CLUSTER if self.ahead else ServerMode.PLAIN
+
+    @property
+    def cache_s(self) -> float:
+        """The shorter timeout."""
+        return min(self.entry_timeout_s, self.attr_timeout_s) if self.keep_cache else 0.0
+
+    writes_behind = property(attrgetter("ahead"))
+    watches = property(attrgetter("watch"))
+    is_standing = property(attrgetter("standing"))
+
+
+class GrantOptions(Protocol):
+    """What `ServerOptions` has for directory leases."""
+
+    entry_timeout_s: float = 1.0
+    attr_timeout_s: float = 1.0
+    posix_acl: bool = True

@@ -25,13 +25,13 @@ from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
-from migrated.mfs.server.session import ServerOptions
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.job_files import JobFiles
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
@@ -267,7 +267,7 @@ class StandingHost:
         serve(
             ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True),
             Export(credentials=Credentials(spec.owner.uid, spec.owner.gid, spec.owner.groups)),
-            ServerOptions(heartbeat_s=spec.lease_s / 2, watch=True, ahead=True, may_tag_devices=True, standing=True),
+            ServerConfig(ServerMode.STANDING, heartbeat_s=spec.lease_s / 2),
             locks=Locks(board=self._locks, home=os.open("/", os.O_PATH | os.O_CLOEXEC)),
             news=self._order,
             digests=DigestTable(Path(spec.run_dir)),

@@ -13,17 +13,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from migrated.core.devices import mix_in_device, tag_atime
 from migrated.linux import fs_syscalls
-from migrated.mfs.modes import ServerConfig, ServerMode
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
 from migrated.mfs.protocol.file_origin import FileOrigin
-from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
 from migrated.mfs.protocol.inode import Inode
@@ -58,53 +55,6 @@ _NS: Final = 1_000_000_000
 _NODE_SHIFT: Final = 47
 Entry = tuple[int, int, int, bytes]
 """A directory entry: the inode number shown to the guest, the next entry's offset, DT_* type and name."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Flags:
-    """A `ServerConfig` that is given by flags.
-
-    `writeback`, `posix_acl`, `flush`, `max_readahead` and `request_timeout_s` are ignored: the server has no writeback
-    cache, always reports access control lists, and finds out itself whether a close can fail.
-    """
-
-    entry_timeout_s: float = 1.0
-    attr_timeout_s: float = 1.0
-    keep_cache: bool = True
-    writeback: bool = False
-    posix_acl: bool = True
-    flush: bool | None = None
-    max_write: int = 256 << 10
-    max_readahead: int = 256 << 10
-    max_fds: int | None = None
-    request_timeout_s: int = 0
-    heartbeat_s: float = 5.0
-    first_id: int = ROOT_ID
-    node: int = 0
-    watch: bool = False
-    foretold: tuple[str, ...] = ()
-    ahead: bool = False
-    may_tag_devices: bool = False
-    standing: bool = False
-
-    @property
-    def mode(self) -> ServerMode:
-        """The nearest mode."""
-        if self.watch:
-            return ServerMode.STANDING if self.standing else ServerMode.BODY
-        return ServerMode.CLUSTER if self.ahead else ServerMode.PLAIN
-
-    @property
-    def cache_s(self) -> float:
-        """The shorter timeout."""
-        return min(self.entry_timeout_s, self.attr_timeout_s) if self.keep_cache else 0.0
-
-    writes_behind = property(attrgetter("ahead"))
-    watches = property(attrgetter("watch"))
-    is_standing = property(attrgetter("standing"))
-
-
-ServerOptions: Any = _Flags
 
 
 class OpenDirectory:
