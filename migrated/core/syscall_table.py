@@ -149,14 +149,16 @@ _MLOCK_ONFAULT, _MCL_ONFAULT = 0x1, 0x4
 _LOCK_LATER: Final = Recall(Cause.SYSTEM_CALL, "lock its future memory")
 _MLOCK2: Final = _if_any(2, _MLOCK_ONFAULT, _LOCK_LATER, ANYWHERE)
 _MLOCKALL: Final = _if_any(0, _MCL_FUTURE | _MCL_ONFAULT, _LOCK_LATER, ANYWHERE)
-_PROTECTION_KEY: Final = Recall(Cause.SYSTEM_CALL, "use a memory protection key")
+_PROTECTION_KEY: Final = Recall(Cause.NAMESPACE, "use a memory protection key")
+"""No move carries a key.  One that was allocated at home is still allocated in the deputy."""
 _PKEY_MPROTECT: Final = ByArgument(3, {(INT,): ANYWHERE}, _PROTECTION_KEY)  # with the key -1 it is mprotect(2)
 
 # System V IPC.  The guest shim lets a call run whose id is that of an object in the jail.
 
 _SYSTEM_V: Final = Recall(Cause.SYSTEM_V)
 _IPC_PRIVATE = 0
-_SYSTEM_V_KEY: Final = ByArgument(0, {(_IPC_PRIVATE,): ANYWHERE}, _SYSTEM_V)
+_NEW_OBJECT: Final = Recall(Cause.PRECAUTION, "create a System V object")
+_SYSTEM_V_KEY: Final = ByArgument(0, {(_IPC_PRIVATE,): _NEW_OBJECT}, _SYSTEM_V)
 _SHMGET: Final = _if_any(2, _SHM_HUGETLB, _HUGE_PAGES, _SYSTEM_V_KEY)
 
 # Files.
@@ -193,7 +195,8 @@ _IOCTL: Final = ByArgument(
         tuple(range(0x5401, 0x540C)): AT_HOME,  # TCGETS to TCFLSH
         (0x802C_542A, 0x402C_542B, 0x402C_542C, 0x402C_542D): AT_HOME,  # TCGETS2 to TCSETSF2
         (0x540F, 0x5410, 0x5429, 0x5413, 0x5414): AT_HOME,  # TIOCGPGRP, TIOCSPGRP, TIOCGSID, TIOCGWINSZ, TIOCSWINSZ
-        (0x540E, 0x5422, 0x5424): ANYWHERE,  # TIOCSCTTY, TIOCNOTTY, TIOCGETD
+        (0x5422, 0x5424): ANYWHERE,  # TIOCNOTTY, TIOCGETD
+        (0x540E,): Recall(Cause.PRECAUTION, "take a controlling terminal"),  # TIOCSCTTY
         (0x8004_5430, 0x4004_5431, 0x5441): ANYWHERE,  # for a pseudo-terminal: TIOCGPTN, TIOCSPTLCK, TIOCGPTPEER
         (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
         (0x8905, 0x8906, 0x8907, 0x894B): ANYWHERE,  # SIOCATMARK, SIOCGSTAMP, SIOCGSTAMPNS, SIOCOUTQNSD

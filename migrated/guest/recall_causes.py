@@ -38,6 +38,7 @@ class RecallCauses:
 
     def __init__(self, tree_pids: Callable[[], list[int]], entry_for: CallTable, *, is_local: bool = False) -> None:
         self._is_local = is_local
+        self._has_own_keys = False
         self._tree_pids = tree_pids
         self._entry_for = entry_for
         self._own_objects: set[tuple[str, int]] = set()
@@ -56,6 +57,9 @@ class RecallCauses:
             return None  # CRIU
         if self._is_local and verdict.cause is Cause.NAMESPACE and _has_user_namespace(call.tid):
             return None  # it has left home's namespaces, as a sandbox does before it mounts
+        if self._is_local and (name == "pkey_alloc" or (name.startswith("pkey_") and self._has_own_keys)):
+            self._has_own_keys = True
+            return None  # it needs no key of the deputy's
         tracer = foreign_tracer(call.tid, int(status["TracerPid"]))
         if tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
             return None  # CRIU's parasite

@@ -28,6 +28,8 @@ STATES = {
     "workers": ["moved"],
     "locked_twice": ["moved"],
     "many_descriptors": ["moved"],
+    "system_v": ["moved"],
+    "protection_key": [],
     "traced_child": ["moved"],
     "thread_apart": [],
     "lasting_orphan": [],

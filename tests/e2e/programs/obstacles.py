@@ -282,19 +282,42 @@ def lasting_orphan() -> None:
     need_home()
 
 
-def interfaces() -> None:
-    """A System V object keeps a moved job from being restored in place."""
+def bar_restore_in_place() -> int:
+    """A moved job can only become a local guest while it has the returned descriptor."""
+    os.makedirs(path := "/tmp" if WAS_PLACED else "/tmp/" + ("d" * 200 + "/") * 11, exist_ok=True)
+    return os.open(path, os.O_RDONLY)
+
+
+def system_v() -> None:
+    without_local_guest()
     queue = libc.msgget(0, 0o600)
+    need_home()
+    say(libc.msgctl(queue, 0, None))
+
+
+def protection_key() -> None:
+    """The key is from before the move.  A local guest lacks it, so the call must wait for a restore in place."""
+    threading.Timer(2, os.close, [bar_restore_in_place()]).start()
+    page = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(memory := mmap.mmap(-1, 1, mmap.MAP_PRIVATE))))
+    key = libc.pkey_alloc(0, 0) if WAS_PLACED else KEY
+    say(libc.pkey_mprotect(page, mmap.PAGESIZE, mmap.PROT_READ, key), memory[0])
+    need_home()
+
+
+def interfaces() -> None:
+    bar_restore_in_place()
     with socket.socket() as sock:
         listed = ctypes.create_string_buffer(4000)
         size, _ = struct.unpack("iP", fcntl.ioctl(sock, 0x8912, struct.pack("iP", 4000, ctypes.addressof(listed))))
     say([(name, socket.if_nametoindex(name)) for _, name in socket.if_nameindex()], listed.raw[:size].hex())
-    libc.msgctl(queue, 0, None)
     say("home")
 
 
+WAS_PLACED = is_away()
+if sys.argv[1] == "protection_key" and not WAS_PLACED:
+    KEY = libc.pkey_alloc(0, 0)
 if sys.argv[1] == "locked_twice":
-    EARLY, WAS_PLACED = tempfile.NamedTemporaryFile(), is_away()
+    EARLY = tempfile.NamedTemporaryFile()
     if not WAS_PLACED:  # it would be recalled
         fcntl.lockf(EARLY, fcntl.LOCK_EX)
 if sys.argv[1] == "many_descriptors":

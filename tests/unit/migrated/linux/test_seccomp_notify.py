@@ -39,7 +39,6 @@ from migrated.linux.seccomp_notify import (
     OPEN,
     OPENAT,
     QUEUE,
-    SEMGET,
     SENDMSG,
     STAT,
     STATS,
@@ -97,7 +96,6 @@ def test_calls_that_may_recall_are_intercepted_only_with_the_relevant_arguments(
         assert verdict(program, MMAP, more=(0, 0, flags)) == NOTIFY
     for flags in (mmap.MAP_PRIVATE, mmap.MAP_SHARED | mmap.MAP_ANONYMOUS):
         assert verdict(program, MMAP, more=(0, 0, flags)) == ALLOW
-    assert [verdict(program, SEMGET, key) for key in (0, 7)] == [ALLOW, NOTIFY]
     assert [verdict(program, GETSID, pid) for pid in (0, 40, MARKER_PID)] == [ALLOW, ALLOW, NOTIFY]
     set_fs, request_permission = 0x1002, 0x1023
     assert [verdict(program, ARCH_PRCTL, code) for code in (set_fs, request_permission)] == [ALLOW, NOTIFY]
@@ -153,7 +151,7 @@ def test_the_mark_of_the_hooks_counts_only_at_their_instruction():
     ("name", "words", "cause"),
     [
         ("io_setup", (8,), Cause.SYSTEM_CALL),
-        ("pkey_alloc", (), Cause.SYSTEM_CALL),
+        ("pkey_alloc", (), Cause.NAMESPACE),
         ("mseal", (), Cause.SYSTEM_CALL),
         ("keyctl", (), Cause.SYSTEM_CALL),
         ("landlock_restrict_self", (), Cause.SYSTEM_CALL),
