@@ -10,10 +10,11 @@ from typing import Final
 
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.probe.file_users import FileKey, mapped_files
+from migrated.probe.job_limits import own_processor_share
 
 _PAUSE_S: Final = 2.0
 _SHARE: Final = 0.005
-"""The pause is longer if the searches would take more than this part of a processor."""
+"""The pause is longer if the searches would take more than this part of a processor, or of a smaller quota."""
 
 
 class MappingSearch:
@@ -30,7 +31,7 @@ class MappingSearch:
             began_ns = time.time_ns()
             files, cpu_s = await asyncio.to_thread(_search)
             self.result.publish(files, began_ns)
-            await asyncio.sleep(max(_PAUSE_S, cpu_s / _SHARE))
+            await asyncio.sleep(max(_PAUSE_S, cpu_s / _SHARE / own_processor_share()))
             await self.is_wanted.wait()
 
 

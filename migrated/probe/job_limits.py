@@ -11,6 +11,7 @@ import contextlib
 import os
 import re
 from collections.abc import Collection, Iterator
+from pathlib import PurePath
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.cgroup_limits import JobLimits, swap_bytes
@@ -25,6 +26,13 @@ _OF_A_USER = re.compile(r"/user(-\d+)?\.slice$|/user@\d+\.service$")
 def limits_of(pid: int) -> JobLimits:
     """The cgroup limits of process `pid`.  Raises ProcessVanished."""
     return _limits(_groups(pid), groups_of())
+
+
+def own_processor_share() -> float:
+    """The part of one processor that this process's cgroups allow it; 1 if they allow a whole one or more."""
+    group = with_controller(groups_of(), "cpu")
+    paths = () if group is None else (group.path, *map(str, PurePath(group.path).parents))
+    return min([1.0, *(quota[0] / quota[1] for quota in map(_cpu, paths) if quota is not None)])
 
 
 def has_own_limits(pid: int) -> bool:
