@@ -32,10 +32,10 @@ class TimelineRoute:
         try:
             page = msgspec.convert(await self._lists.ask(home, "timeline", args), TimelinePage)
         except msgspec.ValidationError as error:
-            raise MosixError("bad-answer", f"Its timeline cannot be read: {error}.") from None
+            raise MosixError("bad-answer", f"The timeline cannot be read: {error}.") from None
         except MosixError as error:
             if error.code in _OF_EARLIER_RELEASES:
-                raise MosixError("unknown-verb", "Its release of openMosix keeps no timeline.") from None
+                raise MosixError("unknown-verb", "Earlier releases of openMosix keep no timeline.") from None
             raise
         users = await asyncio.to_thread(lambda: {uid: user_name(uid) for uid in {stay.uid for stay in page.stays}})
         return web.json_response(msgspec.to_builtins(page) | {"users": users})

@@ -10,8 +10,7 @@ import { speedControl } from "./speed_control.js";
 const FIRST_ROWS = 12;
 // Key for what.js, heading, class of the column, and the value to sort by.
 const COLUMNS = [
-  ["node", "node", "c-node", (row) => -row.node],
-  ["address", "address, version", "c-address", (row) => versionRank(row.version)],
+  ["node", "node, address, version", "c-node", (row) => -row.node],
   ["load", "load, last 5 min", "c-load", (row) => row.busy],
   ["memory", "used memory", "c-memory", (row) => row.used_percent],
   ["all-cpu", "CPUs", "c-count number", (row) => row.cpus],
@@ -88,11 +87,6 @@ function arrange(parent, made, nodes, make, fill) {
   });
 }
 
-// Higher for an earlier version, so that sorting puts the nodes first that need an upgrade.
-function versionRank(version) {
-  return known("cluster").nodes.filter((row) => row.version.localeCompare(version, "en", { numeric: true }) > 0).length;
-}
-
 function matches(row, wanted) {
   return String(row.node) === wanted || [row.name, row.address, row.version, stateOf(row), ...nodeMarks(row)].some((word) => word.toLowerCase().includes(wanted));
 }
@@ -101,8 +95,8 @@ function makeRow(node) {
   const parts = {
     badge: h("span", { class: "badge" }),
     button: h("button", { type: "button", class: "name", onclick: () => openNodeWindow(node) }),
-    address: h("span", { class: "address" }),
-    version: h("span", { class: "version" }),
+    address: h("span"),
+    version: h("span"),
     chips: h("div", { class: "chips" }),
     graph: sparkline(`Load of node ${node} in the last five minutes`),
     load: h("span", { class: "number" }),
@@ -112,8 +106,7 @@ function makeRow(node) {
     speed: speedControl(node),
   };
   const contents = [
-    h("div", { class: "node-cell" }, parts.badge, parts.button, parts.chips),
-    h("div", { class: "address-cell" }, parts.address, parts.version),
+    [h("div", { class: "node-cell" }, parts.badge, parts.button, parts.chips), h("div", { class: "node-facts" }, parts.address, parts.version)],
     h("div", { class: "load-cell" }, parts.graph.element, parts.load),
     h("div", { class: "memory-cell" }, parts.used.element, parts.memory),
     ...parts.counts,
@@ -131,7 +124,7 @@ function fillRow(row, parts, why, ownVersion) {
   text(parts.button, row.name || row.address);
   attribute(parts.button, "title", row.name || null);
   text(parts.address, row.address);
-  text(parts.version, row.version || "–");
+  text(parts.version, row.version);
   parts.version.classList.toggle("differs", Boolean(row.up && row.version && ownVersion) && row.version !== ownVersion);
   attribute(parts.button, "aria-label", `Node ${row.node}, ${row.name || row.address}: settings`);
   if (parts.marks !== marks.join()) replace(parts.chips, marks.map((mark) => h("span", { class: "chip" }, mark)));

@@ -14,7 +14,7 @@ const LAG_S = 1.5; // by then the end of a job is known, so that no bar is drawn
 const SPANS = [[5, "5 s", 1], [20, "20 s", 5], [60, "1 min", 15], [300, "5 min", 60]];
 const IDLE_NODES_SHOWN = 12;
 const LONGEST_SHOWN = 8;
-const COLUMNS = [["file", "file"], ["program", "less"], ["user", "less"], ["ran on", "ran-on"], ["began", "less"], ["time", "number"], ["CPU time", "number less"]];
+const COLUMNS = [["file", "file"], ["program", "less"], ["user", "less"], ["home", "less"], ["ran on", ""], ["began", "less"], ["time", "number time"], ["CPU time", "number less"]];
 
 let [span, , step] = SPANS[innerWidth < 600 ? 0 : 1];
 let stays = [];
@@ -73,7 +73,7 @@ function show(mayShrink = false) {
   const running = stays.filter((stay) => stay.ended === Infinity).length;
   const away = visible.filter((stay) => stay.node !== stay.home).length;
   const state = running ? `${running} running` : `the last ended ${roughly(Math.max(0, clock() - lastEnd))} ago`;
-  text(summary, stays.length ? `${counted(visible.length, "job")} shown, ${away} away from home · ${state}` : "");
+  text(summary, stays.length ? `${counted(visible.length, "job")} shown, ${away.toLocaleString("en")} away from home · ${state}` : "");
   spans.forEach((button, index) => attribute(button, "aria-pressed", String(SPANS[index][0] === span)));
   text(pause, heldAt === null ? "Pause" : "Follow");
   earlier.disabled = !(stays[0]?.began < end - span);
@@ -117,7 +117,7 @@ function showLongest(visible) {
   while (longestRows.children.length < shown.length) longestRows.append(h("tr", {}, COLUMNS.map(([, kind]) => h("td", { class: kind }))));
   shown.forEach((stay, index) => {
     const time = `${seconds(lengthOf(stay))}${stay.ended === Infinity ? " so far" : ""}`;
-    const values = [stay.file || "–", stay.program, stay.user, placeOf(stay), moment(stay.began, false), time, stay.cpu_s === null ? "–" : seconds(stay.cpu_s)];
+    const values = [stay.file || "–", stay.program, stay.user, `node ${stay.home}`, `node ${stay.node}`, moment(stay.began, false), time, stay.cpu_s === null ? "–" : seconds(stay.cpu_s)];
     values.forEach((value, column) => text(longestRows.children[index].children[column], value));
   });
 }

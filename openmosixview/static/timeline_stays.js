@@ -42,8 +42,10 @@ export async function fetchStays() {
   const active = activeHomes();
   const answered = new Set();
   const gaps = active.length > HOMES_ASKED ? [`Only the jobs of ${HOMES_ASKED} of ${active.length} homes are shown.`] : [];
-  const ask = (node) => update(node).then(() => answered.add(node), (refusal) => gaps.push(`The jobs of node ${node} are missing. ${refusal.message}`));
+  const refused = new Map(); // the nodes, by the message
+  const ask = (node) => update(node).then(() => answered.add(node), ({ message }) => refused.set(message, [...(refused.get(message) ?? []), node]));
   await Promise.all(active.slice(0, HOMES_ASKED).map(ask));
+  for (const [message, nodes] of refused) gaps.push(`The jobs of ${nodes.length > 1 ? "nodes" : "node"} ${nodes.sort((one, other) => one - other).join(", ")} are missing. ${message}`);
   const stays = [...homes].flatMap(([node, { stays, offset, heard }]) =>
     [...stays].map(([key, stay]) => ({
       ...stay,
@@ -54,7 +56,7 @@ export async function fetchStays() {
       ended: (stay.ended ?? (answered.has(node) ? Infinity : heard)) + offset,
     })),
   );
-  return { stays: stays.sort((one, other) => one.began - other.began), gaps };
+  return { stays: stays.sort((one, other) => one.began - other.began), gaps: gaps.sort() };
 }
 
 // The last part of the file's path, or the program where the file is unknown or another user's.

@@ -39,7 +39,7 @@ def test_an_administrator_sees_and_steers_the_cluster(run_label: str) -> None:
 def see_three_nodes(visit: Walk) -> None:
     states = "return [...document.querySelectorAll('.badge')].map((one) => one.textContent).join()"
     visit.browser.wait(f"{states} === '1 up,2 up,3 up'", "three nodes up")
-    visit.shows("tr[data-node='2'] [data-what='address']", f"10.77.0.2{VERSION}")
+    visit.shows("tr[data-node='2'] .node-facts", f"10.77.0.2{VERSION}")
 
 
 def set_a_node(visit: Walk) -> None:
@@ -91,8 +91,7 @@ def move_a_process_of_another_node(visit: Walk, pid: int) -> None:
 
 def see_the_timeline(visit: Walk) -> None:
     visit.open("/timeline")
-    for words in "/tmp/simulate.py", "node 3, from node 2":
-        visit.shows(".longest td", words)
+    visit.shows(".longest tr", "".join(("/tmp/simulate.py", "python3", "om", "node 2", "node 3")))
     drawn = """
         const canvas = document.querySelector(".lanes[data-node='3'] canvas");
         const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
