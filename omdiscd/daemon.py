@@ -161,7 +161,8 @@ class Daemon:
         accounting.on_loss(recorder.note_loss)
         self.services.append(placement := PlacementService(self.node, administration, migration, balancing, form))
         placement.on_start(recorder.note_start)
-        self.services.append(JobTimeline(migration, self.node.boot_id))
+        self.services.append(timeline := JobTimeline(migration, self.node.boot_id))
+        placement.note_stays = timeline.note
         self.services.append(placed_use := PlacedUse(self.node, migration))
         administration.service.processes.placed_use = placed_use.on_hosts
         serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled

@@ -28,6 +28,7 @@ from migrated.catch.kill_timer import KillTimer
 from migrated.catch.messages import BEAT_S, Caught, FromPlacer
 from migrated.catch.packets import PacketChannel
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.candidates import (
     ExecCaller,
     NotWanted,
@@ -50,6 +51,7 @@ from omdiscd.placement.messages import (
 )
 from omdiscd.placement.placers import SILENT_S, OwnerLinks, PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
+from omdiscd.placement.stay_watch import StayWatch
 from omprotocol.timeouts import scaled
 
 # Together these keep the promise that an exec goes on within a second.  A node with a part of a processor, or with
@@ -87,7 +89,10 @@ class Catcher:
         self._slots = Slots(int.from_bytes(os.urandom(7)))
         self._home = HomeLoad(self._slots)
         self._admission = Admission(self._slots)
-        self._starts = Starts(self._slots, self._admission, self._home, tasks.create_task, self._daemon.send)
+        self._watch = StayWatch(self._runs_placeable)
+        self._starts = Starts(
+            self._slots, self._admission, self._home, tasks.create_task, self._daemon.send, self._watch
+        )
         self._placers = PlacerEnds(run_dir, self._placer_said, self._daemon.send)
         self._wanted, self._rules = CatchPrograms(), CatchRules()
         self._loads: CatchLoads | None = None
@@ -141,6 +146,7 @@ class Catcher:
                 self._loads = message
                 self._admission.offer(message.home, message.hosts, now)
                 self._home.replace(message.busy, message.at)
+                self._starts.flush_stays()
             case CatchOrder():
                 self._orders[message.pid] = message, now + ORDER_S
                 self._mark()
@@ -200,6 +206,10 @@ class Catcher:
     def _start_here(self, event: ExecEvent) -> None:
         self._events.allow(event)
         self._home.add(event.tid, time.monotonic())
+        self._watch.starts_here(event.tid)
+
+    def _runs_placeable(self, pid: int) -> bool:
+        return executable_of(pid).learned_as in self._wanted.programs and self._home.is_ours(pid)
 
     def _consider(self, event: ExecEvent) -> None:
         """Let the exec go on, and stop the process after it if it may be placed."""

@@ -11,6 +11,7 @@ from balancer.slots import NodeSize
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile
 from omdiscd.balancing.automatic import NO_LISTS, Selection
+from omprotocol.job_stays import JobStay
 
 
 class CatchPrograms(msgspec.Struct, tag=True):
@@ -102,6 +103,7 @@ class CatchReport(msgspec.Struct, tag=True):
 
     events: list[StartEvent] = []
     runs: list[PlacedRun] = []
+    stays: list[JobStay] = []
 
 
 ToCatcher = CatchPrograms | CatchLoads | CatchRules | CatchOrder | LinkOutcome | StillOpening

@@ -51,6 +51,7 @@ from omdiscd.placement.processor_model import processor_model
 from omdiscd.placement.programs_file import load_programs, save_programs
 from omdiscd.services.administration import Administration
 from omprotocol.errors import MosixError
+from omprotocol.job_stays import JobStay
 from omprotocol.timeouts import scaled
 
 log = logging.getLogger(__name__)
@@ -80,6 +81,8 @@ class PlacementService:
         self._core, self._note_placement = balancing.core, balancing.note_placement
         self._balancing, self._model = balancing, processor_model()
         self._start_listeners: list[Callable[[str, int], None]] = []
+        self.note_stays: Callable[[list[JobStay]], None] = lambda _stays: None
+        """Gets the stays of the runs of marked programs, when they begin and when they end."""
         balancing.start_programs_while(migration.can_start_programs, self._model)
         if not form.place_at_exec:
             return
@@ -244,6 +247,7 @@ class PlacementService:
                 self._note(message)
 
     def _note(self, report: CatchReport) -> None:
+        self.note_stays(report.stays)
         for event in report.events:
             self._history.add(event)
             if event.what == "placed" and not event.is_ordered:

@@ -28,6 +28,7 @@ from migrated.probe.status import state_of
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import CatchReport, StartEvent
 from omdiscd.placement.placers import PlacerEnd
+from omdiscd.placement.stay_watch import StayWatch
 from omprotocol.reason import NO_REASON, Reason
 
 log = logging.getLogger(__name__)
@@ -75,8 +76,10 @@ class Starts:
         home: HomeLoad,
         spawn: Callable[[Coroutine[Any, Any, object]], object],
         send: Callable[[CatchReport], object],
+        watch: StayWatch,
     ) -> None:
         self._slots, self._admission, self._home, self._spawn, self._send = slots, admission, home, spawn, send
+        self._watch = watch
         self._attempts: dict[int, ProgramAttempt] = {}
         self._report = CatchReport([], [])
         self._is_report_due = False
@@ -126,6 +129,7 @@ class Starts:
         """The process runs at home.  Without a `reason` that is not reported."""
         self._forget(attempt)
         self._home.add(attempt.pid, time.monotonic())
+        self._watch.starts_here(attempt.pid)
         if reason is None:
             return
         if reason.code in _OF_THE_HOST:
@@ -143,6 +147,7 @@ class Starts:
         elif isinstance(message, WasPlaced):
             self._committed(attempt)
         elif isinstance(message, RanAway):
+            self._watch.left_host(attempt.pid, message.cpu_s)
             self._forget(attempt)
             if message.cpu_s is not None:
                 home_cpu_s = (time.monotonic() - attempt.ticket.began) * attempt.share_at_home
@@ -155,6 +160,7 @@ class Starts:
         if attempt.timer is not None:
             attempt.timer.cancel()
         self._admission.started(attempt.ticket)
+        self._watch.placed(attempt.pid, attempt.node)
         self._add_event(attempt, "placed", NO_REASON)
 
     def _came_home(self, attempt: ProgramAttempt, message: RunsAtHome) -> None:
@@ -162,6 +168,7 @@ class Starts:
         if not message.has_run_away:
             self.stays(attempt, reason)
             return
+        self._watch.returned(attempt.pid)
         self.stays(attempt, None)
         if reason:
             self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "recalled", reason.sentence))
@@ -179,6 +186,7 @@ class Starts:
     def _forget(self, attempt: ProgramAttempt) -> None:
         if self._attempts.get(attempt.pid) is attempt:
             del self._attempts[attempt.pid]
+            self._watch.left_host(attempt.pid)
         if attempt.timer is not None:
             attempt.timer.cancel()
         self._admission.end(attempt.ticket, time.monotonic())
@@ -200,9 +208,15 @@ class Starts:
             self._is_report_due = True
             asyncio.get_running_loop().call_later(_REPORT_S, self._flush)
 
+    def flush_stays(self) -> None:
+        """Report the stays of jobs at home, unless another report will soon take them along."""
+        if not self._is_report_due:
+            self._flush()
+
     def _flush(self) -> None:
         report, self._report, self._is_report_due = self._report, CatchReport([], []), False
-        if report.events or report.runs:
+        report.stays = self._watch.take()
+        if report.events or report.runs or report.stays:
             self._send(report)
 
 
