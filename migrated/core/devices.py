@@ -18,6 +18,7 @@ _DEVICE_SHIFT = 44
 _ATIME_BITS, _MINOR_BITS = 35, 20
 _ATIME_LIMIT_S = 1 << _ATIME_BITS - 1
 """544 years.  That leaves 9 bits for a major number, and no file system has a larger one."""
+_UNIQUE_MARK, _UNIQUE_MARK_SHIFT, _UNIQUE_BITS = 0x4D, 56, 40
 FileIdentity = tuple[int, int]
 """st_dev and st_ino."""
 
@@ -89,6 +90,21 @@ def mix_in_device(inode: int, device: int) -> int:
 def without_device(inode: int) -> int:
     """The bits of a directory's inode number that `mix_in_device` does not change."""
     return inode & ~(0xFFFF << _DEVICE_SHIFT)
+
+
+def unique_inode(inode: int, device: int) -> int:
+    """The inode number in a compiler jail, which shows no tags and so has one device for all of home's files.
+
+    A number too large to take the device is unlikely to occur on two devices, and stays as it is.
+    """
+    if inode >> _UNIQUE_BITS:
+        return inode
+    return _UNIQUE_MARK << _UNIQUE_MARK_SHIFT | (device & 0xFFFF) << _UNIQUE_BITS | inode
+
+
+def real_inode(shown: int) -> int:
+    """Undo `unique_inode`.  The numbers of a host's own files stay as they are."""
+    return shown & (1 << _UNIQUE_BITS) - 1 if shown >> _UNIQUE_MARK_SHIFT == _UNIQUE_MARK else shown
 
 
 def mount_point(path: str, mounts: Mapping[str, object]) -> str:

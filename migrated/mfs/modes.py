@@ -20,7 +20,7 @@ class ServerMode(enum.Enum):
     STANDING = enum.auto()
     """For placed jobs: like BODY, and each new job sees all that has happened at home before its start."""
     COMPILER = enum.auto()
-    """For placed compilers: like STANDING."""
+    """For a compiler jail: like STANDING, but the host's kernel opens and closes files without a request."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from cryptography.x509.oid import NameOID
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
@@ -74,6 +75,7 @@ class Lab:
         host_root: Path | None = None,
         undo: UndoControl | None = None,
         jobs: JobNumbers | None = None,
+        held: HeldRequests | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
@@ -99,7 +101,9 @@ class Lab:
         self.order = (
             RequestOrder() if is_standing else Order() if options is not None and options.writes_behind else None
         )
-        self.pump_pid = fork_pump(fuse_fd, at_guest, stall_s=stall_s, order=self.order, host_root=host_root, jobs=jobs)
+        self.pump_pid = fork_pump(
+            fuse_fd, at_guest, stall_s=stall_s, order=self.order, host_root=host_root, jobs=jobs, held=held
+        )
         os.close(fuse_fd)
         at_guest.close()
         show_inner_root(away)

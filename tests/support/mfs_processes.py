@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from migrated.mfs.client.connection import ProxyEndReason, Stream
+from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.proxy import STALL_S, run_proxy
@@ -86,6 +87,7 @@ def fork_pump(
     order: Order | None = None,
     host_root: Path | None = None,
     jobs: JobNumbers | None = None,
+    held: HeldRequests | None = None,
 ) -> int:
     """Run the FUSE proxy in a child and return its PID. pump_reason() decodes its exit status.
 
@@ -94,10 +96,11 @@ def fork_pump(
     """
     keep = [fuse_fd, stream.fileno()] + ([stop_fd] if stop_fd is not None else [])
     keep += order.for_proxy if isinstance(order, RequestOrder) else [] if order is None else [order.tell]
+    keep += [] if held is None else [held.proxys_end.fileno()]
 
     def work() -> int:
         copies = None if host_root is None else HostCopies(DigestTable(host_root / "run"), str(host_root).rstrip("/"))
-        end = run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order, copies=copies, jobs=jobs)
+        end = run_proxy(fuse_fd, stream, stop_fd, stall_s=stall_s, order=order, copies=copies, jobs=jobs, held=held)
         return _STATUS[end.reason]
 
     return _fork(keep, work)

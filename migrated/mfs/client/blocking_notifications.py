@@ -33,11 +33,18 @@ class BlockingNotifier:
         self._messages: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._write_all, daemon=True)
         self.echoes, self._echo_sender = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._told = self._written = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a message has yet to be written."""
+        return self._told != self._written
 
     def tell(self, message: memoryview) -> None:
         """Queue a message to be written after all earlier ones. Never blocks."""
         if self._thread.ident is None:
             self._thread.start()
+        self._told += 1
         self._messages.put(bytes(message))
 
     def end(self) -> None:
@@ -62,3 +69,4 @@ class BlockingNotifier:
                     self._echo_sender.send(echo_of(message))
                 else:
                     os.write(self._fuse_fd, message)
+            self._written += 1

@@ -2,7 +2,7 @@
 
 Used by the FUSE proxy and by /mfs. It buffers both directions and tracks unanswered requests. Where home has allowed
 it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases, open_leases, write_behind, new_files and
-local_close in mfs/protocol, and host_copies). Never waits for home: the caller polls the descriptors.
+local_close in mfs/protocol, host_copies and compiler_requests). Never waits for home: the caller polls the descriptors.
 """
 
 from __future__ import annotations
@@ -21,13 +21,21 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
+from migrated.mfs.client.compiler_requests import CompilerRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.protocol.fuse_init import HAS_COPIES, KNOWS_STANDING, REPORTS_OPENS, ask_for_tags, offer_extensions
+from migrated.mfs.protocol.fuse_init import (
+    HAS_COPIES,
+    KNOWS_NO_OPENS,
+    KNOWS_STANDING,
+    REPORTS_OPENS,
+    ask_for_tags,
+    offer_extensions,
+)
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     NO_ANSWER,
@@ -40,6 +48,7 @@ from migrated.mfs.protocol.fuse_wire import (
 from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_PAGES, number_in
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
 from migrated.mfs.protocol.new_files import NewFiles
+from migrated.mfs.protocol.no_opens import CONTENTS, DROP_PAGES, NO_OPENS
 from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache, open_report
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -96,7 +105,7 @@ class ProxyConnection:
     `order` enables write-behind; a RequestOrder also counts the RELEASEs that others can notice. `slowly` is given the
     messages whose write to /dev/fuse can block. `for_everybody` marks a mount for all users, where LISTXATTR goes to
     home because root sees more names than others. `copies` enables reading equal files from the host's disk.
-    `jobs` is given for a standing connection.
+    `jobs` is given for a standing connection, and so is `for_compilers`, which is used if home asks for that.
     """
 
     def __init__(
@@ -109,6 +118,7 @@ class ProxyConnection:
         for_everybody: bool = False,
         copies: HostCopies | None = None,
         jobs: JobNumbers | None = None,
+        for_compilers: CompilerRequests | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -130,7 +140,8 @@ class ProxyConnection:
         self._dir_leases = DirLeaseCache()
         self._local_close = LocalClose()
         self._open_leases = OpenLeaseCache()
-        self._copies, self._jobs = copies, jobs
+        self._copies, self._jobs, self._for_compilers = copies, jobs, for_compilers
+        self._compilers: CompilerRequests | None = None
         self._new_files: NewFiles | None = None
         """Set if writes and closes may be late."""
         self._late_until_s = 0.0
@@ -192,8 +203,10 @@ class ProxyConnection:
         now, write_behind = time.monotonic(), self._write_behind
         self.requests += 1
         self.more_soon = False
-        if self._copies is not None and opcode in _ENDS_COPY:
-            self._copies.forget(node_id)
+        if opcode in _ENDS_COPY:
+            self._forget_contents(node_id)
+        if self._compilers is not None and self._answers_compiler(self._compilers, request, now):
+            return True
         if answer := self._local_reply(opcode, unique, node_id, request, now):
             if opcode == Opcode.OPEN and self._jobs is not None:
                 self._queue_late(open_report(node_id, self._jobs.job_of(request)), now)
@@ -201,7 +214,9 @@ class ProxyConnection:
             return True
         if self.silent_s() is None:
             self._received_at = now
-        if self._jobs is not None:
+        if self._compilers is not None:
+            self._compilers.forward(opcode, unique, node_id, request)
+        elif self._jobs is not None:
             self._jobs.number(opcode, request)
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
@@ -212,7 +227,8 @@ class ProxyConnection:
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
             copies = 0 if self._copies is None else HAS_COPIES
-            offer_extensions(request[HEADER_BYTES:], KNOWS_STANDING | REPORTS_OPENS | copies)
+            no_opens = 0 if self._for_compilers is None else KNOWS_NO_OPENS
+            offer_extensions(request[HEADER_BYTES:], KNOWS_STANDING | REPORTS_OPENS | copies | no_opens)
         elif opcode == Opcode.FORGET:
             self._open_leases.end(node_id)
         elif opcode == Opcode.OPEN and self._open_leases.has_unused():
@@ -246,8 +262,27 @@ class ProxyConnection:
                 self._late_until_s = self._late_until_s or now + LATE_S
         return True
 
+    def _answers_compiler(self, compilers: CompilerRequests, request: memoryview, now: float) -> bool:
+        """Home is told when the kernel gets contents that came with a lookup.  That overwrites the request."""
+        _, opcode, unique, node_id = _REQUEST.unpack_from(request)
+        answer = self._xattrs.answer(opcode, unique, node_id, request, now) if opcode == Opcode.GETXATTR else b""
+        if pages := answer and compilers.take_pages(node_id, request, now):
+            self._store(pages)
+        if answer := answer or compilers.answer(opcode, unique, node_id, request, now):
+            if pages or opcode == Opcode.READ:
+                self._queue_late(open_report(node_id, 0), now)
+            self._write(answer)
+        return bool(answer)
+
+    def _forget_contents(self, node_id: int) -> None:
+        if self._copies is not None:
+            self._copies.forget(node_id)
+        if self._compilers is not None:
+            self._compilers.forget(node_id)
+
     def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
-        self._local_close.acknowledged(write)
+        if self._compilers is None:
+            self._local_close.acknowledged(write)
         if self._new_files:
             self._new_files.acknowledged(node_id, write)
         start = self._out_end
@@ -334,7 +369,7 @@ class ProxyConnection:
             return self._xattrs.answer(opcode, unique, node_id, request, now)
         if opcode == Opcode.IOCTL:  # MFS has no ioctls, and Python calls isatty() on every file
             return error_reply(unique, errno.ENOTTY)
-        if opcode == Opcode.FLUSH:
+        if opcode == Opcode.FLUSH and self._compilers is None:
             return reply(unique) if self._local_close.answers(request) else b""
         if opcode == Opcode.OPEN and (answer := self._open_leases.answer(unique, node_id, request)):
             if contents := self._open_leases.take_contents(node_id):
@@ -401,6 +436,10 @@ class ProxyConnection:
             self._open_leases.record(message)
         elif code == CONTENT and self._copies is not None:
             self._copies.record(message)
+        elif code == NO_OPENS:
+            self._compilers = self._for_compilers
+        elif code in (CONTENTS, DROP_PAGES) and self._compilers is not None:
+            self._compilers.notified(code, message)
         elif code == LATE_WRITES and self._releases is not None and self._write_behind:  # they need a RequestOrder
             self._new_files = NewFiles()
             self._write_behind.credit_lifetime_s = LATE_S  # or a slow writer would wait for home at each write
@@ -419,6 +458,8 @@ class ProxyConnection:
         self._open_leases.end(node_id)
         if self._new_files:
             self._new_files.forget(node_id)
+        if self._compilers is not None:
+            self._compilers.forget(node_id)
         if offset >= 0:
             if self._copies is not None:
                 self._copies.forget(node_id)
@@ -440,6 +481,8 @@ class ProxyConnection:
         self._pending.remove(unique)
         if self._new_files:
             self._new_files.replied(unique, message, self._received_at)
+        if self._compilers is not None and self._compilers.takes_reply(unique, message, self._received_at):
+            return
         if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
             self._dropping_pages = False
             self._write_blocking(message)

@@ -6,9 +6,11 @@ The proxy looks the namespace up while the thread waits for its reply, and puts 
 
 from __future__ import annotations
 
+import contextlib
 import mmap
 import os
 import struct
+from collections.abc import Iterator
 from typing import Final
 
 from migrated.linux.syscalls import copy_descriptor
@@ -30,8 +32,8 @@ class JobNumbers:
     """
 
     def __init__(self, mount_point: str | None) -> None:
-        words = memoryview(mmap.mmap(-1, 8 * (_SLOTS + 1))).cast("Q")
-        self._entries, self._shims_proc_fd = words[:_SLOTS], words[_SLOTS:]
+        words = memoryview(mmap.mmap(-1, 8 * (_SLOTS + 2))).cast("Q")
+        self._entries, self._shims_proc_fd, self._shims_job = words[:_SLOTS], words[_SLOTS:], words[_SLOTS + 1 :]
         self._mount_name = os.fsencode(os.path.basename(mount_point or "/mfs")) + b"\0"
         self._shim_pid = os.getpid()
         self._proc_fd = -1
@@ -52,10 +54,21 @@ class JobNumbers:
         if self._entries[namespace % _SLOTS] == namespace << 32 | job:
             self._entries[namespace % _SLOTS] = 0
 
-    def number(self, opcode: int, request: memoryview) -> None:
+    @contextlib.contextmanager
+    def acting_for(self, job: int) -> Iterator[None]:
+        """In the shim: meanwhile, the requests from outside the jail are this job's."""
+        self._shims_job[0] = job
+        try:
+            yield
+        finally:
+            self._shims_job[0] = _UNKNOWN
+
+    def number(self, opcode: int, request: memoryview, *, is_needed: bool = False) -> None:
         """In the proxy: put the job's number into a request, if the server needs it; 0 if it is not known."""
         body = request[HEADER_BYTES:]
-        if opcode == Opcode.WRITE:
+        if is_needed:
+            job = self.job_of(request)
+        elif opcode == Opcode.WRITE:
             if (handle := bytes(body[:8])) != self._last_write[0]:  # jobs share no files that are open for writing
                 self._last_write = handle, self.job_of(request)
             job = self._last_write[1]
@@ -69,13 +82,15 @@ class JobNumbers:
 
     def job_of(self, request: memoryview) -> int:
         """In the proxy, before the request is answered: the number of its job; 0 if it is not known."""
+        if not (thread := _THREAD.unpack_from(request, _THREAD_AT)[0]):
+            return self._shims_job[0]
         if not self._shims_proc_fd[0]:
             return _UNKNOWN
         try:
             if self._proc_fd < 0:
                 self._proc_fd = copy_descriptor(self._shim_pid, self._shims_proc_fd[0])
-            link = os.readlink(f"{_THREAD.unpack_from(request, _THREAD_AT)[0]}/ns/pid", dir_fd=self._proc_fd)
-        except OSError:  # the thread has been killed, or is outside the jail
+            link = os.readlink(f"{thread}/ns/pid", dir_fd=self._proc_fd)
+        except OSError:  # the thread has been killed
             return _UNKNOWN
         namespace = int(link.removeprefix("pid:[").removesuffix("]"))
         known, job = divmod(self._entries[namespace % _SLOTS], 1 << 32)

@@ -15,7 +15,9 @@ from typing import Final, NoReturn
 
 from migrated.linux.resumable_stream import pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
+from migrated.mfs.client.compiler_requests import CompilerRequests
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
+from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -51,6 +53,7 @@ def run_proxy(
     order: Order | None = None,
     copies: HostCopies | None = None,
     jobs: JobNumbers | None = None,
+    held: HeldRequests | None = None,
 ) -> ProxyResult:
     """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
@@ -63,6 +66,7 @@ def run_proxy(
       RequestOrder the closes too.
     * `copies` lets it read system files from the host's disk if they are equal to home's.
     * `jobs` tells the server of a standing connection which job has made a request.
+    * `held`, together with `jobs`, lets the connection be that of a compiler jail.
 
     Network errors are reported in the result, not raised.
     """
@@ -72,14 +76,19 @@ def run_proxy(
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
         notifier = BlockingNotifier(fuse_fd)
-        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies, jobs=jobs)
+        dropper = BlockingNotifier(fuse_fd)  # its replies must not queue behind a name whose directory they lock
+        compilers = None if jobs is None or held is None else CompilerRequests(jobs, held, dropper)
+        connection = ProxyConnection(
+            fuse_fd, stream, order, notifier.tell, copies=copies, jobs=jobs, for_compilers=compilers
+        )
         flushes = order if isinstance(order, RequestOrder) else None
         try:
-            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes)
+            _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held)
         except Ended as end:
             return ProxyResult(end.reason, connection.requests, connection.replies, connection.refused)
         finally:
             connection.fail(errno.ENOTCONN)
+            dropper.end()
             notifier.end()
     finally:
         os.close(fuse_fd)
@@ -93,10 +102,13 @@ def _run(
     stop_fd: int | None,
     stall_s: float | None,
     flushes: RequestOrder | None,
+    held: HeldRequests | None,
 ) -> NoReturn:
     poller, stream_fd = select.poll(), stream.fileno()
     if stop_fd is not None:
         poller.register(stop_fd, select.POLLIN)
+    if held is not None:
+        poller.register(held.proxys_end, select.POLLIN)
     if flushes is not None:
         flushes.watch(fuse_fd)
     fuse_mask = stream_mask = -1
@@ -124,6 +136,9 @@ def _run(
                 is_readable = True
             elif fd == stop_fd:
                 raise Ended(ProxyEndReason.STOPPED)
+            elif held is not None and fd == held.proxys_end.fileno():
+                if not held.pass_reply(fuse_fd):
+                    raise Ended(ProxyEndReason.STOPPED)
             elif flushes is not None and fd == flushes.asked:
                 _begin_flush(connection, fuse_fd, flushes)
             elif connection.has_room():

@@ -38,6 +38,10 @@ class ContentOffers:
         self._offered[node.key] = node.id, status.st_ctime_ns
         return withdrawal + content_message(node.id, status.st_size, digest, os.fsencode(path))
 
+    def has(self, key: Key) -> bool:
+        """Whether the host may read this file from its own disk."""
+        return key in self._offered
+
     def withdrawal(self, status: os.stat_result) -> bytes:
         """The message to send before a reply that rests on `status`. Empty unless an offered file has changed."""
         offered = self._offered.get(key := (status.st_dev, status.st_ino))

@@ -61,9 +61,9 @@ class NewFiles:
         self._creating.remove(unique)
         if len(message) >= REPLY_HEADER_BYTES + ENTRY_BYTES and len(self._copies) < MAX_FILES:
             attributes = ATTR.unpack(message, REPLY_HEADER_BYTES + ENTRY_HEAD.size)
-            if not attributes.size:
-                node_id = ENTRY_HEAD.unpack(message, REPLY_HEADER_BYTES).nodeid
-                self._copies[node_id] = _Copy(attributes, bytearray(), now + _KEPT_S)
+            head = ENTRY_HEAD.unpack(message, REPLY_HEADER_BYTES)
+            if not attributes.size and head.attr_valid:  # home reports no change of a file that may not be cached
+                self._copies[head.nodeid] = _Copy(attributes, bytearray(), now + _KEPT_S)
 
     def acknowledged(self, node_id: int, write: memoryview) -> None:
         """Apply a write-behind write."""

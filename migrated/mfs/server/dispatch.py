@@ -13,9 +13,11 @@ from typing import Final
 
 from migrated.linux.buffers import buffer
 from migrated.linux.kernel_features import FuseFeature, is_switched_off
+from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
+    KNOWS_NO_OPENS,
     KNOWS_STANDING,
     REPORTS_OPENS,
     InitChoice,
@@ -46,6 +48,7 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
 )
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE
+from migrated.mfs.protocol.no_opens import NO_OPENS
 from migrated.mfs.protocol.open_leases import is_open_report
 from migrated.mfs.protocol.write_behind import LATE_WRITES, done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
@@ -53,6 +56,7 @@ from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
 from migrated.mfs.server.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
+from migrated.mfs.server.standing.compiler_operations import CompilerOperations
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
 FLAGS: Final = (
@@ -75,6 +79,8 @@ _OPTIONAL: Final = {
     FuseFeature.EXPIRE_ONLY: InitFlag.HAS_EXPIRE_ONLY,
     FuseFeature.DIRECT_IO_MMAP: InitFlag.DIRECT_IO_ALLOW_MMAP,
 }
+_NEEDING_OPENS: Final = InitFlag.ATOMIC_O_TRUNC | InitFlag.DO_READDIRPLUS | InitFlag.READDIRPLUS_AUTO
+"""Without OPEN a file is truncated by SETATTR, and only a LOOKUP may give the kernel a name."""
 _SLACK_BYTES: Final = 64 << 10
 """Room for the headers of a request or reply, and for the longest xattr."""
 REQUESTS_AHEAD: Final = 4
@@ -109,6 +115,8 @@ class ServedConnection:
         self._view = buffer(REQUESTS_AHEAD * limit)
         self._used = 0
         self._has_revealed = False
+        self._operations = _OPERATIONS
+        self._compilers: CompilerOperations | None = None
         self._replay_operations = _OPERATIONS | ReplayOperations(session.inotify_log).operations
 
     @property
@@ -151,16 +159,21 @@ class ServedConnection:
         if end < HEADER_BYTES:
             raise WireError("extensions longer than the message")
         body = message[HEADER_BYTES:end]
-        watch, undo = session.watch, self._undo
+        watch, undo, compilers = session.watch, self._undo, self._compilers
         if opcode == Opcode.NOTIFY_REPLY:
             if watch is not None and watch.order is not None:
                 watch.order.echoed(header.unique)
             return
         if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
-            if undo is not None and is_open_report(body):
-                undo.opened_under_lease(header.pid, header.nodeid)
             ops_names.forget(session, header, body)
+            if compilers is not None:
+                compilers.forgotten(header.nodeid, body)
+            elif undo is not None and is_open_report(body):
+                undo.opened_under_lease(header.pid, header.nodeid)
             return
+        if compilers is not None:
+            header = compilers.prepare(header, body)
+            opcode = header.opcode
         changes = opcode == Opcode.WRITE or (header.uid != REPLAY_UID and changes_something(opcode, body))
         if changes and self.before_change is not None:
             self.before_change()
@@ -188,6 +201,8 @@ class ServedConnection:
         """Returns False if the request has failed."""
         session = self.session
         if header.opcode == Opcode.WRITE and ops_files.write_answered(session, header, body):
+            if self._compilers is not None:
+                self._compilers.after_late_write(body)
             return True
         is_done = self._carry_out(header, body)
         self._has_revealed |= header.opcode not in _REVEALING_NOTHING
@@ -219,9 +234,16 @@ class ServedConnection:
             self._used = end
         asides.clear()
 
+    def before_flush(self) -> None:
+        """Call this before the shim's request for a flush is answered."""
+        if self._undo is not None:
+            self._undo.poll(is_before_flush=True)
+
     def late(self) -> bytes:
         """Messages outside the request cycle: invalidations and deferred replies. Send them after those of `take`."""
         watch, locks = self.session.watch, self.session.locks
+        if self._compilers is not None:
+            self._compilers.close_ended()
         if self._undo is not None:
             self._undo.poll()
         if watch is not None:
@@ -252,7 +274,7 @@ class ServedConnection:
                 room = self._view[self._used + REPLY_HEADER_BYTES : self._used + self.max_message]
                 self._reply(header, ops_files.read_into(session, body, room), 0)
                 return True
-            operation = (_OPERATIONS if header.uid != REPLAY_UID else self._replay_operations).get(opcode)
+            operation = (self._operations if header.uid != REPLAY_UID else self._replay_operations).get(opcode)
             if operation is not None:
                 answer = operation(session, header, body)
             elif opcode == Opcode.INIT:
@@ -309,6 +331,11 @@ class ServedConnection:
             self.session.after_reply += notification(LATE_WRITES)
         if self.session.standing_opens is not None and self._undo is not None:
             self.session.standing_opens.may_lease = bool(offered_extensions(body) & REPORTS_OPENS)
+        if options.mode is ServerMode.COMPILER and offered_extensions(body) & KNOWS_NO_OPENS:
+            self._compilers = CompilerOperations(self.session, self._undo, _OPERATIONS)
+            self._operations = self._compilers.operations
+            flags &= ~_NEEDING_OPENS
+            self.session.after_reply += notification(NO_OPENS)
         for feature, flag in _OPTIONAL.items():
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)

@@ -251,6 +251,7 @@ def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poll
             break
         ready = dict(events)
         if watch is not None and watch.order is not None and watch.order.asked in ready:
+            connection.before_flush()
             watch.answer(watch.order)
         elif watch is not None and watch.fd in ready:
             watch.poll()

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from migrated.core.devices import mix_in_device, tag_atime
+from migrated.core.devices import mix_in_device, tag_atime, unique_inode
 from migrated.linux import fs_syscalls
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.content_offers import ContentOffers
@@ -26,7 +26,7 @@ from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, 
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import leased_handle
 from migrated.mfs.server.attr_leases import AttrLeases, Slot
-from migrated.mfs.server.dir_lease_grant import DirLeaseGranter
+from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS, DirLeaseGranter
 from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
@@ -92,6 +92,8 @@ class ServerSession:
         self.maps_uncached = False
         """Whether the kernel can mmap a file that was opened for direct I/O (Linux 6.6)."""
         self.tags_devices = False
+        self.has_no_opens = False
+        """Whether the proxy has agreed to ServerMode.COMPILER."""
         self.locks = locks
         self.uid = os.geteuid()
         self.gid = os.getegid()
@@ -123,13 +125,18 @@ class ServerSession:
         self.uncached_names: set[tuple[int, int]] = set()
         """The directories that the kernel must look up at each use (see undo/recorder)."""
         self.notes_origins = False
-        """For the undo logs: whether each open sets `Inode.origin`, and each `read_link` adds to `links_read`."""
-        self.links_read: list[FileOrigin] = []
+        """For the undo logs: whether each open sets `Inode.origin`, and each `read_link` adds to `cached_inputs`."""
+        self.cached_inputs: deque[FileOrigin] = deque()
+        """The links and files that any job can read from now on without a request."""
         self.kernel_directory: Inode | None = None
         self.kernel_files: list[Inode] = []
         self.files: dict[int, ServedFile] = {}
         self.closing = threading.Lock()
         """Held to remove one of `files`, since another thread uses their descriptors (see job_files)."""
+        self.ended_jobs: deque[int] = deque()
+        """With `has_no_opens`: the jobs whose files that thread has released, and for which no RELEASE will come."""
+        self.write_failed: Callable[[int], None] = lambda job: None
+        """With `has_no_opens`: tells the placer that a late write of this job has failed."""
         self.requester = 0
         """The PID field of the current request.  On a standing connection it holds a job's number."""
         self.directories: dict[int, OpenDirectory] = {}
@@ -220,7 +227,7 @@ class ServerSession:
         """The target of a symbolic link. Raises OSError."""
         fd = self.nodes.get(node_id).fd
         if self.notes_origins and (origin := FileOrigin.of(fd)) is not None:
-            self.links_read.append(origin)
+            self.cached_inputs.append(origin)
         return os.readlink(b"", dir_fd=fd)
 
     def create_as(self, header: Header, umask: int) -> None:
@@ -248,6 +255,8 @@ class ServerSession:
         Files keep their own on every device, since programs such as SQLite compare them across a migration. Directories
         on other devices get distinct numbers, or tree walkers would mistake /home for a loop back to /.
         """
+        if self.has_no_opens:
+            return unique_inode(ino, device)
         if kind == DIRECTORY and device != self.nodes.root_dev:
             ino = mix_in_device(ino, device)
         return ino if self.tags_devices else (ino ^ self.options.node << _NODE_SHIFT) & 0x7FFFFFFFFFFFFFFF
@@ -316,6 +325,8 @@ class ServerSession:
         """
         if self.watch is None:
             return False
+        if self.has_no_opens:  # a compiler waits for no file, and each job's start waits for the invalidations
+            return fs_syscalls.file_system_type(directory.fd) in LOCAL_FILE_SYSTEMS
         status = os.stat(directory.fd)
         is_system_directory = status.st_uid == 0 != self.uid and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
         return is_system_directory and time.time() - status.st_mtime > SETTLED_S

@@ -125,6 +125,12 @@ class ServedInheritance:
             raise OSError(errno.ENOENT, "no job inherits such a file")
         return self._nodes.again(node)
 
+    def unopened(self, name: bytes) -> Inode | None:
+        """The node with this name in `directory`, unless its description has been taken."""
+        self.poll()
+        node = self._by_number.get(int(name)) if name.isdigit() else None
+        return node if node in self._unopened else None
+
     def take(self, node: Inode) -> _Inherited | None:
         """The description of this node, whose descriptor the caller then owns. None if it has been taken."""
         return self._unopened.pop(node, None)

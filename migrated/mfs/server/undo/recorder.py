@@ -17,7 +17,8 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from typing import Final
 
@@ -58,8 +59,13 @@ class UndoRecorder:
         self._kept = KeptFiles()
         self._logs: dict[int, UndoLog] = {}
         self._prepared: dict[int, Rollback] = {}
-        self._links = Inputs()
-        """The host's kernel caches symbolic links, so each one that it has read counts as an input of all jobs."""
+        self._cached = Inputs()
+        """What the host's kernel can read without a request counts as an input of all jobs."""
+        self._outdated: deque[Key] = deque()
+        """The files that have been taken from there.  The kernel must read them again, or it would do so unnoticed."""
+        self._may_run: set[int] = set()
+        """The jobs at the first `poll` after the last flush.  Any other starts only after the next."""
+        self._has_flushed = False
         self._fenced: set[int] = set()
         self._open_at_point: dict[int, set[Key]] = {} if session.options.is_standing else {SOLE_JOB: set()}
         """By job.  One whose point is its exec has no entry."""
@@ -104,38 +110,54 @@ class UndoRecorder:
                 self._attempt(job, partial(self._read_from_now, job, next(reversed(session.directories.values())).fd))
         return True
 
+    def has_changed(self, key: Key) -> bool:
+        """Whether the log of any job has this file."""
+        return key in self._kept
+
     def opened_under_lease(self, job: int, node_id: int) -> None:
-        """The proxy has answered an open for reading."""
+        """The job has opened a file for reading, without an OPEN that has reached the server."""
         if (node := self._session.nodes.known(node_id)) is not None:
             with self._lock:
                 self._kept.note_use(node.key, job)
                 self._read(job, node.origin)
 
-    def poll(self) -> None:
+    def poll(self, *, is_before_flush: bool = False) -> None:
         """Drop the logs of ended jobs, and now and then look for reasons to void the others.  Call it often."""
+        if self._has_flushed:
+            self._may_run = set(self._table.jobs())
+        self._has_flushed = is_before_flush
         if self._ends != self._table.ends or time.monotonic() >= self._check_at_s:
             with self._lock:
-                self._check()
+                self._check(not_started=set(self._table.jobs()) - self._may_run if is_before_flush else ())
+        while self._outdated:
+            node, leases = self._session.nodes.with_key(self._outdated.popleft()), self._session.standing_leases
+            if node is not None and leases is not None:
+                leases.distrust_pages(node.id)
 
-    def _check(self) -> None:
+    def _check(self, not_started: Container[int] = ()) -> None:
         self._ends = self._table.ends
         for job in [job for job in self._logs if not self._table.has(job)]:
             self._drop(job)
         self._void_used()
         if (began_s := time.monotonic()) >= self._check_at_s:
             began_cpu_s = time.thread_time()
-            self._check_links()
+            self._check_cached(not_started)
             for job, log in list(self._logs.items()):
                 self._attempt(job, log.check_room)
                 if job in self._logs and self._table.has_changes(job) and began_s > log.began_s + _VERIFIED_FROM_S:
                     self._attempt(job, log.verify)
             self._check_at_s = began_s + max(_CHECK_S, (time.thread_time() - began_cpu_s) / _CHECK_SHARE)
 
-    def _check_links(self) -> None:
-        self._take_links()
-        for origin in self._links.take_changed():
-            for log in self._logs.values():
-                log.read(origin)
+    def _check_cached(self, not_started: Container[int] = ()) -> None:
+        self._take_cached(not_started)
+        self._spoil_readers(self._cached.take_changed(), not_started)
+
+    def _spoil_readers(self, changed: Iterable[FileOrigin], not_started: Container[int]) -> None:
+        for origin in changed:
+            self._outdated.append(origin.key)
+            for job in self._table.jobs():
+                if job not in not_started and (log := self._log_of(job)) is not None and origin.key not in log.files:
+                    log.inputs.add_changed()
 
     def _job_of(self, header: Header, body: memoryview) -> int:
         if not self._session.options.is_standing:
@@ -201,10 +223,12 @@ class UndoRecorder:
                 if (log := self._log_of(one)) is not None:
                     log.read(origin)
 
-    def _take_links(self) -> None:
-        while self._session.links_read:
-            if (origin := self._session.links_read.pop()).key not in self._kept:  # otherwise a job has made it
-                self._links.add(origin)
+    def _take_cached(self, not_started: Container[int] = ()) -> None:
+        while self._session.cached_inputs:
+            origin = self._session.cached_inputs.popleft()
+            if origin.key not in self._kept:  # otherwise a job has made it
+                self._spoil_readers(self._cached.take_changed(origin.key), not_started)
+                self._cached.add(origin)
 
     def _change(self, job: int, header: Header, body: memoryview, perform: _Perform) -> bool:
         afterwards: Afterwards | None = None
@@ -212,7 +236,7 @@ class UndoRecorder:
         if self._ends != self._table.ends:
             self._check()
         self._abort(job)
-        self._take_links()
+        self._take_cached()
         try:
             self._used_by(job, changed_node(header, body))
             if job == UNKNOWN_JOB:
@@ -302,7 +326,7 @@ class UndoRecorder:
                 self._abort(job)
 
     def _mark(self, job: int, in_use: set[Key]) -> None:
-        self._check_links()
+        self._check_cached()
         self._drop(job)
         self._void_used()  # so that no old event counts against the new log
         files = list(self._session.files.values())
@@ -322,8 +346,10 @@ class UndoRecorder:
 
     def _verified(self, job: int) -> UndoLog | None:
         """The job's log, if it has changes that could be undone now."""
-        self._check_links()
+        self._check_cached()
         self._void_used()
+        if self._table.has_changes(job) and not self._cached.is_complete:
+            self._void(job, NotUndone.UNDO_TOO_LARGE)
         if self._table.has_changes(job) and (log := self._logs.get(job)) is not None:
             self._attempt(job, log.verify)
             return self._logs.get(job)
