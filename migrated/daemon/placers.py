@@ -78,7 +78,7 @@ class Placers:
         """Return the entry of `pid`, if it is placed."""
         return next((job for job in self.away() if job.pid == pid), None)
 
-    async def link(self, owner: JobOwner, destination: Destination) -> None:
+    async def link(self, owner: JobOwner, destination: Destination, *, for_compilers: bool = False) -> None:
         """Return when the placer of `owner` can start programs at `destination`.  Raises MosixError."""
         directory = placer_directory(self._node.paths.run_dir, owner)
         async with self._starting:
@@ -87,7 +87,7 @@ class Placers:
         if is_outdated(directory):
             text = f"The placer of user {owner.uid} is from before a change of this node's number or cluster key"
             raise MosixError("busy", f"{text}; it opens no link until it has been idle.", 255)
-        await self._ask(directory, LinkRequest(owner, destination), NoResult, _LINK_TIMEOUT_S)
+        await self._ask(directory, LinkRequest(owner, destination, for_compilers), NoResult, _LINK_TIMEOUT_S)
 
     async def bring_home(self, pid: int, progress: ReportProgress) -> MoveReport | None:
         """Have the process restored in place.  Returns None if it is not placed any more.  Raises MosixError."""

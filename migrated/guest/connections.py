@@ -30,6 +30,7 @@ from migrated.linux.resumable_stream import ResumableStream, Stream, StreamLost
 from migrated.linux.spawn import answer_daemon
 from migrated.linux.syscalls import set_parent_death_signal
 from migrated.mfs.client.connection import ProxyEndReason
+from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.proxy import run_proxy
@@ -82,11 +83,12 @@ def fork_fuse_proxy(
     device = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     mounted, tell_mounted = os.pipe()
     order = RequestOrder()
-    keep = {listener.fileno(), device, mounted, *order.for_proxy}
-    proxy = fork_child("files", keep, partial(_run_fuse_proxy, spec, listener, device, mounted, order, jobs))
+    held = None if jobs is None else HeldRequests()
+    keep = {listener.fileno(), device, mounted, *order.for_proxy, *([held.proxys_end.fileno()] if held else [])}
+    proxy = fork_child("files", keep, partial(_run_fuse_proxy, spec, listener, device, mounted, order, jobs, held))
     os.close(mounted)
     os.close(order.tell)
-    return GuestRoot(device, proxy, tell_mounted, jobs=jobs), order
+    return GuestRoot(device, proxy, tell_mounted, jobs=jobs, held=held), order
 
 
 @contextlib.asynccontextmanager
@@ -172,7 +174,13 @@ async def _is_given_up(spec: GuestSpec) -> bool:
 
 
 def _run_fuse_proxy(
-    spec: GuestSpec, listener: ScreenedListener, fuse_fd: int, mounted: int, order: Order, jobs: JobNumbers | None
+    spec: GuestSpec,
+    listener: ScreenedListener,
+    fuse_fd: int,
+    mounted: int,
+    order: Order,
+    jobs: JobNumbers | None,
+    held: HeldRequests | None,
 ) -> int:
     hello = hello_of(spec)
     connection = answer(listener, spec.identity, spec.home, hello, CONNECT_TIMEOUT_S)
@@ -186,7 +194,7 @@ def _run_fuse_proxy(
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
     listener.admit_in_background()
     copies = HostCopies(DigestTable(Path(spec.run_dir)))
-    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies, jobs=jobs)
+    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies, jobs=jobs, held=held)
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from migrated.jail.init_process import InitProcess
 from migrated.linux.fork_child import Child
 from migrated.linux.procfs import status_fields
+from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.job_numbers import JobNumbers
 from omprotocol.timeouts import scaled
 
@@ -26,7 +27,7 @@ class GuestRoot:
 
     `device`: /dev/fuse, to be mounted in the jail; None for a local guest.  `tell_mounted`: a pipe to the FUSE proxy,
     which starts on the first byte and stops on EOF.  `init`: the process that is to mount it, if forked in advance.
-    `jobs`: what the proxy of a standing jail knows of its jobs.
+    `jobs`, `held`: what the proxy of a standing jail knows of its jobs, and the requests that it leaves to the shim.
     """
 
     device: int | None
@@ -36,6 +37,7 @@ class GuestRoot:
     root: str = ""
     init: InitProcess | None = None
     jobs: JobNumbers | None = None
+    held: HeldRequests | None = None
 
     def mounted(self, init_pid: int) -> None:
         """Have the FUSE proxy start serving: the file system is mounted in the jail of `init_pid`.  Idempotent."""

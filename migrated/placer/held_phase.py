@@ -17,6 +17,7 @@ from typing import Final
 
 from migrated.catch.held import HeldProcess
 from migrated.core.reasons.losing import WhyLost
+from migrated.core.recovery.terms import UNPROTECTED_S
 from migrated.deputy.channel import ForwardedSignal
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
@@ -46,10 +47,12 @@ from omprotocol.rhythm import next_beat_s
 from omprotocol.timeouts import scaled
 
 _POLL_S: Final = 0.25
+_COMPILATION_POLL_S: Final = 1.0
+"""The placer wakes up at this beat anyway."""
 _CLOSED_S: Final = 0.5
 """A body that closes a pipe is usually exiting.  If it still runs after this time, the deputy must close its copy."""
 _LONG_CPU_S, _LONG_S = 1.0, 10.0
-"""A job that has used this much, or is this old, gets the usual deputy."""
+"""A job that has used this much, or is this old, gets the usual deputy.  A compilation gets it for its second point."""
 _LAST_OUTPUT_S: Final = scaled(2.0)
 _SIGINFO: Final = struct.Struct("=i4xi4xiI")  # number, code, sender's PID and UID
 _SI_KERNEL: Final = 0x80
@@ -69,8 +72,9 @@ class HeldOutcome(enum.Enum):
 class HeldSupervisor:
     """Give `on_signal` and `on_killed` to `HeldProcess.commit`, and `screen` to the dispatcher.  `run` follows Go."""
 
-    def __init__(self, home: JobState, session: HostSession, held: HeldProcess) -> None:
+    def __init__(self, home: JobState, session: HostSession, held: HeldProcess, *, is_compilation: bool) -> None:
         self._home, self._session, self._held = home, session, held
+        self._is_compilation = is_compilation
         self._loop = asyncio.get_running_loop()
         self._began = now()
         self._is_killed = self._needs_deputy = self._has_asked = self._has_told = False
@@ -211,7 +215,8 @@ class HeldSupervisor:
 
     def _poll_later(self) -> asyncio.TimerHandle:
         """All jobs are polled in one wake-up."""
-        return self._loop.call_at(next_beat_s(self._loop.time() + _POLL_S / 2, _POLL_S), self._poll)
+        every_s = _COMPILATION_POLL_S if self._is_compilation else _POLL_S
+        return self._loop.call_at(next_beat_s(self._loop.time() + every_s / 2, every_s), self._poll)
 
     def _poll(self) -> None:
         home = self._home
@@ -221,7 +226,10 @@ class HeldSupervisor:
         for kind in home.kinds:
             kind.poll()
         cpu_s = home.usage.cpu_s + sum(used_s for used_s, _ in home.usage.members.values())
-        is_long = cpu_s >= _LONG_CPU_S or now() > self._began + _LONG_S
+        if self._is_compilation:
+            is_long = now() > self._began + min(home.points.terms.interval_s, UNPROTECTED_S)
+        else:
+            is_long = cpu_s >= _LONG_CPU_S or now() > self._began + _LONG_S
         if is_long or home.recall_needed.is_set():
             self.need_deputy()
         if self._has_told != home.lease.certainly_stopped(now()):

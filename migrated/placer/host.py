@@ -38,6 +38,7 @@ from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.job_table import SLOTS
+from migrated.mfs.server.undo.recorder import UNKNOWN_JOB
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.mount_watch import MountWatch
 from migrated.registry.table import PLACER_SIDES
@@ -45,7 +46,15 @@ from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost, connect
 from migrated.wire.messages import BadMessage, Failed, LeaseGranted, LeaseRequest, Message, Prepare
 from migrated.wire.offer import Reservation
-from migrated.wire.placement_messages import BuildJail, JailBuilt, NewDirectoryName, StartJob, enclose
+from migrated.wire.placement_messages import (
+    HOMES_TMP,
+    BuildJail,
+    ForJob,
+    JailBuilt,
+    NewDirectoryName,
+    StartJob,
+    enclose,
+)
 from migrated.wire.requests import Destination, ShutOutRequest
 from migrated.wire.standing_offer import reserve_standing
 from migrated.wire.standing_requests import PlacerSpec
@@ -60,9 +69,12 @@ _DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
 
 
 class StandingHost:
-    """One host.  Make it with `open`, and then call `run` and `close`."""
+    """One jail on a host.  Make it with `open`, and then call `run` and `close`."""
 
-    def __init__(self, spec: PlacerSpec, reservation: Reservation, link: Link, order: StandingOrder) -> None:
+    def __init__(
+        self, spec: PlacerSpec, reservation: Reservation, link: Link, order: StandingOrder, *, for_compilers: bool
+    ) -> None:
+        self.for_compilers = for_compilers
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
@@ -93,7 +105,9 @@ class StandingHost:
         loop.add_reader(order.renames, self._tell_renamed)
 
     @classmethod
-    async def open(cls, spec: PlacerSpec, destination: Destination, mapped: MappedForWriting) -> StandingHost:
+    async def open(
+        cls, spec: PlacerSpec, destination: Destination, mapped: MappedForWriting, *, for_compilers: bool
+    ) -> StandingHost:
         """Return when `destination` has built a standing jail.  Raises MosixError, OSError; nothing stays open then."""
         reservation = await reserve_standing(spec, destination)
         order = StandingOrder(mapped)
@@ -101,7 +115,7 @@ class StandingHost:
         try:
             where = destination.address, reservation.ports.control, spec.identity, destination.node
             link = await connect(*where, reservation.hello, order)
-            host = cls(spec, reservation, link, order)
+            host = cls(spec, reservation, link, order, for_compilers=for_compilers)
         except BaseException:
             if link is not None:
                 link.close()
@@ -122,6 +136,8 @@ class StandingHost:
             side.describe_jail(shared, Path(spec.run_dir))
         names = os.uname().nodename, _DOMAIN_NAME.read_text().removesuffix("\n")
         order = BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared), self._mfs)
+        if self.for_compilers:
+            order.for_compilers, order.temporaries = True, _link_to_tmp(Path(spec.run_dir))
         try:
             async with asyncio.timeout(_BUILD_TIMEOUT_S):
                 await self._link.send(order)
@@ -206,6 +222,8 @@ class StandingHost:
         """The job is over there.  Its body is killed if it still exists."""
         session.link.close()
         self.undo.end(session.job)
+        if self.for_compilers:  # its host may never close them
+            session.release_files(wait=False)
         self._jobs.remove(session.job % SLOTS)
         self._used_at = now()
         if not self._jobs:
@@ -236,7 +254,20 @@ class StandingHost:
         for path in self._order.take_renamed():
             self._link.post(NewDirectoryName(path))
 
+    def _give_up_failed_writers(self) -> None:
+        """No close tells a job in a compiler jail of a late write's error.  So it is recovered like one that is lost.
+
+        Its messages wait for its writes, so the server has reported the error before the job's end or capture arrives.
+        """
+        for job in self._job_files.take_failed():
+            for number, link in list(self._links.by_job.items()):
+                if job in (number, UNKNOWN_JOB):
+                    self._link.post(ForJob(number))
+                    link.end("one of its writes has failed at home")
+
     def _take(self, message: Message) -> bool:
+        if self.for_compilers:
+            self._give_up_failed_writers()
         if not isinstance(message, LeaseRequest):
             return self._links.deliver(message)
         self.lease.answered(now())
@@ -267,7 +298,9 @@ class StandingHost:
         serve(
             ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True),
             Export(credentials=Credentials(spec.owner.uid, spec.owner.gid, spec.owner.groups)),
-            ServerConfig(ServerMode.STANDING, heartbeat_s=spec.lease_s / 2),
+            ServerConfig(
+                ServerMode.COMPILER if self.for_compilers else ServerMode.STANDING, heartbeat_s=spec.lease_s / 2
+            ),
             locks=Locks(board=self._locks, home=os.open("/", os.O_PATH | os.O_CLOEXEC)),
             news=self._order,
             digests=DigestTable(Path(spec.run_dir)),
@@ -276,3 +309,13 @@ class StandingHost:
             undo=self.undo if spec.recovery.is_on else None,
         )
         return 0
+
+
+def _link_to_tmp(run_dir: Path) -> str:
+    """Make the TMPDIR of the jobs in compiler jails (see guest/standing/temporaries.py).  Raises OSError."""
+    link = run_dir / "compilers" / "tmp"
+    link.parent.mkdir(exist_ok=True)
+    link.parent.chmod(0o755)
+    with contextlib.suppress(FileExistsError):
+        link.symlink_to(HOMES_TMP)
+    return str(link.parent.resolve() / link.name)

@@ -104,7 +104,9 @@ class JobAtHome:
             raise StaysHome(NotPlaced.START_HOST_FAILED(node=session.node, error="it cannot be reached"))
         self._site.records.add(home.pid, home.spec.start_ticks, session.node)
         cleanup.callback(self._site.records.remove, home.pid)
-        self._supervisor = supervisor = HeldSupervisor(home, session, self._held)
+        self._supervisor = supervisor = HeldSupervisor(
+            home, session, self._held, is_compilation=self._host.for_compilers
+        )
         with home.switching(session, None, ExecPoint(home, self._unlist)):
             await self._held.commit(supervisor.on_signal, supervisor.on_killed)
             self._is_committed = True

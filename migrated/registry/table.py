@@ -53,4 +53,6 @@ RESOURCES: Final = (
     CPU_TIME,
     MPI,
 )
+NOT_FOR_COMPILERS: Final = (IDENTITY, LOCKS, MAPPINGS)
+"""The kinds that have no side in a compiler jail.  It hooks no stat call, and recalls a job for a lock or a mapping."""
 PLACER_SIDES: Final = tuple(side for resource in RESOURCES for side in resource.placer)

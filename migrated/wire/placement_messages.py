@@ -13,17 +13,22 @@ From then on ForJob carries the messages of an ordinary guest.  Failed can also 
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from migrated.catch.description import ProgramStart
 from migrated.wire.framing import LENGTH_BYTES, pack, unpack
 from migrated.wire.messages import BadMessage, Message, Prepare
 
+HOMES_TMP: Final = "/tmp"
+
 
 class BuildJail(Message, tag="BuildJail"):
     """From home, first of all.  `clocks_ns`, `mfs_at_home`: see JailFacts; `lease_s`, `grace_s`: see Go.
 
-    `prepare`: an enclosed Prepare with the sections that are the same for all jobs.
+    `prepare`: an enclosed Prepare with the sections that are the same for all jobs.  `for_compilers`: build a compiler
+    jail; an older host builds an ordinary one.  `temporaries`: a symbolic link to HOMES_TMP, alone in its directory.
     """
 
     hostname: str
@@ -33,6 +38,8 @@ class BuildJail(Message, tag="BuildJail"):
     grace_s: float
     prepare: bytes
     mfs_at_home: str = ""
+    for_compilers: bool = False
+    temporaries: str = ""
 
 
 class JailBuilt(Message, tag="JailBuilt"):

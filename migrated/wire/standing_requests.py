@@ -31,11 +31,13 @@ class PlacerSpec(msgspec.Struct, frozen=True, kw_only=True):
 class LinkRequest(msgspec.Struct, frozen=True, tag_field="op", tag="link"):
     """Have a standing jail at `destination`, unless there is one.  The result, NoResult, comes once it can start jobs.
 
-    A placer of another owner with the same label must refuse.
+    A placer of another owner with the same label must refuse.  `for_compilers`: the jail is a compiler jail.  The
+    placer adds the other kind by itself when a job needs it.
     """
 
     owner: JobOwner
     destination: Destination
+    for_compilers: bool = False
 
 
 class JobHomeRequest(msgspec.Struct, frozen=True, tag_field="op", tag="job-home"):

@@ -10,6 +10,8 @@ import msgspec
 
 from migrated.catch.description import ProgramStart
 from migrated.guest.body import BodyMaker
+from migrated.guest.standing.inode_numbers import RealInodes, with_unique_inodes
+from migrated.guest.standing.temporaries import JailTemporaries, JobTemporaries, uses_default_directory
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.messages import JailReady, ReleaseBody
@@ -26,20 +28,40 @@ _TUNABLES: Final = b"GLIBC_TUNABLES="
 
 
 class ForkBodyMaker(BodyMaker):
-    """Forks the job that `order` describes in `jail`.  `numbers` tells the file server whose requests are the job's."""
+    """Forks the job that `order` describes in `jail`.  `numbers` tells the file server whose requests are the job's.
+
+    `temporaries`: the tmpfs of a compiler jail.
+    """
 
     def __init__(
-        self, guest: GuestState, order: StartJob, jail: StandingJail, kinds: Sequence[JobSides], numbers: JobNumbers
+        self,
+        guest: GuestState,
+        order: StartJob,
+        jail: StandingJail,
+        kinds: Sequence[JobSides],
+        numbers: JobNumbers,
+        temporaries: JailTemporaries | None,
     ) -> None:
         self._guest, self._order, self._jail, self._kinds, self._numbers = guest, order, jail, kinds, numbers
+        self._shared = temporaries
+        self.temporaries: JobTemporaries | None = None
 
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         arrival.prepare.jail["tty_index"] = self._order.tty_index
-        return [side for create in self._kinds for side in create(self._guest, arrival)]
+        sides = [side for create in self._kinds for side in create(self._guest, arrival)]
+        if self._shared is not None and uses_default_directory(self._order.program):
+            self.temporaries = JobTemporaries(self._guest, arrival, self._shared, self._order.job)
+            sides.append(self.temporaries)
+        return [*sides, RealInodes(self._guest, arrival)] if self._jail.spec.for_compilers else sides
 
     def start_jail(self, arrival: Arrival) -> PlacedJob:
         order, needs, relays = self._order, arrival.needs, self._guest.relays.by_number
-        program = _with_inherited_paths(order)
+        if self._jail.spec.for_compilers:
+            program = with_unique_inodes(_with_inherited_paths(order, os.O_CREAT))
+        else:
+            program = _with_inherited_paths(order, 0)
+        if self.temporaries is not None:
+            program = self.temporaries.adapt(program)
         try:
             return self._jail.start(
                 _without_avx512(program) if arrival.prepare.hides_avx512 else program,
@@ -49,6 +71,7 @@ class ForkBodyMaker(BodyMaker):
                 order.parents_names,
                 stats=needs.intercepts_stats,
                 may_fork=order.may_fork,
+                covers=None if self.temporaries is None else self.temporaries.covers,
             )
         finally:
             if needs.job_terminal is not None:
@@ -75,16 +98,16 @@ def _without_avx512(program: ProgramStart) -> ProgramStart:
     return msgspec.structs.replace(program, environment=[*others, _TUNABLES + tunables])
 
 
-def _with_inherited_paths(order: StartJob) -> ProgramStart:
+def _with_inherited_paths(order: StartJob, flags: int) -> ProgramStart:
     """The description, in which each file that home holds open for the job has its path in the jail.
 
-    A file of tmpfile(3) keeps O_TMPFILE among its flags, with which that path could not be opened.
+    A file of tmpfile(3) keeps O_TMPFILE among its flags, with which that path could not be opened.  `flags` are added.
     """
     if not order.inherited:
         return order.program
     descriptors = [
         msgspec.structs.replace(
-            one, kind="file", target=inherited_path(order.inherited[one.fd]), flags=one.flags & ~os.O_TMPFILE
+            one, kind="file", target=inherited_path(order.inherited[one.fd]), flags=one.flags & ~os.O_TMPFILE | flags
         )
         if one.fd in order.inherited
         else one

@@ -6,6 +6,7 @@ Whatever fails before the program runs is answered with Failed, and home runs th
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 from collections.abc import Callable
@@ -13,11 +14,13 @@ from typing import NamedTuple
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.guest.body import begin_body, complete_body
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.root import GuestRoot
 from migrated.guest.standing.fork import ForkBodyMaker
+from migrated.guest.standing.temporaries import JailTemporaries
 from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
 from migrated.guest.supervise import GuestSupervisor
 from migrated.guest.syscall_dispatch import GuestCalls
@@ -26,6 +29,7 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import entries_of
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.probe.maps import read_status, read_threads
 from migrated.resources.interface.guest_side import Arrival
 from migrated.resources.interface.standing_site import JobSides
 from migrated.wire.link import LinkLost
@@ -49,6 +53,7 @@ class JobSite(NamedTuple):
     pages: socket.socket
     is_leased: Callable[[], bool]
     numbers: JobNumbers
+    temporaries: JailTemporaries | None
 
 
 class StandingJob:
@@ -58,10 +63,10 @@ class StandingJob:
         self._site = site
         self._order = order
         spec = msgspec.structs.replace(site.spec, pid=order.program.pid)
-        entries = entries_of(may_fork=order.may_fork)
+        entries = entries_of(may_fork=order.may_fork, for_compilers=site.jail.spec.for_compilers)
         self.guest = GuestState(spec, link, site.records.directory, GuestRoot(None, None), entries)
         self._calls = GuestCalls(self.guest)
-        self._maker = ForkBodyMaker(self.guest, order, site.jail, site.kinds, site.numbers)
+        self._maker = ForkBodyMaker(self.guest, order, site.jail, site.kinds, site.numbers, site.temporaries)
         self._departures = GuestDepartures(self.guest, self._calls, site.pages)
         self._supervisor: GuestSupervisor | None = None
         """None until the program is started."""
@@ -112,7 +117,7 @@ class StandingJob:
         full = StaysHome(NotPlaced.START_HOST_FULL(node=guest.spec.node))
         if not site.records.is_open():
             raise full
-        arrival = Arrival(enclosed_prepare(self._order.prepare), [])
+        arrival = Arrival(enclosed_prepare(self._order.prepare), [], is_compilation=site.jail.spec.for_compilers)
         begin_body(guest, self._calls, self._maker, arrival)
         await complete_body(guest, self._calls, self._maker, arrival)
         guest.link.updates = guest.kinds_updates
@@ -125,10 +130,21 @@ class StandingJob:
         """Whether this process of this machine belongs to the running job."""
         return self._supervisor is not None and pid in self.guest.jail.pids()
 
+    def find_thread(self, jail_tid: int) -> int | None:
+        """The ID on this machine of the running job's thread that has this ID in the standing jail."""
+        for pid in self.guest.jail.pids() if self._supervisor is not None else ():
+            with contextlib.suppress(ProcessGone):
+                for tid in read_threads(pid):
+                    if int(read_status(tid)["NSpid"].split()[-2]) == jail_tid:  # the job's namespace is the innermost
+                        return tid
+        return None
+
     def tick(self) -> None:
         """Between two lease renewals: report the job's usage, or end it if nothing is left of it."""
         if self._supervisor is not None and not self._supervisor.tick():
             self.guest.link.close()
+        elif self._supervisor is not None and self._maker.temporaries is not None:
+            self._maker.temporaries.check_room()
 
     def hold(self) -> None:
         """The lease has lapsed: freeze the job.  One that has not started does not start without a lease."""

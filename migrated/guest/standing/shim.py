@@ -26,14 +26,16 @@ from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_in import in_background, until_hung_up
 from migrated.guest.root import GuestRoot
 from migrated.guest.standing.job import JobSite, StandingJob
+from migrated.guest.standing.temporaries import JailTemporaries
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.standing.packets import NEW_TERMINALS_DIR
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
+from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.mount_point import device_at, mounted_for
 from migrated.probe.maps import read_status
-from migrated.registry.table import RESOURCES
+from migrated.registry.table import NOT_FOR_COMPILERS, RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite
 from migrated.wire.job_link import JobLinks
 from migrated.wire.link import Link, LinkLost
@@ -66,6 +68,7 @@ class StandingShim:
         self._link = link
         assert root.jobs is not None
         self._root, self._numbers = root, root.jobs
+        self._temporaries: JailTemporaries | None = None
         self._records = records
         self._pages = pages
         self._links = JobLinks(link)
@@ -106,10 +109,13 @@ class StandingShim:
             domainname=order.domainname,
             clocks_ahead_ns=(order.clocks_ns[0] - here_ns[0], order.clocks_ns[1] - here_ns[1]),
             mfs=None if self._spec.has_other_account else mounted_for(run_dir, order.mfs_at_home),
+            for_compilers=order.for_compilers,
         )
         self._mfs_device = device_at(spec.mfs) if spec.mfs else None
         try:
             self._jail = jail = StandingJail(spec)
+            if (held := self._root.held) is not None:
+                asyncio.get_running_loop().add_reader(held.shims_end, self._recall_held, held)
 
             def mounted() -> None:
                 self._root.mounted(jail.init_pid)
@@ -124,7 +130,11 @@ class StandingShim:
             if spec.mfs is None and order.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
             self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))
-            self._kinds = await asyncio.to_thread(lambda: [resource.placed(site) for resource in RESOURCES])
+            kinds = await asyncio.to_thread(lambda: [(resource, resource.placed(site)) for resource in RESOURCES])
+            self._kinds = [sides for kind, sides in kinds if not (spec.for_compilers and kind in NOT_FOR_COMPILERS)]
+            if order.temporaries:
+                self._temporaries = JailTemporaries(jail, self._numbers, order.temporaries)
+                await self._temporaries.mount()
         except (MosixError, OSError, ValueError) as error:
             await self._link.send(Failed.by(error, f"Node {self._spec.node} could not build a standing jail: {error}"))
             await until_hung_up(self._link, _CLOSE_TIMEOUT_S)
@@ -138,7 +148,9 @@ class StandingShim:
         def is_leased() -> bool:
             return not keeper.held and lease.standing(now()) is LeaseAction.RUN
 
-        site = JobSite(self._spec, jail, self._kinds, self._records, self._pages, is_leased, self._numbers)
+        site = JobSite(
+            self._spec, jail, self._kinds, self._records, self._pages, is_leased, self._numbers, self._temporaries
+        )
 
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):
@@ -195,6 +207,15 @@ class StandingShim:
                     return
         end(errno.ENOENT)
 
+    def _recall_held(self, held: HeldRequests) -> None:
+        for jail_tid, end in held.take():
+            for job in self._jobs:
+                if (tid := job.find_thread(jail_tid)) is not None:
+                    job.guest.recalls.enter_mount(tid, end, "a FIFO, or a program on a noexec mount", Cause.SYSTEM_CALL)
+                    break
+            else:
+                end(errno.EREMOTE)  # as for the shim's own threads, and a job that has not started
+
     async def _clean_up(self) -> None:
         if self._jobs and self._jail is not None:
             self._jail.hold()  # or they would see their files fail before they are killed
@@ -211,6 +232,8 @@ class StandingShim:
             self._jail.kill()
         if self._shared is not None:
             self._shared.close()
+        if self._temporaries is not None:
+            self._temporaries.close()
 
 
 def _look_up(path: bytes) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from migrated.catch.description import FileVersion, ProgramStart
+from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.probe.fds import Descriptor
 
 SPAWNER_DIR: Final = "/dev/.om"
@@ -222,7 +223,8 @@ def _descriptor(one: Descriptor, start: ProgramStart, setting: JobSetting, reque
     }
     path = paths.get(one.kind, b"")
     _require(path.startswith(b"/"), f"its descriptor {one.fd} ({one.kind}) cannot be opened here")
-    _require(not one.flags & ~_OPEN_FLAGS, f"its descriptor {one.fd} has the flags {one.flags:#o}")
+    allowed = _OPEN_FLAGS | (0 if inherited_number(one.target) is None else os.O_CREAT)
+    _require(not one.flags & ~allowed, f"its descriptor {one.fd} has the flags {one.flags:#o}")
     inode = one.inode if one.kind == "file" else 0
     return _DESCRIPTOR.pack(one.fd, _NONE, _NONE, request.string(path), one.flags, one.position, inode)
 

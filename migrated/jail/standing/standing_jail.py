@@ -46,7 +46,7 @@ _SMALL_PACKET_BYTES: Final = 1 << 16
 
 
 class StandingJailSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """Describes a standing jail.  The fields other than `owner` are those of JailSpec."""
+    """Describes a standing jail.  The fields other than `owner` and `for_compilers` are those of JailSpec."""
 
     mid: str
     work_dir: str
@@ -56,6 +56,7 @@ class StandingJailSpec(msgspec.Struct, frozen=True, kw_only=True):
     clocks_ahead_ns: tuple[int, int] = (0, 0)
     mfs: str | None = None
     root: Literal["mfs", "bind"] = "mfs"
+    for_compilers: bool = False
 
 
 class StandingJail:
@@ -69,7 +70,7 @@ class StandingJail:
             raise ValueError("the id of the standing jail is not hexadecimal")
         self.spec = spec
         shared = msgspec.structs.asdict(spec)
-        del shared["owner"]
+        del shared["owner"], shared["for_compilers"]
         self._template = JailSpec(
             **shared, pid=0, ppid=0, pgid=0, sid=0, images_dir="", uid=spec.owner.uid, gid=spec.owner.gid
         )
@@ -132,12 +133,14 @@ class StandingJail:
         *,
         stats: bool = True,
         may_fork: bool = True,
+        covers: Mapping[str, str] | None = None,
     ) -> PlacedJob:
         """Have a job prepared, up to `JailReady`.  Does not block.  Raises MosixError; the job then never runs.
 
         `given`: by the job's descriptor number, the caller's descriptors that it gets.  They remain the caller's.  The
         job's other files, devices and terminals are opened in the jail.  `children`: PIDs that are free at home.
-        `parents_names`: see parent_cmdline.py.  `stats`, `may_fork`: see `placed_filter`.
+        `parents_names`: see parent_cmdline.py.  `stats`, `may_fork`: see `placed_filter`.  `covers`: more entries for
+        `proc_covers`.
         """
         cgroups = self._built()
         try:
@@ -153,7 +156,9 @@ class StandingJail:
                 setting = JobSetting(
                     number=next(self._numbers),
                     children=children,
-                    seccomp_filter=placed_filter(start.pid, children, stats=stats, may_fork=may_fork),
+                    seccomp_filter=placed_filter(
+                        start.pid, children, stats=stats, may_fork=may_fork, for_compilers=self.spec.for_compilers
+                    ),
                     go_fd=go_fd,
                     cgroup_fd=cgroup_fd,
                     tasks_fds=tasks_fds,
@@ -161,7 +166,7 @@ class StandingJail:
                     devpts_fd=terminal.devpts_fd if terminal else None,
                     terminal_path=terminal.path if terminal else b"",
                     parents_names=parents_names or {},
-                    proc_covers=self.proc_covers,
+                    proc_covers={**self.proc_covers, **(covers or {})},
                 )
                 request, fds = encode_request(start, setting)
                 _prepare_given(start, given)

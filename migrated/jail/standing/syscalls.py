@@ -21,6 +21,7 @@ _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER, _TIOCSCTTY = 0x21, 1, 36, 0x540E
 PR_SET_NAME: Final = 15
 _F_SETLK, _F_SETLKW = 6, 7
+_MAP_SHARED, _PROT_READ = 1, 1
 _CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x1000, 0x10000, 435
 _SOCK_DGRAM, _SOCK_RAW, _SOCK_TYPE = 2, 3, 0xF
 _O_NEW: Final = os.O_CREAT | os.O_EXCL
@@ -109,6 +110,13 @@ _CHANGED_IF_CHILDLESS: Final[dict[str, Rule]] = {
     "vfork": _FORK,
     "clone": _narrowed(_CHANGED["clone"], ByArgument(0, {(0,): _FORK}, ANYWHERE, mask=_CLONE_THREAD)),
 }
+_SHARED_FILE: Final = ByArgument(2, {(_PROT_READ,): ANYWHERE}, _recall("map a file shared"))
+_CHANGED_FOR_COMPILERS: Final[dict[str, Rule]] = {
+    "open": AT_HOME,  # the file server finds a FIFO
+    "openat": AT_HOME,
+    # Every program that sets a locale maps gconv-modules.cache for reading.
+    "mmap": ByArgument(3, {(_MAP_SHARED,): _SHARED_FILE}, _CHANGED["mmap"], mask=_MAP_SHARED_ANONYMOUS),
+}
 
 
 def placed_entry_for(number: int) -> tuple[str, Rule]:
@@ -123,16 +131,27 @@ def childless_entry_for(number: int) -> tuple[str, Rule]:
     return name, _CHANGED_IF_CHILDLESS.get(name, rule)
 
 
-def entries_of(*, may_fork: bool) -> syscall_filter.Entries:
-    """The one of those two that applies to a job."""
+def compiler_entry_for(number: int) -> tuple[str, Rule]:
+    """Like `placed_entry_for`, for a job in a compiler jail.  GCC makes no call that this intercepts."""
+    name, rule = placed_entry_for(number)
+    return name, _CHANGED_FOR_COMPILERS.get(name, rule)
+
+
+def entries_of(*, may_fork: bool, for_compilers: bool = False) -> syscall_filter.Entries:
+    """The one of those that applies to a job."""
+    if for_compilers:
+        return compiler_entry_for
     return placed_entry_for if may_fork else childless_entry_for
 
 
-def placed_filter(pid: int, children: range, *, stats: bool, may_fork: bool) -> bytes:
+def placed_filter(pid: int, children: range, *, stats: bool, may_fork: bool, for_compilers: bool = False) -> bytes:
     """The seccomp filter of the job `pid`.  `stats`: intercept the calls that file identity needs.
 
     A filter cannot see whether clone3(2) creates a thread or a process.  If it is missing, its callers use clone(2).
     """
-    options, entries = frozenset([STATS_OPTION] if stats else []), entries_of(may_fork=may_fork)
+    options, entries = (
+        frozenset([STATS_OPTION] if stats else []),
+        entries_of(may_fork=may_fork, for_compilers=for_compilers),
+    )
     program = syscall_filter.compile_filter([pid], children, options, allows_i386=False, entries=entries)
     return program if may_fork else syscall_filter.failing(_CLONE3, errno.ENOSYS) + program

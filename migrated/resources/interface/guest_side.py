@@ -76,6 +76,8 @@ class Arrival:
     """From `at_barrier` on: PID in the jail -> PID on this machine."""
     streamed_bytes: int = 0
     """What the last pass of the page stream has carried."""
+    is_compilation: bool = False
+    """Whether the body is a job in a compiler jail, which should cost its host no wake-ups."""
 
     def in_background(self, work: Callable[[], Awaitable[None]]) -> Awaitable[None]:
         """Run `work` once the jail is built and all earlier work has ended, while the body is being made.

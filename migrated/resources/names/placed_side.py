@@ -9,6 +9,7 @@ from migrated.core.recall import Cause
 from migrated.core.x86 import Call
 from migrated.jail.standing.syscalls import PR_SET_NAME
 from migrated.linux.seccomp_notify import InterceptedCall, answer
+from migrated.resources.interface.guest_side import Arrival
 from migrated.resources.names.guest_side import GuestNames
 
 _FIRST_REPORT_S: Final = 2.0
@@ -16,6 +17,10 @@ _FIRST_REPORT_S: Final = 2.0
 
 class PlacedNames(GuestNames):
     syscalls = (Call.PRCTL,)
+
+    def at_barrier(self, arrival: Arrival) -> None:
+        super().at_barrier(arrival)
+        self._keeps_names = arrival.is_compilation  # GCC's driver executes no other program itself
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.integer(0) != PR_SET_NAME:
@@ -27,5 +32,6 @@ class PlacedNames(GuestNames):
         return True
 
     async def run(self) -> None:
-        await asyncio.sleep(_FIRST_REPORT_S)  # most jobs have ended by then
-        await super().run()
+        if not self._keeps_names:
+            await asyncio.sleep(_FIRST_REPORT_S)  # most jobs have ended by then
+            await super().run()

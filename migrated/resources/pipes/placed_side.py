@@ -2,7 +2,7 @@
 
 A jobserver is the exception; see `jobserver_guest`.  All jobs of a standing jail share its mount, and so would share
 the host's pipe behind a FIFO of home.  The filter intercepts each open that could succeed on that pipe.  A reader that
-blocks in open(2) is found by polling.
+blocks in open(2) is found by polling.  In a compiler jail the file server finds every such open instead.
 """
 
 from __future__ import annotations
@@ -43,9 +43,11 @@ class PlacedPipes(GuestPipes):
         self._opens = ThreadedSyscalls(threads)
         self.emulators.append(self._opens)
         self._recalled_for: set[int] = set()
+        self._can_open_fifos = not arrival.is_compilation
 
     async def run(self) -> None:
-        await self._fifos.run(self.guest.jail, self._post, are_opens_intercepted=True)
+        if self._can_open_fifos:
+            await self._fifos.run(self.guest.jail, self._post, are_opens_intercepted=True)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         self._opens.take(listener, call, partial(self._open, asyncio.get_running_loop()))

@@ -1,0 +1,187 @@
+"""GCC in a compiler jail: what a warm job costs, and that it ends with the object of a run at home whatever happens."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.counts import probes
+from omlab.node import DAEMON_LOG
+from omlab.process import PIPE, NodeProcess
+from tests.e2e.test_placed_recovery import end_standing_jail
+from tests.support.clusters import configure, own_cluster, wait_for_map
+from tests.support.placed_lab import PLACING, PlacedLab, wait_until_placing
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+USER = "om"
+SOURCE = "#include <stdio.h>\n#include <a.h>\n#include <b.h>\nint main(void) { return puts(A B); }\n"
+FLAGS = "-Ione -Itwo -Bbin/ -c"
+WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
+SERVERS_LIMIT = 1 << 30
+"""The largest file that the helpers can write.  A job at home has no such limit."""
+WAIT = ": > waits; until test -e go; do sleep 0.05; done"
+
+
+@pytest.fixture(scope="module")
+def lab(run_label: str) -> Iterator[PlacedLab]:
+    """Its helpers write a line for each request and intercepted call."""
+    with own_cluster(2, f"{run_label}-compilers", start_daemon=False, real_time=True) as cluster:
+        with contextlib.ExitStack() as daemons:
+            for node in cluster.nodes.values():
+                configure(node, f'{PLACING}policy = "none"\n[migration]\npoint_interval_s = 5\n')
+                node.path_of(probes.TRACE).touch()
+                node.path_of(probes.TRACE).chmod(0o666)
+                command = ["prlimit", f"--fsize={SERVERS_LIMIT}:", sys.executable, probes.__file__, "-n", "-i", "eth1"]
+                daemons.enter_context(contextlib.closing(node.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG)))
+            for node in cluster.nodes.values():
+                node.wait_for_daemon()
+            wait_for_map(cluster)
+            yield PlacedLab(cluster)
+            assert "Traceback" not in cluster.logs()
+
+
+class Project:
+    """A directory with one source file, and the object that a run at home makes of it."""
+
+    def __init__(self, lab: PlacedLab) -> None:
+        self._lab = lab
+        self.directory = Path(tempfile.mkdtemp(dir=lab.home.path_of("/var/tmp")))
+        self.directory.chmod(0o777)
+        self._inside = f"/var/tmp/{self.directory.name}"
+        self.sh("""mkdir one two bin; echo '#define A "a"' > one/a.h; echo '#define B "b"' > two/b.h""")
+        self.sh(f"printf '{SOURCE}' > main.c; nomig gcc {FLAGS} main.c -o expected.o")
+
+    def sh(self, script: str) -> str:
+        return self._lab.home.run(["sh", "-ec", script], user=USER, directory=self._inside).stdout
+
+    def before_assembling(self, script: str) -> None:
+        """Have the job run `script` between cc1 and the assembler."""
+        (path := self.directory / "bin/as").write_text(f'#!/bin/sh\n{script}\nexec /usr/bin/as "$@"\n')
+        path.chmod(0o755)
+
+    def start(self) -> NodeProcess:
+        command = ["mosrun", "-2", "gcc", *FLAGS.split(), "main.c"]
+        return self._lab.home.popen(command, user=USER, stdout=PIPE, stderr=PIPE, directory=self._inside)
+
+    def until_waiting(self, job: NodeProcess) -> None:
+        self._lab.home.wait_for((self.directory / "waits").exists, "the job's wait")
+        assert self._lab.is_placed(job.pid)
+
+    def finish(self, job: NodeProcess) -> bytes:
+        """Check the result of the job, and return its output."""
+        (self.directory / "go").touch()
+        output, errors = job.communicate(b"", 60)
+        assert job.wait() == 0, errors
+        assert (self.directory / "main.o").read_bytes() == (self.directory / "expected.o").read_bytes()
+        assert not list(self._lab.home.path_of("/tmp").glob("cc*"))
+        return output
+
+
+@pytest.fixture
+def project(lab: PlacedLab) -> Project:
+    """Its compilations start in the compiler jail.  The first on a host do not wait for that."""
+    wait_until_placing(lab.home)
+    made = Project(lab)
+    command = f"mosrun -2 gcc -v {FLAGS} main.c -o /dev/null 2>&1"
+    lab.home.wait_for(lambda: "/run/openmosix/compilers/tmp/cc" in made.sh(command), "the compiler jail")
+    return made
+
+
+def until_explained(lab: PlacedLab, job: NodeProcess, words: str) -> None:
+    lab.home.wait_for(lambda: words in " ".join(lab.ask("explain", pid=job.pid)["text"]), repr(words))
+
+
+@pytest.mark.parametrize("compiler", ["gcc", "g++ -include vector -include map"])
+def test_a_warm_job_makes_few_requests_and_no_intercepted_call(lab: PlacedLab, project: Project, compiler: str) -> None:
+    """The jobs count as warm once home has found that nothing maps the new sources, which takes a few seconds."""
+    trace = lab.host.path_of(probes.TRACE)
+
+    def is_within_targets() -> bool:
+        (project.directory / "main.o").unlink(missing_ok=True)
+        os.truncate(trace, 0)
+        project.sh(f"mosrun -2 {compiler} {FLAGS} main.c")
+        kinds = Counter(line.partition("\t")[0] for line in trace.read_text().splitlines())
+        assert not kinds["intercepted calls"]
+        requests = sum(count for kind, count in kinds.items() if kind.startswith("FUSE requests"))
+        return 0 < requests <= 30 and kinds["FUSE requests that wait for home"] <= 4
+
+    try:
+        lab.home.wait_for(is_within_targets, "a warm job")
+    finally:
+        print(trace.read_text())
+    project.sh(f"nomig {compiler} {FLAGS} main.c -o expected.o; cmp main.o expected.o")
+
+
+def test_a_fifo_recalls_the_compiler_with_its_temporary_file(lab: PlacedLab, project: Project) -> None:
+    project.sh("mv two/b.h text; mkfifo two/b.h")
+    logged = len(lab.home.log())
+    with project.start() as job:
+        project.sh("cat text > two/b.h")
+        project.finish(job)
+    lab.home.wait_for(lambda: "about to use a FIFO" in lab.home.log()[logged:], "the recall")
+
+
+def test_a_lock_recalls_the_job(project: Project) -> None:
+    project.before_assembling(f"{WHERE}; flock -n lock true; {WHERE}")
+    with project.start() as job:
+        assert project.finish(job) == b"away\nhome\n"
+
+
+def test_a_job_comes_home_with_a_program_that_has_been_removed(lab: PlacedLab, project: Project) -> None:
+    project.before_assembling(f"./shell -c '{WAIT}'")
+    project.sh("cp /bin/sh shell")
+    with project.start() as job:
+        project.until_waiting(job)
+        project.sh("rm shell")
+        lab.home.run(["migrate", str(job.pid), "home"])
+        project.finish(job)
+
+
+def test_jobs_append_to_the_log_that_they_inherit(project: Project) -> None:
+    project.before_assembling(WHERE)
+    script = f"{{ echo first; mosrun -2 gcc {FLAGS} -x c - -o main.o < main.c; echo last; }} > log; cat log"
+    assert project.sh(script) == "first\naway\nlast\n"
+
+
+def test_a_chosen_directory_for_temporary_files_is_used(project: Project) -> None:
+    project.before_assembling(f"{WHERE}; ls own | wc -l")
+    assert project.sh(f"mkdir own; TMPDIR=$PWD/own mosrun -2 gcc {FLAGS} main.c; cmp main.o expected.o") == "away\n1\n"
+
+
+def test_a_job_whose_late_write_has_failed_runs_again_at_home(project: Project) -> None:
+    project.before_assembling(f"echo | dd of=large bs=1 seek={SERVERS_LIMIT} conv=notrunc status=none; {WHERE}")
+    with project.start() as job:
+        assert project.finish(job) == b"home\n"
+    assert (project.directory / "large").stat().st_size == SERVERS_LIMIT + 1
+
+
+def test_a_job_whose_host_is_lost_starts_anew(lab: PlacedLab, project: Project) -> None:
+    project.before_assembling(f"echo once >> log; {WAIT}")
+    with project.start() as job:
+        project.until_waiting(job)
+        end_standing_jail(lab)
+        lab.home.wait_for(lambda: not lab.is_placed(job.pid), "its recovery")
+        project.finish(job)
+    assert (project.directory / "log").read_text() == "once\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_later_point_has_the_temporary_files(lab: PlacedLab, project: Project, is_lost: bool) -> None:
+    project.before_assembling(f"test -d /mfs/here; echo once >> log; {WAIT}")
+    with project.start() as job:
+        project.until_waiting(job)
+        until_explained(lab, job, "It would be lost")
+        until_explained(lab, job, "It would repeat")
+        if is_lost:
+            end_standing_jail(lab)
+            lab.home.wait_for(lambda: not lab.is_placed(job.pid), "its recovery")
+        project.finish(job)
+    assert (project.directory / "log").read_text() == "once\n"
