@@ -42,6 +42,7 @@ from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.landlock import is_confined, may_be_confined
+from migrated.ptrace.parasite_pages import remove_parasites
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import Move
@@ -284,6 +285,7 @@ def _undo(home: HomeState, session: HostSession | None, freezer: Freezer) -> Non
         home.tracing.attach_again()
     if freezer.frozen:
         thaw_and_resume(freezer.tree, freezer, home.record.waits)
+    remove_parasites(freezer.tree)
     freezer.release()
     home.close_resources()
     home.descendants.close()

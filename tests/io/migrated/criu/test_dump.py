@@ -17,6 +17,7 @@ from migrated.criu.error import CriuError
 from migrated.criu.kdat import KDAT_PATH, ensure_kdat
 from migrated.criu.locate import find_criu
 from migrated.images.processes import tasks
+from migrated.ptrace.parasite_pages import remove_parasites
 from tests.support.guest_lab import Guest, PageStream
 
 pytestmark = [pytest.mark.root, pytest.mark.criu]
@@ -65,6 +66,9 @@ def test_a_process_outlives_dumps_that_sigcont_disturbs(guest: Guest, tmp_path: 
         assert dump.exception() is None or isinstance(dump.exception(), CriuError)
         guest.cgroup.thaw()
         assert guest.ask("1 + 1") == 2
+    remove_parasites([guest.pid])
+    assert "CRIUMFD" not in Path(f"/proc/{guest.pid}/maps").read_text()
+    assert guest.ask("1 + 1") == 2
 
 
 def test_a_live_connection_is_not_touched(guest: Guest, tmp_path: Path) -> None:
