@@ -29,6 +29,8 @@ from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
 from migrated.linux.procfs import pending_for_process
 from migrated.linux.syscalls import pidfd_getfd
+from migrated.probe.status import ProcessVanished
+from migrated.ptrace.landlock import is_process_confined, origin_of
 from omprotocol.reason import Reason
 
 log = logging.getLogger(__name__)
@@ -38,6 +40,9 @@ _REPLAYED_MAX: Final = 64
 _PR_SET_DUMPABLE: Final = 4
 _SIGINFO: Final = struct.Struct("=i124x")
 _SIGNAL_CODE: Final = struct.Struct("=8xi")
+_UNCONFINED_MAX: Final = 4096
+_unconfined: set[tuple[int, str]] = set()
+"""The origins (see `origin_of`) of processes that were found in no sandbox."""
 
 
 class HeldProcess:
@@ -90,6 +95,7 @@ class HeldProcess:
         """
         try:
             await self._check_own_state()
+            await self._check_sandbox()
             traced = Traced(self.pid, dies_with_us=True)
             self._traced = traced
             traced.on_stop = self._stopped
@@ -101,7 +107,7 @@ class HeldProcess:
                 traced.interrupt()
         except PermissionError:
             raise StaysHome(NotPlaced.START_TRACED()) from None
-        except (ProcessGone, OSError):
+        except (ProcessGone, ProcessVanished, OSError):
             raise StaysHome(NotPlaced.START_ENDED()) from None
 
         def killed() -> None:
@@ -127,6 +133,18 @@ class HeldProcess:
             else:
                 return
         raise StaysHome(NotPlaced.START_SLOW())
+
+    async def _check_sandbox(self) -> None:
+        """`describe` has refused no_new_privs, but root can set up Landlock without it."""
+        if (origin := origin_of(self.pid)) in _unconfined:
+            return
+        if await asyncio.to_thread(is_process_confined, self.pid):
+            raise StaysHome(NotPlaced.START_CONFINED(what="Landlock"))
+        if len(_unconfined) >= _UNCONFINED_MAX:
+            _unconfined.clear()
+        if origin is not None:
+            _unconfined.add(origin)
+        await self._check_own_state()  # until it pauses again
 
     def _stopped(self, stop: PtraceStop) -> None:
         traced = self._traced

@@ -41,7 +41,7 @@ from migrated.probe.thread_activity import until_asleep
 from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.landlock import is_confined, may_be_confined
+from migrated.ptrace.landlock import is_confined
 from migrated.ptrace.parasite_pages import remove_parasites
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
@@ -231,8 +231,7 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
         raise CannotMove(home.pid, reasons)
     if has_amx():
         _refuse_if(is_permitted, USES_AMX, pids, freezer)
-    if may_be_confined(pids):
-        _refuse_if(is_confined, Why.LANDLOCK(), pids, freezer)
+    _refuse_if(is_confined, Why.LANDLOCK(), pids, freezer)
     home.tree_locks.hold(one.facts.pid for one in home.survey.members)
     home.descendants = Descendants.take(home.survey, home.tree_locks)
     home.record.members = home.descendants.start_ticks

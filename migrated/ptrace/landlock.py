@@ -6,49 +6,92 @@ made to call kcmp(2) on a new process of its own user.  Source: Documentation/us
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import functools
+import os
 import subprocess
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 
 from migrated.core.x86 import Call
+from migrated.linux import fs_syscalls
 from migrated.linux.procfs import status_field, status_fields
-from migrated.probe.maps import read_threads
+from migrated.probe.status import stat_fields
 from migrated.ptrace.seize import Freezable, release_all, seize_tree
+from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
-_KCMP_VM: Final = 1
-
-
-def may_be_confined(pids: Sequence[int]) -> bool:
-    """Whether a thread has no_new_privs, which Landlock demands of all but an administrator.  Raises ProcessGone."""
-    return any(status_field(tid, "NoNewPrivs") == "1" for pid in pids for tid in read_threads(pid))
+_KCMP_VM, _SECBIT_NOROOT = 1, 1
+_PARENT, _START_TICKS = 1, 19
 
 
 def is_confined(pids: Sequence[int], freezer: Freezable) -> bool:
-    """Whether any thread of a frozen process tree is in a sandbox.
+    """Whether a frozen process tree is in a sandbox.
 
     The tree is being frozen again on return; the caller must wait for that.  Raises ProcessGone, OSError, TimeoutError.
     """
-    tree = seize_tree(pids, freezer)
-    try:
-        return any(map(_has_confined_thread, tree.values()))
-    finally:
-        freezer.refreeze()
-        release_all([thread for threads in tree.values() for thread in threads])
-
-
-def _has_confined_thread(threads: Sequence[Tracee]) -> bool:
-    status = status_fields(threads[0].tid)
-    uid, gid = (int(status[name].split()[0]) for name in ("Uid", "Gid"))
-    # Not a mere fork: the user may read the memory of this process, which must not hold our keys.
-    with subprocess.Popen(
-        ["/bin/cat"], stdin=subprocess.PIPE, user=uid, group=gid, extra_groups=[], env={}
-    ) as outsider:
+    with _outsiders() as outsider_for:
+        outsider_for(pids[0])  # before the seize, which must be short: the tree dies if this process does
+        tree = seize_tree(pids, freezer)
+        threads = [thread for one in tree.values() for thread in one]
         try:
-            return not all(_may_inspect(thread, outsider.pid) for thread in threads)
+            # Only root can confine a thread that lacks no_new_privs.  Such a sandbox is taken to cover its process.
+            asked = (one for one in threads if one.tid in tree or status_field(one.tid, "NoNewPrivs") == "1")
+            return not all(_may_inspect(one, outsider_for(one.tid)) for one in asked)
         finally:
-            outsider.kill()
+            freezer.refreeze()
+            release_all(threads)
+
+
+def is_process_confined(pid: int) -> bool:
+    """Like `is_confined`, for one process that is not frozen.  If it is root's, it must have all capabilities."""
+    with _outsiders() as outsider_for:
+        outsider = outsider_for(pid) if _owner_of(pid) else os.getpid()
+        with stopped_transparently(pid) as main:
+            return not _may_inspect(main, outsider)
+
+
+def origin_of(pid: int) -> tuple[int, str] | None:
+    """The PID and start time of the first process of its user from which a process descends.  None for root's.
+
+    Only root can confine a process that lacks no_new_privs.  So all such processes of one origin are confined, or none.
+    Raises OSError, ProcessVanished.
+    """
+    uid, fields = _owner_of(pid), stat_fields(pid)
+    while uid and (parent := int(fields[_PARENT])) and _owner_of(parent) == uid:
+        pid, fields = parent, stat_fields(parent)
+    return (pid, fields[_START_TICKS]) if uid else None
+
+
+def _owner_of(pid: int) -> int:
+    return os.stat(f"/proc/{pid}").st_uid
+
+
+@contextlib.contextmanager
+def _outsiders() -> Iterator[Callable[[int], int]]:
+    """Yield a function that returns the PID of a process outside any sandbox, with the real ids of a given thread."""
+    with contextlib.ExitStack() as started:
+
+        @functools.cache
+        def with_ids(uid: int, gid: int) -> int:
+            with ThreadPoolExecutor(1) as temporary:  # secure bits belong to a thread
+                outsider = started.enter_context(temporary.submit(_start_outsider, uid, gid).result())
+            started.callback(outsider.kill)
+            return outsider.pid
+
+        def outsider_for(tid: int) -> int:
+            status = status_fields(tid)
+            return with_ids(*(int(status[name].split()[0]) for name in ("Uid", "Gid")))
+
+        yield outsider_for
+
+
+def _start_outsider(uid: int, gid: int) -> subprocess.Popen[bytes]:
+    if uid == 0:  # a thread may not inspect a process that has more capabilities
+        fs_syscalls.prctl(fs_syscalls.PR_SET_SECUREBITS, _SECBIT_NOROOT)
+    # Not a mere fork: the user may read the memory of this process, which must not hold our keys.
+    return subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, user=uid, group=gid, extra_groups=[], env={})
 
 
 def _may_inspect(thread: Tracee, pid: int) -> bool:

@@ -7,6 +7,7 @@ import os
 import pytest
 
 from omlab.node import Node
+from omprotocol.errors import MosixError
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.fault_lab import Mover, held
 
@@ -65,3 +66,18 @@ def _modes_of(home: Node, pid: str, path: str) -> set[int]:
     look = ["find", "-L", f"/proc/{pid}/fd", "-maxdepth", "1", "-samefile", path, "-printf", "%f "]
     infos = [home.path_of(f"/proc/{pid}/fdinfo/{fd}").read_text() for fd in home.run(look, check=False).stdout.split()]
     return {int(info.split("flags:")[1].split()[0], 8) & (os.O_PATH | os.O_ACCMODE) for info in infos}
+
+
+def test_a_sandbox_that_root_has_set_up_without_no_new_privs_keeps_a_process_at_home(home: Node) -> None:
+    program = """
+import ctypes, os
+libc = ctypes.CDLL(None)
+assert libc.syscall(446, rules := libc.syscall(444, (1 << 11).to_bytes(8, "little"), 8, 0), 0) == 0
+os.close(rules)
+os.execlp("setpriv", "setpriv", "--reuid=om", "--regid=om", "--init-groups", "sh", "-c", "echo ready; exec cat")
+"""
+    with start(home, PYTHON, "-c", program) as process:
+        assert ask(process, "before") == "before"
+        with pytest.raises(MosixError, match="confined by Landlock"):
+            migrate(home, process, 2)
+        assert ask(process, "after") == "after"

@@ -286,3 +286,17 @@ def test_once_detached_it_cannot_be_released_and_becomes_a_deputy(shell: Path, r
             assert await catch.line() == "status 9"
 
     asyncio.run(check())
+
+
+@pytest.mark.parametrize("user", ["", "os.setuid = os.setgid = lambda _: None"], ids=["ordinary", "root"])
+def test_a_process_that_root_has_confined_runs_at_home(shell: Path, user: str) -> None:
+    confine = "libc.syscall(446, libc.syscall(444, (1 << 11).to_bytes(8, 'little'), 8, 0), 0)"
+
+    async def check() -> None:
+        async with caught(shell, before=f"assert {confine} == 0; {user}") as catch:
+            with pytest.raises(StaysHome, match="Landlock") as refusal:
+                await catch.commit()
+            await catch.held.release(refusal.value.reason)
+            assert (await catch.line(), await catch.line()) == ("ran", "status 0")
+
+    asyncio.run(check())
