@@ -44,19 +44,21 @@ class Announcer:
             core.gossip.refute = 0
         self._sequence += 1
         upper = core.filters.upper + core.filters.arriving + core.leases.reserved_load()
+        offer = core.offer()
+        limits_cpus = offer.cpus < settings.cpus or None
         core.gossip.publish(
             LoadEntry(
                 core.node,
                 stamp(self.incarnation, self._sequence),
-                core.load(),
-                upper,
+                offer.load,
+                max(0.0, upper - (core.load() - offer.load)),
                 settings.speed,
-                settings.cpus,
-                core.mem_total,
-                core.mem_free(),
-                utilisability.percent(core.efficiency, settings.cpus),
+                offer.cpus,
+                offer.mem_total,
+                offer.mem_free,
+                utilisability.percent(core.efficiency, offer.cpus),
                 flags,
-                encode_fields(LoadFields(settings.starts_programs, settings.processor_model)),
+                encode_fields(LoadFields(settings.starts_programs, settings.processor_model, limits_cpus)),
             ),
             now,
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from balancer.allowance import Room
 from balancer.draw import Draw
 from balancer.facts import View
 from balancer.gossip import Gossip
@@ -47,6 +48,9 @@ class CoreState(Protocol):
 
     def load(self) -> float:
         """Runnable processes on this node, including reserved and starting ones."""
+
+    def offer(self) -> Room:
+        """The part of this node that is for guests."""
 
     def mem_free(self) -> float:
         """Free bytes, less reservations."""

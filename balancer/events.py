@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from balancer.allowance import NO_USAGE, GuestUsage
 from balancer.decay import DecayChoice
 from balancer.leases import LeaseAsk
 from balancer.settings import Settings
@@ -62,6 +63,7 @@ class Tick(msgspec.Struct, frozen=True, gc=False):
     memory_stall: float = 0.0
     other_load: float = 0.0  # processes that want to run here and are not listed
     is_short: bool = False  # this node gets less CPU than its quota, so run delay on a host is not blamed on that host
+    guests: GuestUsage = NO_USAGE  # with their descendants; measured only on a node that limits them
 
 
 class VectorReceived(msgspec.Struct, frozen=True, gc=False):

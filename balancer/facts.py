@@ -45,6 +45,7 @@ class PeerFacts(msgspec.Struct, frozen=True, gc=False):
     distrust: str = ""  # why its load entry is distrusted
     incompatible: str = ""  # why it accepts only processes whose home it is
     starts_programs: bool | None = None  # it accepts programs that are placed at exec; None = unknown
+    limits_cpus: bool = False  # see `LoadFields`
 
 
 class ProcessFacts(msgspec.Struct, frozen=True, gc=False):

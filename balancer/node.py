@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from balancer import load as node_load
 from balancer import migration_cost, utilisability
+from balancer.allowance import NO_USAGE, UNLIMITED, GuestUsage, Room
 from balancer.announcer import Announcer
 from balancer.decide import Decision, decide
 from balancer.departures import Departures
@@ -96,6 +97,7 @@ class BalancerCore:
         self.fastest = 0  # speed of the fastest node heard of
         self.mem_total = 0.0
         self.mem_used = 0.0
+        self._guests = NO_USAGE
         self._other_load = 0.0
         self._departed_load = 0.0
         self._arrivals = 0
@@ -130,6 +132,18 @@ class BalancerCore:
         """Free bytes, less reservations. The memory of suspended processes counts as free."""
         used = self.mem_used - self.processes.held_bytes() + self.leases.reserved_bytes()
         return max(0.0, self.mem_total - used)
+
+    def offer(self) -> Room:
+        """The part of this node that is for guests."""
+        machine = Room(self.settings.cpus, self.load(), self.mem_total, self.mem_free())
+        allowance = self.settings.allowance
+        return machine if allowance == UNLIMITED else allowance.offer(machine, self._guest_usage())
+
+    def _guest_usage(self) -> GuestUsage:
+        """With reservations, and with the guests that have arrived since the last measurement."""
+        known = sum(one.demand for one in self.processes.tracked.values() if one.home != self.node)
+        cpus = max(known, self._guests.cpus) + self.leases.reserved_load()
+        return GuestUsage(cpus, self._guests.bytes + self.leases.reserved_bytes())
 
     def wants_tick(self, started: int, now: float) -> bool:
         """Whether a tick between the regular ones is worth its CPU time. `started`: the processes that are new."""
@@ -196,7 +210,7 @@ class BalancerCore:
         table = self.processes
         table.update(event.processes, now, relative_speed(settings.speed), settings.decay)
         self.mem_total, self.mem_used = event.mem_total, event.mem_used
-        self._other_load = event.other_load
+        self._other_load, self._guests = event.other_load, event.guests
         self.placing.tick(now)
         self.leases.expire(now)
         running = table.load() + event.other_load
@@ -332,16 +346,18 @@ class BalancerCore:
         ask = event.ask
         for ask_id in ask.landed:
             self.leases.release(ask.asker, ask_id)
-        load = self.load()
+        offer = self.offer()  # the asker compares it with the gossip
         refuses = ""
         if self.settings.draining:
             refuses = "it is being emptied"
         elif self.settings.block and ask.home != self.node:
             refuses = "it takes no guests (block)"
+        elif ask.home != self.node:
+            refuses = self.settings.allowance.refusal(self._guest_usage(), GuestUsage(ask.demand, ask.rss_bytes))
         reason = self.leases.consider(
-            ask, now, load=load, mem_free=self.mem_free(), mem_total=self.mem_total, refuses=refuses
+            ask, now, load=offer.load, mem_free=self.mem_free(), mem_total=self.mem_total, refuses=refuses
         )
-        return [AnswerLease(ask.asker, ask.ask_id, not reason, load, reason)]
+        return [AnswerLease(ask.asker, ask.ask_id, not reason, offer.load, reason)]
 
     def _lease_answered(self, event: LeaseAnswered, now: float) -> list[Command]:
         if self.placing.knows(event.ask_id):

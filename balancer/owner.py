@@ -16,12 +16,12 @@ class OwnerWatch:
         self._active_until = float("-inf")
         self.is_active = False
 
-    def observe(self, load: float, now: float) -> None:
-        """Record the load of the machine's local processes, in CPUs."""
+    def observe(self, load: float, now: float, *, is_at_keyboard: bool = False) -> None:
+        """Record the load of the machine's local processes, in CPUs.  An owner at the keyboard is active meanwhile."""
         if load < self._threshold:
             self._loaded_since = None
         elif self._loaded_since is None:
             self._loaded_since = now
         elif now - self._loaded_since >= NOTICE_S:
             self._active_until = now + self._quiet_s
-        self.is_active = now < self._active_until
+        self.is_active = is_at_keyboard or now < self._active_until

@@ -95,7 +95,8 @@ class PeerBook:
                     refuses,
                     distrust,
                     incompatible,
-                    gossip.fields_of(node, now).starts_programs,
+                    (fields := gossip.fields_of(node, now)).starts_programs,
+                    bool(fields.limits_cpus),
                 )
             )
         return tuple(peers + self._mark_invalid(gossip, peers, now) if gossip.absurd else peers)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from balancer.allowance import UNLIMITED, Allowance
 from balancer.decay import DecayRates
 from balancer.facts import DEFAULT_LIMITS, Limits
 from balancer.gossip import GossipPlan
@@ -30,3 +31,4 @@ class Settings(msgspec.Struct, frozen=True):
     move_timeout_s: float = 600.0  # a move is no longer tracked after this long
     starts_programs: bool = False  # accept programs that other nodes place at exec
     processor_model: int | None = None  # see `LoadFields`
+    allowance: Allowance = UNLIMITED

@@ -34,6 +34,8 @@ class NodeSize(msgspec.Struct, frozen=True, array_like=True):
     speed: float
     load: float = 0.0
     free_bytes: float = math.inf
+    limits_cpus: bool = False
+    """It has more processors than `cpus`, and further jobs would take those."""
 
 
 def slowness_of(cpus: float) -> float:
@@ -168,6 +170,8 @@ class Slots:
             if not host.is_offered or now < host.rests_until or (allowed is not None and node not in allowed):
                 continue
             if not host.has_memory_for(need_bytes):
+                continue
+            if size.limits_cpus and not _has_free_cpu(size.cpus, load):
                 continue
             if load < JOBS_PER_CPU_MAX * max(1.0, size.cpus) and (rate := _rate(size.cpus, size.speed, load)) > at_home:
                 found.append((-rate, load, hash((node, lot)), node))

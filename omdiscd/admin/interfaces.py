@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
+from balancer.allowance import Allowance
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import EXIT_FAILED, MosixError
@@ -151,6 +152,10 @@ class LendingState(Protocol):
     @property
     def is_owner_active(self) -> bool:
         """Whether it takes no guests now because its owner is using it."""
+
+    @property
+    def allowance(self) -> Allowance:
+        """What its guests may take."""
 
 
 class LoadSource(Protocol):

@@ -136,8 +136,10 @@ class NodeQueries:
         )
 
     def own_plain(self) -> dict[str, Any]:
-        """This node's facts as a dict, for a peer."""
-        return asdict(self.own())
+        """This node's facts as a dict, for a peer.  As in the gossip, only the processors for guests count."""
+        facts = self.own()
+        limit = self.lending.allowance.cpus if self.lending is not None else facts.cpus
+        return asdict(facts) | {"cpus": int(min(facts.cpus, limit))}
 
     async def facts(self, node: int) -> NodeFacts:
         """Query a node's facts. Raises MosixError for an invalid number, an unknown node or no response."""

@@ -47,10 +47,11 @@ class LoadGossip(ExtendedPayload):
         core, last_sent = self._core, self._last_sent
         if core.gossip.entry is None or last_sent is None:
             return core.gossip.entry is not None
+        offer = core.offer()
         return (
-            abs(core.load() - last_sent.load) >= NEWS_LOAD
-            or abs(core.mem_free() - last_sent.mem_free) >= NEWS_MEMORY * core.mem_total
-            or (core.settings.speed, core.settings.cpus) != (last_sent.speed, last_sent.cpus)
+            abs(offer.load - last_sent.load) >= NEWS_LOAD
+            or abs(offer.mem_free - last_sent.mem_free) >= NEWS_MEMORY * offer.mem_total
+            or (core.settings.speed, offer.cpus) != (last_sent.speed, last_sent.cpus)
             or core.gossip.entry.flags | self._flags() != last_sent.flags
             or core.gossip.entry.fields != last_sent.fields
         )

@@ -273,7 +273,8 @@ class Balancing:
         away = tuple(sample for sample in away if sample.pid not in self._exited)
         used += self._facts.held_bytes
         is_short = self._delivery.is_short
-        self._feed(Tick(processes=tuple(processes), mem_total=total, mem_used=used, away=away, is_short=is_short))
+        guests = self._lending.measure_guests(core.processes, now)
+        self._feed(Tick(tuple(processes), total, used, away, is_short=is_short, guests=guests))
         self._lending.observe(core.processes, now)
         if self._lending.is_owner_active and not settings.block:
             self._settings_changed()
@@ -356,4 +357,5 @@ class Balancing:
             place_lease_s=PLACE_LEASE_S,
             starts_programs=self._starts_programs(),
             processor_model=self._processor_model,
+            allowance=form.allowance,
         )

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from typing import Annotated, Literal
 
 import msgspec
 
+from balancer.allowance import Allowance
 from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.core.recovery.terms import RecoveryTerms
 from migrated.daemon.hosting import GUEST_PORTS
@@ -34,6 +36,12 @@ class BalancingForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     owner_load: Annotated[float, msgspec.Meta(gt=0, le=4096)] = 0.3
     owner_quiet_s: Annotated[float, msgspec.Meta(ge=1, le=86400)] = 60.0
     place_at_exec: bool | Literal["all"] = True
+    guest_cpus: Annotated[int, msgspec.Meta(ge=0, le=4096)] = 0
+    guest_memory_mib: Annotated[int, msgspec.Meta(ge=0, le=1 << 30)] = 0
+
+    @property
+    def allowance(self) -> Allowance:
+        return Allowance(self.guest_cpus or math.inf, self.guest_memory_mib << 20 or math.inf)
 
 
 class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

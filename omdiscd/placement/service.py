@@ -204,7 +204,7 @@ class PlacementService:
         core = self._core
         crossing = self._balancing.portable_only
         peers = filter(_takes_jobs, core.peers.facts(core.gossip, core.trust, now, homes=crossing))
-        return [NodeSize(peer.node, peer.cpus, peer.speed, peer.load, peer.mem_free) for peer in peers]
+        return [NodeSize(one.node, one.cpus, one.speed, one.load, one.mem_free, one.limits_cpus) for one in peers]
 
     def _tell_all(self) -> None:
         self._told.clear()

@@ -11,7 +11,7 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import migrate, start
+from tests.e2e.conftest import PYTHON, migrate, start
 from tests.support.clusters import ask, configure, own_cluster, stay
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
@@ -68,3 +68,24 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
         assert job.poll() is None
         (user,) = report()["users"]
         assert (user["user"], user["moves"], user["failures"]) == ("om", 3, {"blocked": 1})
+
+
+def test_guests_take_no_more_than_the_owner_allows(pair: tuple[Node, Node]) -> None:
+    home, lent = pair
+
+    def node_2() -> dict[str, Any]:
+        row: dict[str, Any] = ask(home, "node.table", heard=True)["nodes"][1]
+        return row
+
+    configure(lent, "[balancing]\nguest_cpus = 1\nguest_memory_mib = 64\n")
+    ask(lent, "reload")
+    home.wait_for(lambda: node_2().get("tmem") == 64 << 20, "the gossip of the limits")
+    assert node_2()["cpus"] == ask(home, "node.facts", node=2)["cpus"] == 1
+    program = "print('ready', flush=True); input(); memory = b'x' * (80 << 20); input()"
+    with start(home, PYTHON, "-c", program, user="om") as job:
+        migrate(home, job, 2)
+        job.stdin.write(b"\n")
+        home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 0, "the guest at home")
+        assert "lending.over_limit" in lent.log()
+        job.stdin.write(b"\n")
+        assert job.wait() == 0

@@ -36,6 +36,10 @@ def test_more_jobs_than_processors_are_spread_evenly() -> None:
     assert start(cluster(1), 100)[2] == JOBS_PER_CPU_MAX
 
 
+def test_a_host_that_limits_its_guests_gets_one_job_for_each_processor() -> None:
+    assert start(cluster(0, lent=NodeSize(2, 2.0, 1.0, limits_cpus=True)), 20) == {1: 18, 2: 2}
+
+
 def test_a_large_cluster_leaves_home_to_serve_files() -> None:
     slots = cluster(31)
     start(slots, 32)

@@ -9,6 +9,7 @@ import pytest
 from balancer.owner import OwnerWatch
 from omdiscd.balancing import idle_priority
 from omdiscd.balancing.idle_priority import IdlePriority
+from omdiscd.balancing.seats import is_seat_in_use
 
 
 def test_the_owner_is_active_from_lasting_load_until_a_quiet_time_has_passed() -> None:
@@ -17,6 +18,22 @@ def test_the_owner_is_active_from_lasting_load_until_a_quiet_time_has_passed() -
         watch.observe(load, float(second))
         states += "A" if watch.is_active else "-"
     assert states == "------AAAA--"
+
+
+def test_an_owner_at_the_keyboard_is_active_without_load() -> None:
+    watch, states = OwnerWatch(threshold=0.3, quiet_s=4.0), []
+    for second, is_at_keyboard in enumerate([False, True, False]):
+        watch.observe(0.0, float(second), is_at_keyboard=is_at_keyboard)
+        states.append(watch.is_active)
+    assert states == [False, True, False]
+
+
+@pytest.mark.parametrize(("idle_hint", "is_in_use"), [("no", True), ("yes", False)])
+def test_the_keyboard_is_in_use_unless_logind_says_idle(tmp_path, monkeypatch, idle_hint, is_in_use) -> None:
+    (program := tmp_path / "loginctl").write_text(f"#!/bin/sh\necho {idle_hint}\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert is_seat_in_use() is is_in_use
 
 
 def in_groups(monkeypatch: pytest.MonkeyPatch, leaf: Path) -> None:
