@@ -214,6 +214,7 @@ def test_each_file_of_proc_is_parsed_in_one_place() -> None:
     owners = {file: module for module, files in PROC_PARSERS.items() for file in files}
     mention = re.compile(rf"""["'/]({"|".join(owners)})["'{{\d]""")  # parsing every module would take seconds
     sources = {module: source for module, source in migrated_sources().items() if mention.search(source)}
+    del sources["migrated.jail.served_paths"]  # it names files, and reads none
     named = [(module, file) for module, source in sources.items() for file in proc_files_named(ast.parse(source))]
     assert ("migrated.linux.procfs", "fdinfo/") in named
     assert [(module, file) for module, file in named if owners.get(file, module) != module] == []

@@ -24,6 +24,8 @@ MEMORY_REVISION: Final = 3
 """The first revision that recalls a guest whose host is short of memory."""
 COMPILERS_REVISION: Final = 4
 """The first revision that brings a placed job home with a record lock, or with an unused TCP socket."""
+PATHS_REVISION: Final = 4
+"""The first revision that answers for a path below /dev, /proc or /sys without a recall."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

@@ -20,10 +20,11 @@ from typing import Final
 
 import msgspec
 
-from migrated.core.compatibility import ORPHANS_REVISION
+from migrated.core.compatibility import ORPHANS_REVISION, PATHS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import NEWER_CAUSES, RULES, Cause
 from migrated.core.x86 import ERESTARTNOINTR
+from migrated.guest.covers.home_paths import PathQuestion
 from migrated.guest.recall_causes import CallTable, RecallCauses, possible_recall
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import mapped_files
@@ -31,6 +32,7 @@ from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import orphans_among
+from migrated.probe.status import foreign_tracer
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
@@ -139,13 +141,19 @@ class GuestRecalls:
         action = f"use {path}" if cause is Cause.SYSTEM_CALL else ""
         try:
             is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._tree_pids()
+            tracer = is_guest and foreign_tracer(tid, int(read_status(tid)["TracerPid"]))
+            is_criu = not is_guest or (tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids())
+            if is_criu and isinstance(end, PathQuestion) and end.answer_here(tid):
+                return
             wanted = recall_request(tid, cause, action) if is_guest else None
         except ProcessGone:
             wanted = None
         if wanted is None:
             end(errno.ENOENT)
-        else:
-            self._hold(wanted, end, is_in_mount=True)
+            return
+        if isinstance(end, PathQuestion) and self._home_revision >= PATHS_REVISION:
+            wanted = msgspec.structs.replace(wanted, path=os.fsencode(path), is_read=end.is_read)
+        self._hold(wanted, end, is_in_mount=True)
 
     def declined(self, message: RecallDeclined) -> None:
         """Home has declined the recall: fail the held call or let it run, as the message says."""
@@ -153,9 +161,11 @@ class GuestRecalls:
         self._asked.discard(wanted)
         if wanted.cause is Cause.PROGRAM_32_BIT:
             self._staying_32_bit.add((wanted.pid, wanted.name))
-        if (end := self._held.pop(wanted, None)) is not None:
+        if isinstance(end := self._held.pop(wanted, None), PathQuestion) and message.mode:
+            end.answer(message.mode, message.content)
+        elif end is not None:
             end(message.error)
-        else:
+        elif not wanted.path:  # such an answer can be had again, and must be fresh
             self._declined[wanted] = message.error
 
     def restart(self, *, for_a_move: bool) -> None:

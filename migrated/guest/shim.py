@@ -93,11 +93,15 @@ class GuestShim:
             await guest.expect(JailReady)
             await calls.cover_home_mounts()
 
+        async def make() -> None:
+            await complete_body(guest, calls, maker, arrival)
+            await calls.cover_proc()
+
         arrival = Arrival(prepare, [asyncio.create_task(jail_built(), name="jail built")])
         try:
             begin_body(guest, calls, maker, arrival)
             await maker.receive(arrival)
-            decision = await while_linked(guest.link, complete_body(guest, calls, maker, arrival))
+            decision = await while_linked(guest.link, make())
         finally:
             for task in arrival.tasks:
                 task.cancel()

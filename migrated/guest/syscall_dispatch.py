@@ -53,6 +53,11 @@ class GuestCalls:
             if jail.spec.mfs is None and jail.spec.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
 
+    async def cover_proc(self) -> None:
+        """The same for /proc, once the body is made: CRIU writes to /proc/sys.  Raises OSError."""
+        if self._guest.jail.spec.root == "mfs":
+            await self._kernel.cover_proc(self._guest.jail.init_pid)
+
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs, if its home shim supports them."""
         if self._listener >= 0:

@@ -15,6 +15,7 @@ from typing import Any, TypeVar, get_args
 
 from migrated.deputy.renice import SettingsWatch
 from migrated.home.state import BodyEvent, HomeState, HostSession
+from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
 from migrated.resources.interface.home import Session
 from migrated.wire.link import LinkLost
@@ -185,6 +186,9 @@ class HomeDispatcher:
 
     def _call_handlers(self, message: Message) -> bool:
         """Returns whether the message has any."""
+        if isinstance(message, RecallWanted) and (answer := answer_about_path(message, self._home.pid)):
+            self._link.post(answer)
+            return True
         if self._screen is not None and self._screen(message):
             return True
         handlers = self._handlers.get(type(message), ())

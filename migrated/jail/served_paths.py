@@ -1,19 +1,24 @@
 """What a guest may use below /dev, /proc and /sys, which are not home's.  Pure.
 
-The list is closed.  A process that uses any other path there, or lists a directory above one of these, is recalled.
+The list is closed.  For any other path there, home is asked whether it exists, and if so the process is recalled.  So
+is a process that lists a directory above one of these paths, or /dev/pts.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Final
+
+STAND_INS: Final = "/dev/.home"
+"""A directory in a jail.  A path below it stands for the same path at home, and is mounted where that is to be."""
 
 _THE_SAME: Final = "it behaves alike on every node"
 _OWN: Final = "it concerns only the process's own tree"
 _HOMES: Final = "it is carried to home by MFS or a relay"
 _NODE: Final = "it describes the processors, memory or kernel of the node on which the process runs"
-_COPIED: Final = "it is a copy of home's"
 _OURS: Final = "it belongs to openMosix"
-_UNCONFINED: Final = "it is empty, which means no limits; libselinux and language runtimes look there at every start"
+_NO_POLICY: Final = "it is empty, and a process with a security label is refused; libselinux looks there at every start"
+_READ_AT_HOME: Final = "each open for reading fetches the file from home"
 
 _TABLE: Final = {
     "/dev": {
@@ -24,23 +29,40 @@ _TABLE: Final = {
     },
     "/proc": {
         _OWN: "self thread-self",
-        _COPIED: "mounts",
-        _NODE: "cpuinfo meminfo stat loadavg uptime vmstat zoneinfo buddyinfo schedstat pressure "
-        "pagetypeinfo slabinfo vmallocinfo kpagecount kpageflags kpagecgroup softirqs timer_list kallsyms execdomains "
-        "version version_signature cmdline config.gz filesystems cgroups crypto sys",
+        _NODE: "cpuinfo meminfo stat loadavg uptime vmstat zoneinfo buddyinfo schedstat pressure swaps iomem mtrr "
+        "pagetypeinfo slabinfo vmallocinfo kpagecount kpageflags kpagecgroup interrupts irq softirqs timer_list "
+        "kallsyms execdomains version version_signature cmdline config.gz filesystems cgroups crypto "
+        "sys/vm sys/kernel/ostype sys/kernel/osrelease sys/kernel/version",
+        _READ_AT_HOME: "sys self/mounts self/mountinfo self/cgroup self/net/if_inet6 self/net/ipv6_route",
     },
     "/sys": {
         _NODE: "devices/system devices/cpu devices/cpu_atom devices/cpu_core kernel/mm",
-        _UNCONFINED: "fs/cgroup fs/selinux",
+        _NO_POLICY: "fs/selinux",
+        _READ_AT_HOME: "fs/cgroup",
     },
 }
-"""Directory -> the reason why a host can serve them -> paths in it.  Each includes all that is below it."""
-SERVED: Final = {top: tuple(" ".join(reasons.values()).split()) for top, reasons in _TABLE.items()}
+"""Directory -> the reason why a guest may use them -> paths in it.  Each includes all that is below it."""
+SERVED: Final = {
+    top: tuple(path for reason, paths in reasons.items() if reason != _READ_AT_HOME for path in paths.split())
+    for top, reasons in _TABLE.items()
+}
+"""The paths that the host serves itself."""
+_FETCHED: Final = tuple(f"{top}/{path}/" for top in _TABLE for path in _TABLE[top].get(_READ_AT_HOME, "").split())
+PROCESS_FILES: Final = tuple(dict.fromkeys(path.split("/")[3] for path in _FETCHED if path.startswith("/proc/self/")))
+"""The entries of /proc/PID that would describe the jail.  They are covered by the stand-ins for those of /proc/self."""
+_OF_A_PROCESS: Final = re.compile(r"/proc/\d+(/task/\d+)?(?=/|$)")
+
+
+def is_fetched(path: str) -> bool:
+    """Whether a guest may look up and read this path, with home's answer.  Also true for the directories above."""
+    return any(f"{path}/".startswith(one) or one.startswith(f"{path}/") for one in _FETCHED)
 
 
 def needs_home(path: str) -> bool:
-    """Whether a process is recalled when it opens this absolute path, which has no symbolic links."""
+    """Whether a host lacks this absolute path, which has no symbolic links, or has another file there."""
+    if found := _OF_A_PROCESS.match(path):
+        return f"{path}/".startswith("/net/", found.end())
     top, _, rest = path[1:].partition("/")
-    if f"/{top}" not in SERVED or (top == "proc" and (not rest or rest[0].isdigit())):
+    if f"/{top}" not in SERVED:
         return False
-    return not any(f"{rest}/".startswith(f"{served}/") for served in SERVED[f"/{top}"])
+    return path == "/dev/pts" or not any(f"{rest}/".startswith(f"{served}/") for served in SERVED[f"/{top}"])

@@ -24,7 +24,10 @@ _OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")
 
 
 class Mount(NamedTuple):
-    """One line of mountinfo.  `root`: the directory of the file system that is mounted; `options`: the superblock's."""
+    """One line of mountinfo.  `root`: the directory of the file system that is mounted.
+
+    `options`: the superblock's, and then "ro" and "noexec" if the mount has them.
+    """
 
     device: int
     root: str
@@ -135,10 +138,11 @@ def _parsed_mounts(mountinfo: bytes, kind_prefix: str) -> tuple[Mount, ...]:
     for line in _lines(mountinfo):
         before, _, after = line.partition(" - ")
         if after.startswith(kind_prefix):
-            _, _, device, root, point = before.split(" ")[:5]
+            _, _, device, root, point, flags = before.split(" ")[:6]
             kind, _, options = after.split(" ")[:3]
             major, minor = map(int, device.split(":"))
-            found.append(Mount(os.makedev(major, minor), _unescape(root), _unescape(point), kind, options.split(",")))
+            listed = options.split(",") + [flag for flag in flags.split(",") if flag in ("ro", "noexec")]
+            found.append(Mount(os.makedev(major, minor), _unescape(root), _unescape(point), kind, listed))
     return tuple(found)
 
 

@@ -11,6 +11,8 @@ class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[mi
 
     `name`: the file or command, for display only.  `inode`, `is_writable`: describe a shared mapping.  With
     Cause.MAPPED the process arrived with that mapping, and no thread is held.
+
+    `path`: the call looks up this path below /dev, /proc or /sys, or with `is_read` opens it.  Home may answer that.
     """
 
     is_effect = False
@@ -20,13 +22,20 @@ class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[mi
     name: str = ""
     inode: int = 0
     is_writable: bool = False
+    path: bytes = b""
+    is_read: bool = False
 
 
 class RecallDeclined(Message, tag="RecallDeclined"):
-    """From home: the process stays where it is.  Its call fails with `error`, or runs if that is 0."""
+    """From home: the process stays where it is.  Its call fails with `error`, or runs if that is 0.
+
+    `mode`, `content`: home's file, if `wanted` has a path and the host is to serve it.
+    """
 
     wanted: RecallWanted
     error: int
+    mode: int = 0
+    content: bytes = b""
 
 
 class FreezePending(Message, tag="FreezePending"):

@@ -23,6 +23,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ANSWERS = 'echo ready; while read line; do eval "$line" 2>&1 | xargs; done'
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
 UNHOOKED_STAT = bytes.fromhex("b8040000000f05c3")  # mov eax, 4; syscall; ret
+ODD_FILES = """cp /usr/bin/true /run/program; mkdir /read-only; mount -t tmpfs none /read-only
+install -m 666 /dev/null /read-only/file; mknod -m 666 /read-only/zero c 1 5; mount -o remount,ro /read-only"""
 NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
 
 
@@ -31,6 +33,7 @@ def lab(run_label):
     with own_cluster(2, f"{run_label}-boundary", start_daemon=False, real_time=True) as cluster:
         configure(cluster.nodes[1], PLACING)
         configure(cluster.nodes[2], "[migration]\naccept_other_accounts = true\n")
+        cluster.nodes[1].run(["sh", "-ec", ODD_FILES])
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
         stay(*cluster.nodes.values())
@@ -89,6 +92,9 @@ def test_the_usual_paths_cause_no_recall(home, shell):
         ("placed", "cat /sys/class/net/eth1/address"),
         ("moved", "stat -c '%F %t %T %i' /dev/fuse"),
         ("moved", "ls /sys/class/net"),
+        ("moved", "cut -c1-6 /proc/self/net/dev"),
+        ("moved", "cat /proc/1/comm"),
+        ("placed", "head -c3 /read-only/zero | wc -c"),
     ],
 )
 def test_devices_are_those_of_home(home, way, command):
@@ -101,7 +107,7 @@ def test_what_proc_says_about_other_users_is_read_at_home(home, way, path):
     with shell_away(home, way) as shell:
         logged = len(home.log())
         assert ask(shell, f"cat {path} >/dev/null && echo read") == "read"
-        home.wait_for(lambda: "about to use a part of /proc" in home.log()[logged:], "the recall in the log")
+        home.wait_for(lambda: f"about to use {path}" in home.log()[logged:], "the recall in the log")
 
 
 def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
@@ -116,6 +122,65 @@ def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
             migrate(home, process, 2)
 
 
+@pytest.mark.parametrize(
+    ("way", "command"),
+    [
+        ("placed", "cat /proc/{pid}/comm"),
+        ("placed", "ls /proc | grep -x {pid}"),
+        ("placed", "stat -c %U {terminal}"),
+        ("moved", "readlink /proc/{pid}/cwd"),
+        ("moved", "ls /dev/pts"),
+    ],
+)
+def test_the_other_processes_and_terminals_of_home_exist(home, way, command):
+    holder = "import os; print('ready', os.ttyname(os.openpty()[1]), sep='\\n', flush=True); input()"
+    with start(home, PYTHON, "-c", holder, user="om") as other, shell_away(home, way) as shell:
+        command = command.format(pid=other.pid, terminal=read_line(other))
+        assert ask(shell, command) == at_home(home, command)
+
+
+def test_a_name_that_home_lacks_causes_no_recall(home, shell):
+    command = "gcc -x c -E /dev/null | md5sum; ls /dev/nvidia0 /sys/nothing /proc/sys/nothing /proc/driver/nvidia"
+    command += "; cat /proc/4000000/comm /proc/self/nothing /dev/pts/999"
+    assert ask(shell, f"{{ {command}; }}") == at_home(home, command)
+    assert ask(shell, WHERE) == "away"
+    assert ask(shell, "mkdir /dev/nvidia0") == at_home(home, "mkdir /dev/nvidia0")
+
+
+def test_sysctls_and_cgroups_are_read_from_home(home, shell):
+    home.run(["sh", "-c", f"echo {1000 + shell.pid % 1000} >/proc/sys/net/core/somaxconn"])
+    command = (
+        "cat /proc/sys/net/core/somaxconn /proc/sys/vm/overcommit_memory /proc/self/cgroup /proc/net/if_inet6; "
+        "find /sys/fs/cgroup/cgroup.controllers /sys/fs/cgroup/memory/memory.limit_in_bytes -exec cat {} +"
+    )
+    assert ask(shell, f"{{ {command}; }}") == at_home(home, command)
+    assert ask(shell, WHERE) == "away"
+
+
+def test_a_process_comes_home_with_a_file_that_was_read_from_there(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        ask(process, "(files := [open('/proc/' + one) for one in ('sys/fs/nr_open', 'self/cgroup', 'mounts')])")
+        assert ask(process, "len(os.listdir('/proc/sys')) > 1") == "True"
+        assert "because it was about to use /proc/sys" in why_it_came(home, process)
+        assert ask(process, "[one.read() == open(one.name).read() for one in files]") == "[True, True, True]"
+
+
+def test_the_mount_table_follows_home(home, shell):
+    point = f"/tmp/mounted-{shell.pid}"
+    command = f"grep -c {point} /proc/self/mountinfo; (while read line; do echo $line; done </proc/mounts) | md5sum"
+    assert ask(shell, f"{{ {command}; }}").startswith("0 ")
+    home.run(["sh", "-c", f"mkdir {point} && mount -t tmpfs none {point}"])
+    assert ask(shell, f"{{ {command}; }}") == at_home(home, command)
+
+
+@pytest.mark.slow
+def test_javac_stays_away(home):
+    home.path_of("/tmp/A.java").write_text("class A {}")
+    with shell_away(home, "moved") as shell:
+        assert (ask(shell, "javac A.java && echo compiled"), ask(shell, WHERE)) == ("compiled", "away")
+
+
 def test_mounts_are_those_of_home(home, shell):
     command = (
         "stat -f -c '%T %i' /run /usr /dev/shm; df --output=source,fstype,target /run /usr; getconf FILESIZEBITS /usr; "
@@ -123,6 +188,18 @@ def test_mounts_are_those_of_home(home, shell):
         f"{PYTHON} -c 'import os; print(os.statvfs(\"/run\").f_flag)'"
     )
     assert ask(shell, f"sh -c {shlex.quote(command)}") == at_home(home, command)
+    assert "it was about to" not in home.run(["mosctl", "explain", str(shell.pid)]).stdout
+
+
+def test_access_and_mmap_heed_the_flags_of_a_mount(home, shell):
+    script = (
+        "import mmap, os; print(os.access('/read-only/file', os.W_OK), os.access('/run/program', os.X_OK), "
+        "os.access('/tmp', os.W_OK), os.access('/run', os.X_OK), flush=True); "
+        "mmap.mmap(os.open('/run/program', 0), 0, mmap.MAP_PRIVATE, mmap.PROT_EXEC | mmap.PROT_READ)"
+    )
+    answer = ask(shell, f"{PYTHON} -c {shlex.quote(script)}")
+    assert answer.startswith("False False True True")
+    assert answer.endswith("Operation not permitted")
     assert "it was about to" not in home.run(["mosctl", "explain", str(shell.pid)]).stdout
 
 

@@ -5,6 +5,8 @@ request is held instead.  Requests for the mount point itself, as from df(1), ar
 
 Chosen paths of the covered directory are mounted again on top.  The kernel never asks about a mount point a second
 time, so their use costs nothing.
+
+A thread of its own reads the requests, because the shim's loop itself looks at the files that a guest has open.
 """
 
 from __future__ import annotations
@@ -15,7 +17,9 @@ import errno
 import io
 import logging
 import os
+import select
 import stat
+import threading
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -23,7 +27,6 @@ from pathlib import Path
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.mfs.client.device import FuseDevice
 from migrated.mfs.protocol import fuse_structs
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
@@ -37,7 +40,10 @@ _CLONE_FS: Final = 0x200
 _CHOICE: Final = InitChoice(flags=InitFlag.PARALLEL_DIROPS, max_write=4096)
 _REQUEST_BYTES: Final = 16384
 _FOREVER_S: Final = 1 << 30
-_HELD: Final = frozenset({Opcode.LOOKUP, Opcode.OPEN, Opcode.OPENDIR, Opcode.READLINK, Opcode.ACCESS, Opcode.SETATTR})
+_GONE: Final = (errno.EAGAIN, errno.ENOENT, errno.ENODEV)
+"""The request has been withdrawn, or the jail is gone."""
+_CHANGING: Final = "CREATE MKNOD MKDIR SYMLINK LINK RENAME RENAME2 UNLINK RMDIR SETATTR"
+_HELD: Final = frozenset(getattr(Opcode, name) for name in f"OPEN OPENDIR READLINK ACCESS {_CHANGING}".split())
 
 
 class RecallMount:
@@ -45,10 +51,12 @@ class RecallMount:
 
     def __init__(self, on_enter: Enter) -> None:
         self._on_enter = on_enter
-        self._device: FuseDevice | None = None
-        self._serving: asyncio.Task[None] | None = None
+        self._device: io.FileIO | None = None
+        self._closing: io.FileIO | None = None
+        """A pipe to the thread, which ends when this is closed."""
+        self._replying = threading.Lock()
         self._nodes: list[tuple[Path, int]] = []
-        """The path and file type of each node, by its id less one.  A path of type 0 does not exist."""
+        """The path and mode of each node, by its id less one.  A path of mode 0 does not exist."""
 
     async def cover(self, init_pid: int, path: Path) -> None:
         """Mount at `path` in the jail of `init_pid`.  Does nothing if that fails, as when home lacks the directory."""
@@ -62,13 +70,13 @@ class RecallMount:
     ) -> Callable[[], None]:
         """Return a function for `in_jail` that mounts at `path`.  Both raise OSError.
 
-        `served`: the relative paths that stay as they are.  `extra`: new names that can be looked up, with their types.
+        `served`: the relative paths that stay as they are.  `extra`: new names that can be looked up, with their modes.
         """
-        self._device = FuseDevice(open_device(), _REQUEST_BYTES, self._take)
+        self._device = io.FileIO(open_device(), "r+")
+        self._loop = asyncio.get_running_loop()
         between = {path / parent for name in served for parent in Path(name).parents} - {path}
-        self._nodes = [(one, stat.S_IFDIR) for one in (path, *between)] + list((extra or {}).items())
-        device = io.FileIO(os.dup(self._device.fd))  # ours may be closed before the function has run
-        loop = asyncio.get_running_loop()
+        self._nodes = [(one, stat.S_IFDIR | 0o755) for one in (path, *between)] + list((extra or {}).items())
+        device = io.FileIO(os.dup(self._device.fileno()))  # ours may be closed before the function has run
 
         def mount() -> None:
             with device, contextlib.ExitStack() as opened:
@@ -81,49 +89,66 @@ class RecallMount:
                 flags = fs_syscalls.MS_NOSUID | fs_syscalls.MS_NODEV | fs_syscalls.MS_NOEXEC
                 mount_fuse(device.fileno(), path, fsname="home", subtype="hpc", flags=flags, default_permissions=False)
                 device.close()
-                loop.call_soon_threadsafe(self._serve)
+                self._loop.call_soon_threadsafe(self._begin)
                 for one, tree in trees.items():
                     fs_syscalls.attach_tree(tree, str(one))
-                if trees:
-                    path.stat()  # now the kernel has the attributes, and the loop may ask for them
 
         return mount
 
     def close(self) -> None:
         """Stop serving and close the FUSE device.  Idempotent."""
-        if self._serving is not None:
-            self._serving.cancel()
-        if self._device is not None:
-            fd, self._device = self._device.fd, None
-            if self._serving is None:
-                os.close(fd)
-            else:
-                self._serving.add_done_callback(lambda _: os.close(fd))
+        with self._replying:
+            for file in filter(None, (self._device, self._closing)):
+                file.close()
+            self._device = None
 
-    def _serve(self) -> None:
+    def _begin(self) -> None:
         if self._device is not None:
-            self._serving = asyncio.create_task(self._device.run(), name="recall mount")
+            closed, closing = os.pipe()
+            self._closing = io.FileIO(closing, "w")
+            arguments = os.dup(self._device.fileno()), closed
+            threading.Thread(target=self._serve, args=arguments, name="recall mount", daemon=True).start()
+
+    def _serve(self, device: int, closed: int) -> None:
+        with io.FileIO(device), io.FileIO(closed):
+            waiting = select.poll()
+            waiting.register(device, select.POLLIN)
+            waiting.register(closed, select.POLLIN)
+            while waiting.poll() == [(device, select.POLLIN)]:  # anything else: closed or unmounted
+                try:
+                    self._take(os.read(device, _REQUEST_BYTES))
+                except OSError as error:
+                    if error.errno not in _GONE:
+                        raise
 
     def _take(self, data: bytes) -> None:
         head, body = fuse_structs.HEADER.unpack(data), memoryview(data)[HEADER_BYTES:]
-        if head.opcode in UNANSWERED or self._device is None:
+        if head.opcode in UNANSWERED:
             return
         if head.opcode == Opcode.INIT:
-            self._device.send(reply(head.unique, agree(parse_init(body), _CHOICE).body))
+            self._reply(head.unique, agree(parse_init(body), _CHOICE).body)
         elif head.opcode == Opcode.STATFS:
-            self._device.send(reply(head.unique, fuse_structs.STATFS_OUT.pack(0, 0, 0, 0, 0, 4096, 255, 4096)))
-        elif head.opcode == Opcode.GETATTR:
-            self._device.send(reply(head.unique, pack_attr_out(_FOREVER_S, 0, *self._attributes(head.nodeid))))
-        elif head.opcode == Opcode.ACCESS and self._may_enter(head.nodeid, body):
-            self._device.send(reply(head.unique))
-        elif head.opcode not in _HELD:
-            self._fail(head.unique, errno.ENOSYS)
-        elif head.opcode != Opcode.LOOKUP:
-            self._hold(head, self._nodes[head.nodeid - 1][0])
-        elif entry := self._entry(path := self._nodes[head.nodeid - 1][0] / os.fsdecode(name_at(body)[0])):
-            self._device.send(reply(head.unique, entry))
+            self._reply(head.unique, fuse_structs.STATFS_OUT.pack(0, 0, 0, 0, 0, 4096, 255, 4096))
         else:
+            self._handle(head, body)
+
+    def _handle(self, head: fuse_structs.Header, body: memoryview) -> None:
+        path = self._nodes[head.nodeid - 1][0]
+        if head.opcode == Opcode.GETATTR:
+            self._reply(head.unique, pack_attr_out(_FOREVER_S, 0, *self._attributes(head.nodeid)))
+        elif head.opcode == Opcode.ACCESS and self._may_enter(head.nodeid, body):
+            self._reply(head.unique)
+        elif head.opcode in _HELD:
             self._hold(head, path)
+        elif head.opcode != Opcode.LOOKUP:
+            self._fail(head.unique, errno.ENOSYS)
+        elif entry := self._entry(path := path / os.fsdecode(name_at(body)[0])):
+            self._reply(head.unique, entry)
+        else:
+            self._look_up_unknown(head, path)
+
+    def _look_up_unknown(self, head: fuse_structs.Header, path: Path) -> None:
+        self._hold(head, path)
 
     def _may_enter(self, node: int, access: memoryview) -> bool:
         """Whether the request is that of a chdir(2) on the way to a served path, as in `mkdir -p /dev/shm/name`."""
@@ -138,19 +163,32 @@ class RecallMount:
         return b""
 
     def _attributes(self, node: int) -> tuple[int, ...]:
-        kind = self._nodes[node - 1][1]
-        mode, links = (0o755, 2) if kind == stat.S_IFDIR else (0o444, 1)
-        return node, *(0,) * 8, kind | mode, links, 0, 0, 0, 4096, 0
+        mode = self._nodes[node - 1][1]
+        return node, *(0,) * 8, mode, 2 if stat.S_ISDIR(mode) else 1, 0, 0, 0, 4096, 0
 
     def _hold(self, head: fuse_structs.Header, path: Path) -> None:
-        if os.path.exists(f"/proc/self/task/{head.pid}"):
-            self._fail(head.unique, errno.EREMOTE)  # the shim emulates a call, and now leaves it to the guest
+        self._enter(head.pid, partial(self._fail, head.unique), str(path))
+
+    def _enter(self, tid: int, end: Callable[[int], None], path: str) -> None:
+        if os.path.exists(f"/proc/self/task/{tid}"):
+            end(errno.EREMOTE)  # the shim emulates a call, and now leaves it to the guest
         else:
-            self._on_enter(head.pid, partial(self._fail, head.unique), str(path))
+            self._loop.call_soon_threadsafe(self._on_enter, tid, end, path)
+
+    def _reply(self, unique: int, body: bytes = b"") -> None:
+        self._send(reply(unique, body))
 
     def _fail(self, unique: int, error: int) -> None:
-        if self._device is not None:
-            self._device.send(error_reply(unique, error or errno.EREMOTE))  # the call cannot succeed on the host
+        self._send(error_reply(unique, error or errno.EREMOTE))  # the call cannot succeed on the host
+
+    def _send(self, message: bytes) -> None:
+        with self._replying:
+            try:
+                if self._device is not None:
+                    self._device.write(message)
+            except OSError as error:
+                if error.errno not in _GONE:
+                    raise
 
 
 async def in_jail(init_pid: int, work: Callable[[], None]) -> None:

@@ -4,7 +4,7 @@ The stat(2) calls go through translate.c, which reports each file's identity at 
 Other calls are repeated if they fail with EINTR, which they do if a signal arrives before the guest shim has received
 their seccomp notification.  For a library in which not all of them can be found, see signal_handlers.py.
 
-The process gets two pages of code.  In its private copy of the library, one instruction next to each call becomes a
+The process gets four pages of code.  In its private copy of the library, one instruction next to each call becomes a
 jump to them.  It is exactly one whole instruction, so a thread may be stopped anywhere.  No file changes.  The patch is
 ordinary memory: it moves with the process and disappears at the next execve(2).  A stat call that is not redirected is
 emulated by the guest shim, which is slower but has the same result.
@@ -39,13 +39,16 @@ from migrated.resources.identity.translate import CODE
 
 _MARK: Final = b"\x0f\x0bomSTA1"  # the digit is the version of the table's layout
 _CODE_OFFSET: Final = 1024
-_BITMAP_OFFSET: Final = _CODE_OFFSET + len(CODE)
 _SIZE_BYTES: Final = 2 * PAGE_BYTES
+"""The size of each of the two mappings.  The first has the mark, by which every release finds the table."""
+_BITMAP_OFFSET: Final = _SIZE_BYTES + PAGE_BYTES
+"""The start of the second, which has the trampolines.  The gap keeps the kernel from joining them."""
+_SPAN_BYTES: Final = _BITMAP_OFFSET + _SIZE_BYTES
 _WORD: Final = struct.Struct("=Q")
 _HEADER: Final = struct.Struct("=3Q")
 _ROW: Final = struct.Struct("=4Q")
 _ROWS_MAX: Final = (_CODE_OFFSET - len(_MARK) - _WORD.size - _HEADER.size) // _ROW.size
-_REACH_BYTES: Final = (1 << 31) - _SIZE_BYTES
+_REACH_BYTES: Final = (1 << 31) - _SPAN_BYTES
 _ANONYMOUS_IF_FREE: Final = 0x100022  # MAP_FIXED_NOREPLACE | MAP_ANONYMOUS | MAP_PRIVATE
 _DISTANCE: Final = struct.Struct("=i")
 _FIELD: Final = re.compile(rb"[^\0]...", re.DOTALL)
@@ -77,17 +80,19 @@ def install_hooks(tracee: Tracee, identities: Identities, mappings: list[Mapping
     """
     if not (code := library_code(mappings)):
         return
-    pages = address_near(mappings, code[0], _SIZE_BYTES)
+    pages = address_near(mappings, code[0], _SPAN_BYTES)
     reached = [part for part in code if max(pages - part.start, part.end - pages) < _REACH_BYTES]
     trampolines, patches = _plan(tuple((part.start - pages, find_sites(part, tracee.read)) for part in reached))
     if not trampolines:
         return
     try:
         tracee.prepare(site)
-        tracee.call(Call.MMAP, pages, _SIZE_BYTES, mmap.PROT_READ | mmap.PROT_EXEC, _ANONYMOUS_IF_FREE, WORD, 0)
+        for start in (pages + _BITMAP_OFFSET, pages):
+            tracee.call(Call.MMAP, start, _SIZE_BYTES, mmap.PROT_READ | mmap.PROT_EXEC, _ANONYMOUS_IF_FREE, WORD, 0)
     finally:
         tracee.put_back()
-    tracee.write(pages, (_MARK + _table(identities, 0)).ljust(_CODE_OFFSET, b"\0") + CODE + trampolines)
+    tracee.write(pages + _BITMAP_OFFSET, trampolines)
+    tracee.write(pages, (_MARK + _table(identities, 0)).ljust(_CODE_OFFSET, b"\0") + CODE)
     for distance, text in patches:
         tracee.write(pages + distance, text)
 
@@ -157,7 +162,7 @@ def _assemble(parts: _Parts) -> _Plan:
                 text[replaced - begin : replaced - begin + JUMP_BYTES] = relative(JUMP, replaced, at)
                 trampolines += code
             patches.append((begin, bytes(text)))
-    return trampolines if patches and _BITMAP_OFFSET + len(trampolines) <= _SIZE_BYTES else b"", patches
+    return trampolines if patches and len(trampolines) <= _SIZE_BYTES else b"", patches
 
 
 def _table(identities: Identities, generation: int) -> bytes:

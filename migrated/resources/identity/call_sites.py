@@ -28,8 +28,9 @@ def _numbers(names: str) -> frozenset[int]:
 
 
 ANY_NUMBER: Final = -1
-REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction")})
+REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|mmap|f?access(at2?)?|readlink(at)?")})
 """The calls that translate.c makes in place of the library."""
+OPENS: Final = _numbers("open(at)?")
 MAY_BLOCK: Final = _numbers(
     r"open(at2?)?|creat|ioctl|fcntl|flock|connect|send(to|m?msg)|sem(timed)?op|msg(snd|rcv)|mq_timed.*"
     r"|io_.*(getevents|enter)|futex_wait|syslog|request_key"

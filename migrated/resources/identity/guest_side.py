@@ -12,6 +12,7 @@ from migrated.core.devices import Identities, KnownDevices
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.jail.jail import Jail
+from migrated.jail.process_files import cover_new_program
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
 from migrated.probe.fds import has_directory_open
@@ -21,7 +22,6 @@ from migrated.ptrace.tracee import Tracee
 from migrated.resources.identity.call_hooks import install_hooks, update_table
 from migrated.resources.identity.identities import pair_with_home
 from migrated.resources.identity.messages import HomeNumbers, SeenDevices
-from migrated.resources.identity.mount_tables import show_mount_tables, store_mount_tables
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, NewPrograms
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
@@ -61,7 +61,6 @@ class GuestIdentity(GuestSide):
         jail = self.guest.jail
         assert isinstance(jail, Jail)
         self._identities = pair_with_home(home, jail)
-        store_mount_tables(home.mount_tables, jail.init_pid)
 
     async def before_body(self, arrival: Arrival) -> None:
         if self._translates and arrival.is_confined:
@@ -83,7 +82,7 @@ class GuestIdentity(GuestSide):
                 if not update_table(main, self._identities, mappings) and self._translates and main.is_64_bit:
                     install_hooks(main, self._identities, mappings)
                 if self._translates:
-                    show_mount_tables(pid)
+                    cover_new_program(pid)
             except (OSError, ProcessGone) as error:
                 _log.info("identity.not_hooked", extra={"host_pid": pid, "why": str(error)})
 

@@ -15,18 +15,20 @@ from migrated.core.devices import DeviceRow, FileIdentity, Identities
 from migrated.jail.jail import Jail
 from migrated.jail.standing.packets import OWN_MOUNTS
 from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import read_mounts
 from migrated.mfs.mount_point import mounted_here
 from migrated.resources.identity.messages import HomeNumbers
-from migrated.resources.identity.mount_tables import read_mount_tables
 
 _DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty", "ptmx", "fd", "stdin", "stdout", "stderr")
+_RESTRICTED: Final = (1 << 64) - 1
+"""The device of the first row, which matches no file and carries `HomeNumbers.restricted` to translate.c."""
 _FILES: Final = ("/dev", *(f"/dev/{name}" for name in _DEVICES))
 
 
 def describe_home(run_dir: Path) -> HomeNumbers:
     """At home: the numbers that a guest shim needs."""
     places = _identities("", (*_file_systems(mounted_here(run_dir)), *_FILES))
-    return HomeNumbers(places, mount_tables=read_mount_tables())
+    return HomeNumbers(places, restricted=_restricted_devices())
 
 
 def pair_with_home(home: HomeNumbers, jail: Jail) -> Identities:
@@ -45,7 +47,16 @@ def _pair(home: HomeNumbers, init_pid: int, mounts: Collection[str]) -> Identiti
     pairs = [(path, ours, home.places[path]) for path, ours in here.items() if path in home.places]
     systems = [DeviceRow(ours[0], 0, homes[0], 0) for path, ours, homes in pairs if path in mounts]
     files = [DeviceRow(*ours, *homes) for path, ours, homes in pairs if path in _FILES]
-    return Identities(here["/"][0], (*systems, *files))
+    return Identities(here["/"][0], (DeviceRow(_RESTRICTED, 0, *home.restricted), *systems, *files))
+
+
+def _restricted_devices() -> tuple[int, int]:
+    read_only = no_exec = 0
+    for mount in read_mounts("self"):
+        bit = 1 << os.minor(mount.device) % 64
+        read_only |= bit if "ro" in mount.options else 0
+        no_exec |= bit if "noexec" in mount.options else 0
+    return read_only, no_exec
 
 
 def _file_systems(cluster_files: str | None) -> tuple[str, ...]:

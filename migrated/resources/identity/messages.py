@@ -7,16 +7,14 @@ from migrated.wire.messages import Captured, Dumped, Prepare, Section
 
 
 class HomeNumbers(Section):
-    """Home's numbers for "/" and for the `places` that a jail does not get from MFS.  Empty if home knows no tags.
-
-    `mount_tables`: see mount_tables.py.
-    """
+    """Home's numbers for "/" and for the `places` that a jail does not get from MFS.  Empty if home knows no tags."""
 
     carriers = (Prepare,)
     places: dict[str, FileIdentity] = {}
     inode_fingerprints: dict[str, str] = {}
     """Sent by c3951ee9, and ignored."""
-    mount_tables: dict[str, bytes] = {}
+    restricted: tuple[int, int] = (0, 0)
+    """The devices that have a read-only mount, and those with a noexec one, as bits by minor number modulo 64."""
 
 
 class SeenDevices(Section):

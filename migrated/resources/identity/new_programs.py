@@ -13,6 +13,7 @@ from typing import Final
 
 from migrated.core.devices import Identities
 from migrated.core.errors import ProcessGone
+from migrated.jail.process_files import cover_new_program
 from migrated.linux.procfs import status_field
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL, InterceptedCall, answer, still_waits
 from migrated.probe.maps import read_layout
@@ -21,7 +22,6 @@ from migrated.ptrace.seize import release_all
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, PatientTracee, Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.identity.call_hooks import install_hooks, update_table
-from migrated.resources.identity.mount_tables import show_mount_tables
 from migrated.resources.identity.privileged_programs import gains_privileges, start_again_at_home
 
 _log = logging.getLogger(__name__)
@@ -54,7 +54,7 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
                     start_again_at_home(tracee, mappings)
                     return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
-            show_mount_tables(call.tid)
+            cover_new_program(call.tid)
     except (OSError, ProcessGone) as error:
         _log.debug("identity.not_hooked", extra={"host_pid": call.tid, "why": str(error)})
     finally:

@@ -13,7 +13,6 @@ from migrated.linux.seccomp_notify import STATS, InterceptedCall
 from migrated.relay.threaded_syscalls import CallThreads, ThreadedSyscalls
 from migrated.resources.identity.identities import pair_standing_jail
 from migrated.resources.identity.messages import HomeNumbers
-from migrated.resources.identity.mount_tables import store_mount_tables
 from migrated.resources.identity.new_programs import SET_TID_ADDRESS, hook_new_program
 from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
@@ -35,7 +34,6 @@ class PlacedIdentity:
     def __init__(self, home: HomeNumbers, jail: StandingJail) -> None:
         self._places = home.places
         self._shared = pair_standing_jail(home, jail.init_pid, jail.spec.mfs)
-        store_mount_tables(home.mount_tables, jail.init_pid)
 
     def identities_of(self, job: PlacedJob) -> Identities:
         """The translation for a job that is ready, with the file systems that it has to itself."""

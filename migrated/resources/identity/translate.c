@@ -1,5 +1,6 @@
 /* Runs inside a process. It gives each file the identity that it has at home, in place of the stat(2) system calls, and
- * repeats the calls that have failed with EINTR only because they were intercepted.
+ * repeats the calls that have failed with EINTR only because they were intercepted. It also applies the flags of home's
+ * mounts, and asks for a recall at those paths that no mount in the jail can cover.
  *
  * Freestanding and position independent. call_hooks.py redirects the calls here and writes the table, which is empty at
  * home. `translate` does what Identities.at_home in core/devices.py does. The code takes no lock and preserves the
@@ -10,21 +11,27 @@ enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 1
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, GETSOCKOPT = 55, SENDMMSG = 307 };
 enum { SEMOP = 65, MSGSND = 69, MSGRCV = 70, SEMTIMEDOP = 220, IPC_NOWAIT = 04000 };
-enum { EINTR = 4, EAGAIN = 11, ENOMSG = 42, FUSE_MAGIC = 0x65735546 };
-enum { O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
+enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439 };
+enum { EPERM = 1, ENOENT = 2, EINTR = 4, EAGAIN = 11, EACCES = 13, EROFS = 30, ENOMSG = 42 };
+enum { FUSE_MAGIC = 0x65735546, PROC_MAGIC = 0x9FA0, DEVPTS_MAGIC = 0x1CD1, ST_RDONLY = 1, ST_NOEXEC = 8 };
+enum { X_OK = 1, W_OK = 2, PROT_EXEC = 4, MAP_ANONYMOUS = 0x20, AT_SYMLINK_NOFOLLOW = 0x100, O_NOFOLLOW = 0400000 };
+enum { O_DIRECTORY = 0200000, O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
 enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_OFD_SETLKW = 38, LOCK_NB = 4 };
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, SOL_SOCKET = 1, SO_DOMAIN = 39, AF_UNIX = 1 };
 enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TCSETSF2 = 0x542D };
-enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000 };
+enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, CHARACTER = 0020000, BLOCK = 0060000, REGULAR = 0100000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
+#define RESTRICTED (~0UL)                                     /* as in identities.py */
+#define STAND_INS "/dev/.home"                                /* as in jail/served_paths.py */
 #define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
 typedef unsigned long word;
 struct row { word device, inode, home_device, home_inode; };
 struct table { word generation, served, asks, count; struct row rows[]; };
-struct registers { long rax, rdi, rsi, rdx, r10, r8, r9; };
+struct registers { long rax, rdi, rsi, rdx, r10, r8, r9, r11; };
 struct stat { word device, inode, links; unsigned mode, owners[3]; word sizes[4]; long atime, rest[8]; };
 struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[8]; unsigned major, minor; };
+struct statfs { long type, sizes[9], flags, spare[4]; };
 struct sembuf { short number, change, flags; };
 
 #pragma GCC visibility push(hidden)
@@ -91,6 +98,21 @@ static long file_system_as_at_home(const struct registers *asked) {
     return result;
 }
 
+/* Returns at home, since a stand-in cannot be listed. */
+static void recall_for(const char *stand_in) { promptly(OPEN, (long)stand_in, O_CLOEXEC, 0); }
+
+/* opendir(3) calls fstat(2). Only home can list its processes and terminals. */
+static void recall_before_listing(const struct registers *asked) {
+    const struct stat *status = (void *)(asked->rax == FSTAT ? asked->rsi : asked->rdx);
+    struct statfs system = {0};
+    if (asked->rax != FSTAT && (asked->rax != NEWFSTATAT || (asked->rsi && *(const char *)asked->rsi))) return;
+    if (status->inode != 1 || status->device == table.served) return;
+    if ((promptly(FCNTL, asked->rdi, F_GETFL, 0) & (O_DIRECTORY | O_PATH)) != O_DIRECTORY) return;
+    promptly(FSTATFS, asked->rdi, (long)&system, 0);
+    if (system.type == PROC_MAGIC) recall_for(STAND_INS "/proc");
+    if (system.type == DEVPTS_MAGIC) recall_for(STAND_INS "/dev/pts");
+}
+
 static long status_as_at_home(const struct registers *asked) {
     long result;
     word generation;
@@ -98,6 +120,7 @@ static long status_as_at_home(const struct registers *asked) {
         generation = table.generation;
         result = call(asked, HOOK_MARK);
         if (result || !(table.count || table.asks)) continue;
+        recall_before_listing(asked);
         if (asked->rax == STATFS) result = file_system_as_at_home(asked);
         else if (!translate_result(asked)) result = call(asked, 0);
     } while (result == -EINTR || generation != table.generation);
@@ -143,7 +166,7 @@ static long unless_busy(const struct registers *variant, long busy) {
 /* Only the connection of a unix socket is intercepted. It waits if the listener's backlog is full. */
 static long connect_again(const struct registers *asked) {
     int domain = AF_UNIX, bytes = sizeof domain;
-    call(&(struct registers){GETSOCKOPT, asked->rdi, SOL_SOCKET, SO_DOMAIN, (long)&domain, (long)&bytes, 0}, 0);
+    call(&(struct registers){GETSOCKOPT, asked->rdi, SOL_SOCKET, SO_DOMAIN, (long)&domain, (long)&bytes, 0, 0}, 0);
     if (domain != AF_UNIX) return -EINTR;
     long flags = promptly(FCNTL, asked->rdi, F_GETFL, 0);
     promptly(FCNTL, asked->rdi, F_SETFL, flags | O_NONBLOCK);
@@ -153,7 +176,7 @@ static long connect_again(const struct registers *asked) {
 }
 
 /* A call has failed with EINTR. Returns the result of repeating it, or -EINTR if it would have been waiting at home. */
-__attribute__((used)) static long repeat_unless_blocked(const struct registers *asked) {
+static long repeat_unless_blocked(const struct registers *asked) {
     struct registers variant = *asked;
     long number = asked->rax, result = -EINTR, busy = EAGAIN, no_time[] = {0, 0};
     int command = asked->rsi;
@@ -180,7 +203,8 @@ __attribute__((used)) static long repeat_unless_blocked(const struct registers *
     return unless_busy(&variant, busy);
 }
 
-__attribute__((used)) static long call_as_at_home(const struct registers *asked) {
+/* Makes a call with the translation of its result, if it has one. */
+static long translated_call(const struct registers *asked) {
     long number = asked->rax;
     if (number == STAT || number == FSTAT || number == LSTAT || number == NEWFSTATAT || number == STATX || number == STATFS)
         return status_as_at_home(asked);
@@ -188,14 +212,103 @@ __attribute__((used)) static long call_as_at_home(const struct registers *asked)
     return result == -EINTR ? repeat_unless_blocked(asked) : result;
 }
 
+/* The path that a call looks up, or null. Sets `directory` to where it begins. */
+static const char *path_of(const struct registers *asked, long *directory) {
+    long number = asked->rax;
+    *directory = AT_FDCWD;
+    if (number == OPEN || number == STAT || number == LSTAT || number == ACCESS || number == READLINK) return (char *)asked->rdi;
+    *directory = asked->rdi;
+    if (number == OPENAT || number == NEWFSTATAT || number == STATX || number == READLINKAT) return (char *)asked->rsi;
+    return number == FACCESSAT || number == FACCESSAT2 ? (char *)asked->rsi : 0;
+}
+
+static int prefix_length(const char *text, const char *prefix) {
+    int length = 0;
+    for (; prefix[length]; length++)
+        if (text[length] != prefix[length]) return 0;
+    return length;
+}
+
+/* Whether `path` leads through a name in /proc or /dev/pts. If the jail lacks that name, looks up its stand-in, which
+ * causes a recall if home has it. */
+static int ask_home_for_name(const char *path) {
+    char stand_in[64] = STAND_INS, *name = stand_in + sizeof STAND_INS - 1;
+    unsigned start = prefix_length(path, "/proc/") + prefix_length(path, "/dev/pts/");
+    if (!start) return 0;
+    for (unsigned at = 0; path[at] && (at < start || path[at] != '/') && at < sizeof stand_in - sizeof STAND_INS; at++)
+        name[at] = path[at];
+    if (table.count && promptly(ACCESS, (long)name, 0, 0) == -ENOENT) promptly(ACCESS, (long)stand_in, 0, 0);
+    return 1;
+}
+
+/* Whether `path` is a device, which only home can open: MFS is mounted nodev. */
+static int recall_for_device(long directory, const char *path) {
+    struct stat status;
+    status.mode = 0;
+    promptly(NEWFSTATAT, directory, (long)path, (long)&status);
+    if ((status.mode & TYPE) != CHARACTER && (status.mode & TYPE) != BLOCK) return 0;
+    if (table.count && status.device == table.served) recall_for(STAND_INS "/dev");
+    return 1;
+}
+
+/* Returns the result of a call that has failed with `failure`. Repeats it if the cause may have been the jail. */
+static long after_failure(const struct registers *asked, long failure) {
+    long directory;
+    const char *path = path_of(asked, &directory);
+    int is_open = asked->rax == OPEN || asked->rax == OPENAT;
+    if (path && failure == -ENOENT && ask_home_for_name(path)) return translated_call(asked);
+    return is_open && failure == -EACCES && recall_for_device(directory, path) ? translated_call(asked) : failure;
+}
+
+/* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files. */
+static long mount_flags(long fd, long flags) {
+    const volatile struct row *row = table.rows;
+    struct stat status;
+    struct statfs system = {0};
+    if (row->device != RESTRICTED || promptly(FSTAT, fd, (long)&status, 0) || status.device != table.served) return 0;
+    translate(&status.device, &status.inode, &status.atime, status.mode);
+    word bit = 1UL << (status.device & 63), type = status.mode & TYPE;
+    if (!(row->home_device & bit) || (type != REGULAR && type != DIRECTORY)) flags &= ~ST_RDONLY;
+    if (!(row->home_inode & bit) || type != REGULAR) flags &= ~ST_NOEXEC;
+    if (flags) promptly(FSTATFS, fd, (long)&system, 0);
+    return flags & system.flags;
+}
+
+/* The result at home of an access(2) that has succeeded here. */
+static long access_as_at_home(const struct registers *asked) {
+    long directory, mode = asked->rax == ACCESS ? asked->rsi : asked->rdx;
+    long flags = (mode & W_OK ? ST_RDONLY : 0) | (mode & X_OK ? ST_NOEXEC : 0);
+    if (!flags || !table.count) return 0;
+    const char *path = path_of(asked, &directory);
+    long follows = asked->rax == FACCESSAT2 && asked->r10 & AT_SYMLINK_NOFOLLOW ? O_NOFOLLOW : 0;
+    long fd = promptly(OPENAT, directory, (long)path, O_PATH | O_CLOEXEC | follows);
+    if (fd < 0) return 0;
+    flags = mount_flags(fd, flags);
+    call(&(struct registers){.rax = CLOSE, .rdi = fd}, 0);
+    return flags & ST_NOEXEC ? -EACCES : flags ? -EROFS : 0;
+}
+
+__attribute__((used)) static long call_as_at_home(const struct registers *asked) {
+    long number = asked->rax;
+    int maps_code = number == MMAP && asked->rdx & PROT_EXEC && !(asked->r10 & MAP_ANONYMOUS);
+    if (maps_code && table.count && mount_flags(asked->r8, ST_NOEXEC)) return -EPERM;
+    long result = translated_call(asked);
+    if (!result && (number == ACCESS || number == FACCESSAT || number == FACCESSAT2)) return access_as_at_home(asked);
+    return result < 0 ? after_failure(asked, result) : result;
+}
+
+__attribute__((used)) static long after_call_in_library(const struct registers *asked) {
+    return after_failure(asked, asked->r11 == -EINTR ? repeat_unless_blocked(asked) : asked->r11);
+}
+
 /* The caller has stepped over the red zone. */
 #define WITH_REGISTERS(function)                                                       \
-    __asm__("push %r9; push %r8; push %r10; push %rdx; push %rsi; push %rdi; push %rax\n" \
+    __asm__("push %r11; push %r9; push %r8; push %r10; push %rdx; push %rsi; push %rdi; push %rax\n" \
             "mov %rsp, %rdi; call " #function "\n"                                      \
-            "pop %rcx; pop %rdi; pop %rsi; pop %rdx; pop %r10; pop %r8; pop %r9; ret $128")
+            "pop %rcx; pop %rdi; pop %rsi; pop %rdx; pop %r10; pop %r8; pop %r9; pop %r11; ret $128")
 
 /* Called in place of the instruction `syscall`. */
 __attribute__((naked)) void make_call(void) { WITH_REGISTERS(call_as_at_home); }
 
-/* Called after a system call that has failed with EINTR, with its number in rax. */
-__attribute__((naked)) void interrupted(void) { WITH_REGISTERS(repeat_unless_blocked); }
+/* Called after a system call that has failed, with its number in rax and its result in r11. */
+__attribute__((naked)) void failed(void) { WITH_REGISTERS(after_call_in_library); }

@@ -1,0 +1,114 @@
+"""A RecallMount that asks home first: a path that home lacks does not exist, and some files are read from there."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import stat
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from migrated.guest.covers.recall_mount import Enter, RecallMount
+from migrated.jail.process_files import cover_process_files
+from migrated.jail.served_paths import PROCESS_FILES, STAND_INS, is_fetched, needs_home
+from migrated.mfs.protocol import fuse_structs
+from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
+
+_WRITING: Final = os.O_ACCMODE | os.O_TRUNC
+
+
+@dataclass(frozen=True)
+class PathQuestion:
+    """A held lookup of `path`, or with `is_read` a held open.  Calling it ends the request with an errno.
+
+    `answer` ends it with the file's mode and contents.
+    """
+
+    path: str
+    is_read: bool
+    answer: Callable[[int, bytes], None]
+    fail: Callable[[int], None]
+
+    def __call__(self, error: int) -> None:
+        self.fail(error)
+
+    def answer_here(self, tid: int) -> bool:
+        """Answer with this node's file if it is fetched from /proc, and all may read it.  Returns whether it is."""
+        here = Path(self.path.replace("/proc/self/", f"/proc/{tid}/"))
+        try:
+            mode = here.stat().st_mode if self.path.startswith("/proc/") and is_fetched(self.path) else 0
+            content = here.read_bytes() if mode & stat.S_IROTH and self.is_read else b""
+        except OSError:
+            return False
+        if mode & stat.S_IROTH:
+            self.answer(mode, content)
+        return bool(mode & stat.S_IROTH)
+
+
+class HomePaths(RecallMount):
+    """One such mount.  `on_enter` gets a PathQuestion as the function that ends the call, if home may answer it."""
+
+    def __init__(self, on_enter: Enter) -> None:
+        super().__init__(on_enter)
+        self._contents: dict[int, bytes] = {}
+        self._handles = itertools.count(1)
+
+    def _handle(self, head: fuse_structs.Header, body: memoryview) -> None:
+        path, mode = self._nodes[head.nodeid - 1]
+        flags = int.from_bytes(body[:4], "little")
+        if head.opcode == Opcode.OPEN and is_fetched(_at_home(path)) and not flags & _WRITING:
+            self._ask(head, path, partial(self._opened, head.unique), is_read=True)
+        elif head.opcode == Opcode.READ:
+            args = fuse_structs.READ_IN.unpack(body)
+            self._reply(head.unique, self._contents[args.fh][args.offset : args.offset + args.size])
+        elif head.opcode == Opcode.RELEASE:
+            del self._contents[int.from_bytes(body[:8], "little")]
+            self._reply(head.unique)
+        elif head.opcode == Opcode.ACCESS and not flags & ~(mode & ~os.W_OK if is_fetched(_at_home(path)) else 0):
+            self._reply(head.unique)
+        elif head.opcode == Opcode.READLINK and path.name in PROCESS_FILES:
+            self._loop.call_soon_threadsafe(self._follow_link, head, path)
+        else:
+            super()._handle(head, body)
+
+    def _follow_link(self, head: fuse_structs.Header, path: Path) -> None:
+        """Answer for a link from /proc into /proc/self, once its target is covered."""
+        covering = self._loop.run_in_executor(None, _cover_caller, head.pid)
+        covering.add_done_callback(lambda _: self._reply(head.unique, b"self/" + os.fsencode(path.name)))
+
+    def _look_up_unknown(self, head: fuse_structs.Header, path: Path) -> None:
+        self._ask(head, path, partial(self._found, head.unique, path), is_read=False)
+
+    def _hold(self, head: fuse_structs.Header, path: Path) -> None:
+        super()._hold(head, Path(_at_home(path)))
+
+    def _ask(
+        self, head: fuse_structs.Header, path: Path, answer: Callable[[int, bytes], None], *, is_read: bool
+    ) -> None:
+        question = PathQuestion(_at_home(path), is_read, answer, partial(self._fail, head.unique))
+        is_of_host = question.path.startswith("/proc/sys/") and not needs_home(question.path)
+        if not (is_of_host and question.answer_here(head.pid)):
+            self._enter(head.pid, question, question.path)
+
+    def _found(self, unique: int, path: Path, mode: int, _: bytes) -> None:
+        if not self._entry(path):
+            self._nodes.append((path, mode))
+        self._reply(unique, self._entry(path))
+
+    def _opened(self, unique: int, _: int, content: bytes) -> None:
+        self._contents[handle := next(self._handles)] = content
+        self._reply(unique, fuse_structs.OPEN_OUT.pack(handle, OpenReply.DIRECT_IO, 0))
+
+
+def _at_home(path: Path) -> str:
+    return str(path).removeprefix(STAND_INS) or "/dev"
+
+
+def _cover_caller(tid: int) -> None:
+    """A process that has only been forked, or has no C library, has no covers yet."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it was killed
+        cover_process_files(tid)

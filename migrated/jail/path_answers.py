@@ -1,0 +1,49 @@
+"""Answers a guest's question about a path below /dev, /proc or /sys, where that spares it a recall."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from typing import Final
+
+from migrated.jail.served_paths import SERVED, is_fetched
+from migrated.wire.recall_messages import RecallDeclined, RecallWanted
+
+_BYTES_MAX: Final = 4 << 20
+_ON_OTHER_FILE_SYSTEMS: Final = ("/dev/shm/", "/proc/sys/fs/binfmt_misc")
+"""A lookup there may block: on a user's mount, or on an automounter."""
+
+
+def answer_about_path(wanted: RecallWanted, pid: int) -> RecallDeclined | None:
+    """The answer for a guest of the deputy `pid`; None if only a recall will do.  Does not block."""
+    path = os.fsdecode(wanted.path)
+    is_plain = path == os.path.normpath(path) and "\0" not in path
+    if not is_plain or not path.startswith(tuple(f"{top}/" for top in SERVED)):
+        return None
+    if path.startswith(_ON_OTHER_FILE_SYSTEMS):
+        return None
+    here = f"/proc/{pid}{path.removeprefix('/proc/self')}" if path.startswith("/proc/self/") else path
+    try:
+        if not is_fetched(path):
+            os.lstat(here)
+            return None
+        mode = os.stat(here).st_mode
+        needed = stat.S_IROTH | stat.S_IXOTH * stat.S_ISDIR(mode)  # the shim reads as root
+        if mode & needed != needed:
+            return None
+        content = _read(here) if wanted.is_read else b""
+    except FileNotFoundError:
+        return RecallDeclined(wanted, errno.ENOENT)
+    except OSError:  # the process gets this error at home
+        return None
+    return RecallDeclined(wanted, 0, mode, content) if len(content) < _BYTES_MAX else None
+
+
+def _read(path: str) -> bytes:
+    """Reads in small pieces, since the kernel refuses a large read of a sysctl."""
+    content = bytearray()
+    with open(path, "rb", buffering=0) as file:
+        while len(content) < _BYTES_MAX and (more := file.read(1 << 16)):
+            content += more
+    return bytes(content)

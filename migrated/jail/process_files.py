@@ -1,0 +1,43 @@
+"""Shows a guest the mounts, cgroups and network of its home in /proc/PID, in place of the jail's.
+
+/proc has these entries once for each process.  So stand-ins are mounted on them for each process that arrives or starts
+a program.  The kernel removes these mounts when the process is reaped.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+from migrated.jail.served_paths import PROCESS_FILES, STAND_INS
+from migrated.linux import syscalls
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import status_field
+
+_CLONE_FS: Final = 0x200
+_NEVER_READING: Final = re.compile(r"(.*-)?(gcc|g\+\+|cc1|cc1plus|clang|as|collect2|ld(\.bfd|\.gold)?)(-\d+)?")
+"""The programs of a C compiler, which are spared the half millisecond that the mounts cost."""
+
+
+def cover_new_program(pid: int) -> None:
+    """Like `cover_process_files`, unless the program is known not to read them."""
+    if not _NEVER_READING.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe"))):
+        cover_process_files(pid)
+
+
+def cover_process_files(tid: int) -> None:
+    """Cover the entries of the process of a thread in a jail.  Idempotent.  May block on home.  Raises OSError."""
+    pid_in_jail = status_field(tid, "NStgid").split()[-1]
+    with open(f"/proc/{tid}/ns/mnt", "rb", buffering=0) as namespace, ThreadPoolExecutor(1) as own_thread:
+        own_thread.submit(_mount, namespace.fileno(), f"/proc/{pid_in_jail}").result()
+
+
+def _mount(namespace: int, directory: str) -> None:
+    """The calling thread stays in the jail's mount namespace."""
+    syscalls.unshare(_CLONE_FS)
+    syscalls.set_namespace(namespace, syscalls.CLONE_NEWNS)
+    if stat_cached(f"{directory}/{PROCESS_FILES[-1]}").st_dev == stat_cached(directory).st_dev:
+        for name in PROCESS_FILES:
+            syscalls.mount(f"{STAND_INS}/proc/self/{name}", f"{directory}/{name}", None, syscalls.MS_BIND)
