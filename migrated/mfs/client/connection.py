@@ -1,8 +1,9 @@
 """The client side of an MFS connection: forwards FUSE messages between the kernel and a file server.
 
 Used by the FUSE proxy and by /mfs. It buffers both directions and tracks unanswered requests. Where home has allowed
-it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases, open_leases, write_behind, new_files and
-local_close in mfs/protocol, host_copies and compiler_requests). Never waits for home: the caller polls the descriptors.
+it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases, open_leases, write_behind, new_files,
+locked_files and local_close in mfs/protocol, host_copies and compiler_requests). Never waits for home: the caller
+polls the descriptors.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from migrated.mfs.protocol.fuse_init import (
     ask_for_tags,
     offer_extensions,
 )
+from migrated.mfs.protocol.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     NO_ANSWER,
@@ -47,6 +49,7 @@ from migrated.mfs.protocol.fuse_wire import (
 )
 from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_PAGES, number_in
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
+from migrated.mfs.protocol.locked_files import LockedFiles
 from migrated.mfs.protocol.new_files import NewFiles
 from migrated.mfs.protocol.no_opens import CONTENTS, DROP_PAGES, NO_OPENS
 from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache, open_report
@@ -144,6 +147,7 @@ class ProxyConnection:
         self._compilers: CompilerRequests | None = None
         self._new_files: NewFiles | None = None
         """Set if writes and closes may be late."""
+        self._locked_files = LockedFiles()
         self._late_until_s = 0.0
         """When the late requests in the send buffer must leave; 0 if it has none."""
         writes = order.writes if isinstance(order, RequestOrder) else order
@@ -224,6 +228,7 @@ class ProxyConnection:
             return False
         if self._new_files is not None:
             self._new_files.forwarded(opcode, unique, node_id, request)
+            self._locked_files.forwarded(opcode, unique, node_id, request)
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
             copies = 0 if self._copies is None else HAS_COPIES
@@ -285,6 +290,7 @@ class ProxyConnection:
             self._local_close.acknowledged(write)
         if self._new_files:
             self._new_files.acknowledged(node_id, write)
+        self._locked_files.acknowledged(node_id, write)
         start = self._out_end
         self._out_end = write_behind.append(self._out, start, start + len(write))
         if not self._delay(self._out_end - start, now):
@@ -379,11 +385,19 @@ class ProxyConnection:
             return b"" if self._local_close.is_noticed(request) else reply(unique)
         if opcode == Opcode.READ and self._copies and (answer := self._copies.answer(unique, node_id, request)):
             return answer
+        if node_id in self._locked_files and (answer := self._reply_under_lock(opcode, unique, node_id, request)):
+            return answer
         if self._new_files and (answer := self._new_files.answer(opcode, unique, node_id, request, now)):
             return answer
         if self._prefetched and (answer := self._prefetched.answer(opcode, unique, node_id, request, now)):
             return answer
         return self._dir_leases.answer(opcode, unique, node_id, request, now) if self._dir_leases else b""
+
+    def _reply_under_lock(self, opcode: int, unique: int, node_id: int, request: memoryview) -> bytes:
+        """GCC also goes back to fill in the length of each record, which would keep its writes from being merged."""
+        if opcode == Opcode.WRITE and self._write_behind and self._write_behind.amends(self._out, request):
+            return reply(unique, WRITE_OUT.pack(WRITE_IN.unpack(request, HEADER_BYTES).size))
+        return self._locked_files.answer(unique, node_id, request) if opcode == Opcode.GETATTR else b""
 
     def _deliver(self) -> None:
         inbox, end = self._inbox, self._in_end
@@ -458,6 +472,7 @@ class ProxyConnection:
         self._open_leases.end(node_id)
         if self._new_files:
             self._new_files.forget(node_id)
+        self._locked_files.forget(node_id)
         if self._compilers is not None:
             self._compilers.forget(node_id)
         if offset >= 0:
@@ -481,6 +496,8 @@ class ProxyConnection:
         self._pending.remove(unique)
         if self._new_files:
             self._new_files.replied(unique, message, self._received_at)
+        if self._locked_files:
+            self._locked_files.replied(unique, _REPLY.unpack_from(message)[1], message)
         if self._compilers is not None and self._compilers.takes_reply(unique, message, self._received_at):
             return
         if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages

@@ -106,6 +106,18 @@ class WriteBehind:
         self._order.begins(args.size)
         return reply(unique, WRITE_OUT.pack(args.size))
 
+    def amends(self, out: memoryview, request: memoryview) -> bool:
+        """Put this write's data into the last queued write, if it lies within that. Returns whether it does."""
+        handle, offset, size, *how = WRITE_IN.unpack(request, HEADER_BYTES)
+        if not self._next or (handle, *how) != (self._next[0], *self._next[2:]) or how[-1] & os.O_APPEND:
+            return False
+        first = WRITE_IN.unpack(out, self._last_at + HEADER_BYTES).offset
+        if not first <= offset <= self._next[1] - size:
+            return False
+        at = self._last_at + _DATA_AT + offset - first
+        out[at : at + size] = request[_DATA_AT:]
+        return True
+
     def append(self, out: memoryview, start: int, end: int) -> int:
         """Queue the write at `out[start:end]`, merged with the previous one if possible.
 

@@ -19,6 +19,7 @@ from migrated.core.compatibility import COMPILERS_REVISION
 from migrated.core.x86 import Call
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall, answer
+from migrated.probe.fds import open_flags
 from migrated.probe.maps import read_status
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.locks.flock_holders import add_unlocked
@@ -49,12 +50,13 @@ class PlacedLocks(GuestSide):
         link = f"/proc/{call.tid}/fd/{call.integer(0)}"
         try:
             file, root, name = stat_cached(link), stat_cached(f"/proc/{call.tid}/root"), os.readlink(link)
+            is_written = open_flags(call.tid, call.integer(0)) & os.O_ACCMODE != os.O_RDONLY
         except OSError:
             return False
         is_own = stat.S_ISREG(file.st_mode) and file.st_dev == root.st_dev and file.st_ino not in self._inherited
         if call.number == Call.FLOCK:
             return is_own and bool(call.integer(1) & (fcntl.LOCK_NB | fcntl.LOCK_UN))
-        is_for_notes = call.integer(1) == fcntl.F_SETLKW and name.endswith(_GCOV_NOTES)
+        is_for_notes = call.integer(1) == fcntl.F_SETLKW and is_written and name.endswith(_GCOV_NOTES)
         return is_own and is_for_notes and self.guest.home_revision >= COMPILERS_REVISION
 
     @contextlib.asynccontextmanager
