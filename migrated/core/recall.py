@@ -34,8 +34,6 @@ class Cause(enum.StrEnum):
     """Of a placed job only."""
     WORKERS = "workers"
     """Of a placed job only.  No call waits."""
-    MANY_CHILDREN = "many-children"
-    """Of a placed job only.  No call waits."""
     NO_POINT = "no-point"
     """Only from a placer of c3951ee9, whose jobs get no recovery point after their exec."""
     ORPHANS = "orphans"
@@ -96,7 +94,6 @@ RULES: Final = {
     Cause.PRECAUTION: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.MOUNTS: RecallRule("a mount or unmount at home has not reached its file server", RUNS_AWAY),
     Cause.WORKERS: RecallRule("it ran several busy processes at once", RUNS_AWAY, is_optional=True),
-    Cause.MANY_CHILDREN: RecallRule("it was running out of PIDs for its children", RUNS_AWAY, is_optional=True),
     Cause.NO_POINT: RecallRule("it needed a new recovery point", RUNS_AWAY),
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),

@@ -18,7 +18,6 @@ _FIRST_SLOT: Final = 4
 _LIMIT: Final = 32768
 """The default of pid_max, so that the PIDs are valid on any host."""
 _KEPT_S: Final = 1.0
-_ALIGNMENT: Final = 32  # slots
 
 
 class ChildPids:
@@ -26,9 +25,6 @@ class ChildPids:
 
     def __init__(self) -> None:
         self._slots = min(int(Path("/proc/sys/kernel/pid_max").read_text()), _LIMIT) // _WIDTH
-        spread = 3 * self._slots // 8
-        self._offsets = [*sorted(range(spread), key=lambda n: -(n & -n or spread)), *range(spread, self._slots)]
-        """The order in which slots are tried.  It leaves the widest gaps, for jobs that run beyond their ranges."""
         self._given: set[int] = set()
         self._used_at_home: set[int] = set()
         self._read_at = -math.inf
@@ -38,8 +34,8 @@ class ChildPids:
         if now() > self._read_at + _KEPT_S:
             self._used_at_home = {int(name) // _WIDTH for name in os.listdir("/proc") if name.isdigit()}
             self._read_at = now()
-        opposite = (pid // _WIDTH + self._slots // 2) // _ALIGNMENT * _ALIGNMENT
-        for slot in ((opposite + offset) % self._slots for offset in self._offsets):
+        opposite = pid // _WIDTH + self._slots // 2
+        for slot in (number % self._slots for number in range(opposite, opposite + self._slots)):
             if (
                 slot >= _FIRST_SLOT
                 and slot != pid // _WIDTH

@@ -24,13 +24,13 @@ from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, has_opted_out
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
 from migrated.linux.clock import now
-from migrated.placer.children_watch import ChildrenWatch
 from migrated.placer.deputy_phase import DeputyPhase
 from migrated.placer.exec_point import ExecPoint
 from migrated.placer.held_phase import HeldOutcome, HeldSupervisor
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState, PlacerSite
 from migrated.placer.start import take_resources, until_ready
+from migrated.placer.worker_watch import WorkerWatch
 from migrated.probe.status import ProcessVanished
 from migrated.resources.interface.placer_side import JobStart
 from migrated.wire.messages import Go, Message, UsageReport
@@ -53,6 +53,8 @@ class JobAtHome:
         self._supervisor: HeldSupervisor | None = None
         self._dispatcher: HomeDispatcher | None = None
         self._phase: DeputyPhase | None = None
+        self._is_watched = not (held.is_compiler or held.is_ordered)
+        """Whether it is recalled for too many children, or for several busy ones."""
         self._is_committed = False
         self._is_wanted_home = False
         self._has_deputy_or_ended = asyncio.Event()
@@ -84,6 +86,8 @@ class JobAtHome:
         cleanup.callback(lambda: child_pids.give_back(children, came_home=self._phase is not None))
         cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
         order = StartJob(session.job, program, (children.start, children.stop), b"", may_fork=self._held.may_fork)
+        if self._is_watched:  # a host of c3951ee9 does not know `forks`, and recalls it before the first
+            order.may_fork, order.forks = False, len(children) - 1  # a placeholder parent may take one PID
         home = JobState(self._site, JobStart(order, self._host.files, self._need_deputy), pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address
@@ -119,12 +123,11 @@ class JobAtHome:
         if self._is_wanted_home:
             supervisor.need_deputy()
         await home.at("placer-gone")
-        children = ChildrenWatch(range(*home.placement.order.children))
-        is_watched = not (self._held.is_compiler or self._held.is_ordered)
+        workers = WorkerWatch()
 
         def screen(message: Message) -> bool:
-            if is_watched and isinstance(message, UsageReport) and (cause := children.cause_of_recall(message)):
-                recall(cause)
+            if self._is_watched and isinstance(message, UsageReport) and workers.asks_for_recall(message):
+                recall(Cause.WORKERS)
             return supervisor.screen(message)
 
         self._dispatcher = dispatcher = HomeDispatcher(home, session, screen)

@@ -142,7 +142,7 @@ class PlacerRig:
             raise MosixError.from_wire(answer.error)
         return answer.result
 
-    async def place(self, script: str, before: str = ":", redirect: str = "") -> RigJob:
+    async def place(self, script: str, before: str = ":", redirect: str = "", *, is_learned: bool = False) -> RigJob:
         """Have a shell with `script` placed.  `before` runs at home, and `redirect` applies to the exec."""
         directory, marked = Path(tempfile.mkdtemp(dir=self._top)), MarkedProgram(self._shell)
         os.chown(directory, OWNER.uid, OWNER.gid)
@@ -162,7 +162,7 @@ class PlacerRig:
         self._cleanup.enter_context(process)
         self._cleanup.callback(process.kill)
         pid, deadline_ns = await marked.catch(LIMIT_S)
-        assert self._catcher.send(Caught(pid, HOST, deadline_ns, has_same_processor=True))
+        assert self._catcher.send(Caught(pid, HOST, deadline_ns, is_ordered=not is_learned, has_same_processor=True))
         return RigJob(self, process, directory)
 
     @contextlib.contextmanager

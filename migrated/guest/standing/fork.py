@@ -10,6 +10,7 @@ import msgspec
 
 from migrated.catch.description import ProgramStart
 from migrated.guest.body import BodyMaker
+from migrated.guest.standing.fork_count import ForkCount
 from migrated.guest.standing.inode_numbers import RealInodes, with_unique_inodes
 from migrated.guest.standing.temporaries import JailTemporaries, JobTemporaries, uses_default_directory
 from migrated.guest.state import GuestState
@@ -49,6 +50,8 @@ class ForkBodyMaker(BodyMaker):
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         arrival.prepare.jail["tty_index"] = self._order.tty_index
         sides = [side for create in self._kinds for side in create(self._guest, arrival)]
+        if self._order.forks:
+            sides.append(ForkCount(self._guest, arrival, self._order.forks))
         if self._shared is not None and uses_default_directory(self._order.program):
             self.temporaries = JobTemporaries(self._guest, arrival, self._shared, self._order.job)
             sides.append(self.temporaries)

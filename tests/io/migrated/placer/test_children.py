@@ -1,0 +1,45 @@
+"""A learned program may have children on its host, until they would be better off at home."""
+
+from __future__ import annotations
+
+import pytest
+
+from migrated.catch.messages import RanAway, RunsAtHome, WasPlaced
+from tests.support.placer_rig import RigJob, placer_rig, until
+
+pytestmark = [pytest.mark.root, pytest.mark.fuse]
+WHERE = "while read name value; do test $name = Seccomp: && echo $value; done < /proc/self/status; :"
+"""Prints 2 on the host and 0 at home, without a fork."""
+
+
+def forks(count: int) -> str:
+    return f"i=0; while [ $i -lt {count} ]; do i=$(echo $((i + 1))); done"
+
+
+async def why_recalled(job: RigJob) -> object:
+    await until(lambda: len(job.reports) == 2)
+    report = job.reports[1]
+    assert isinstance(report, RunsAtHome)
+    return report.reason["text"]
+
+
+async def test_it_comes_home_before_a_child_would_get_a_pid_that_is_not_kept_for_it() -> None:
+    async with placer_rig() as rig:
+        within = await rig.place(f"{forks(127)}; {WHERE}", is_learned=True)
+        assert await within.finish() == (0, b"2\n")
+        await until(lambda: list(map(type, within.reports)) == [WasPlaced, RanAway])
+        beyond = await rig.place(f"{forks(128)}; {WHERE}; read line; echo $i", is_learned=True)
+        assert await beyond.line() == b"0\n"
+        assert await why_recalled(beyond) == "it was about to start more than 127 child processes"
+        assert await beyond.finish(b"\n") == (0, b"128\n")
+
+
+async def test_it_comes_home_with_its_busy_children() -> None:
+    worker = "(until [ -e go ]; do i=0; while [ $i -lt 9999 ]; do i=$((i + 1)); done; done; echo done) &"
+    async with placer_rig(lease_s=5.0) as rig:
+        job = await rig.place(f"{worker} {worker} wait; {WHERE}", is_learned=True)
+        try:
+            assert await why_recalled(job) == "it ran several busy processes at once"
+        finally:
+            (job.directory / "go").touch()
+        assert await job.finish() == (0, b"done\ndone\n0\n")
