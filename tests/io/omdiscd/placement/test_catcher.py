@@ -100,8 +100,8 @@ class Rig:
         self.send(LinkOutcome(OWNER, 2, True))
         self.load(2)
 
-    def job(self, code: str = JOB, wrapper: str = "") -> subprocess.Popen:
-        command = ["bash", "-c", f'{wrapper} {self.shell} -c "{code}"; echo $?']
+    def job(self, code: str = JOB, redirection: str = "") -> subprocess.Popen:
+        command = ["bash", "-c", f'{redirection} {self.shell} -c "{code}"; echo $?']
         options = {**AS_USER, "start_new_session": True, "cwd": "/"}
         return self.keep(
             subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=-1, stderr=-1, text=True, **options)
@@ -175,7 +175,7 @@ def test_an_exec_that_is_not_placed_asks_for_no_link(rig: Rig) -> None:
     rig.load(2)
     assert rig.run("echo other") == "other\n0\n"
     rig.load(2)
-    assert rig.job(wrapper="setpriv --no-new-privs").communicate(timeout=20)[0] == AT_HOME
+    assert rig.job(redirection="3</").communicate(timeout=20)[0] == AT_HOME  # an open directory keeps it at home
     rig.load(2)
     assert [message for message in rig.unexpected if isinstance(message, LinkWanted)] == []
 
@@ -206,7 +206,7 @@ def test_compilers_wait_for_a_slot_take_signals_and_run_at_home_without_a_catche
     one_processor: None, rig: Rig
 ) -> None:
     def start() -> subprocess.Popen:
-        rig.load(3, cpus=0.4)
+        rig.load(3, cpus=0.3)
         return rig.keep(subprocess.Popen([gcc, "-c", JOB], cwd="/", stdin=subprocess.DEVNULL, stdout=-1, **AS_USER))
 
     def queued() -> subprocess.Popen:
@@ -218,9 +218,10 @@ def test_compilers_wait_for_a_slot_take_signals_and_run_at_home_without_a_catche
     rig.learn(gcc := Path(shutil.copy("/bin/dash", rig.directory / "gcc")))
     rig.link("long")
     placed = []
-    for _ in range(3):
-        placed.append(start())
-        assert int(rig.placer.stdout.readline()) == placed[-1].pid
+    while len(placed) < 3:  # the first runs at home if the placer is late in naming its links
+        if rig.placer.stdout in select.select([rig.placer.stdout, (job := start()).stdout], [], [])[0]:
+            assert int(rig.placer.stdout.readline()) == job.pid
+            placed.append(job)
     resized, terminated, last = queued(), queued(), queued()
     resized.send_signal(signal.SIGWINCH)
     terminated.terminate()
