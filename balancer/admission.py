@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Container, Hashable, Iterable, Iterator
-from dataclasses import dataclass, field
 from typing import Final, Protocol
+
+import msgspec
 
 from balancer.slots import NodeSize, Slots, slowness_of
 
@@ -38,8 +39,7 @@ class HostLinks(Protocol):
         """Have links to the first of `nodes` opened.  Returns whether one of them is being opened."""
 
 
-@dataclass(eq=False)
-class StartTicket:
+class StartTicket(msgspec.Struct, eq=False):
     """One program, from its exec to its end.
 
     `build`: equal for the compilers of one build; None for any other program.  `allowed`: its possible hosts; None for
@@ -59,10 +59,10 @@ class StartTicket:
     """It starts at home although a host would be better."""
 
 
-@dataclass
 class _Queue:
-    tickets: deque[tuple[StartTicket, HostLinks]] = field(default_factory=deque)
-    admitted_at: float = 0.0
+    def __init__(self) -> None:
+        self.tickets: deque[tuple[StartTicket, HostLinks]] = deque()
+        self.admitted_at = 0.0
 
 
 class Admission:
