@@ -14,7 +14,7 @@ import struct
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
-from migrated.deputy.create import Deputy
+from migrated.deputy.create import Deputy, start_copy_of_deputy
 from migrated.deputy.remote_calls import hurried, reap_child, run_in_deputy
 from migrated.images.processes import signal_number
 from migrated.probe.relatives import PROXY_CHILD_NAME
@@ -60,6 +60,16 @@ class ProxyChild:
             self.close()
             raise
         return found
+
+    def become_deputy(self) -> Deputy:
+        """Its parent has been killed: start the deputy's code in it.  It has no descriptors but a deputy's own.
+
+        Raises ProcessGone if it was killed too, OSError, TimeoutError.
+        """
+        assert self._tracee is not None
+        record = start_copy_of_deputy(self._tracee, self._deputy)
+        self._tracee = None
+        return record
 
     def close(self) -> None:
         """Kill and reap the child without a signal to the deputy. Idempotent; never raises."""

@@ -19,7 +19,7 @@ import msgspec
 from migrated.core.errors import DeputyCreationFailed, ProcessGone
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
 from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
-from migrated.deputy.outbox import OUTBOX_OFFSET
+from migrated.deputy.outbox import OUTBOX_OFFSET, take_unsent
 from migrated.images.processes import signal_number
 from migrated.probe.fds import descriptor_limit
 from migrated.probe.maps import argument_range, read_mappings, read_stat, read_status, read_timers, without
@@ -354,6 +354,28 @@ def run_as_deputy(tracees: list[Tracee], record: Deputy) -> None:
     registers.rdx = registers.rsp = record.stack + OUTBOX_OFFSET
     main.set_registers(registers)
     release_all(tracees)
+
+
+def start_copy_of_deputy(child: Tracee, parent: Deputy) -> Deputy:
+    """Give a prepared child of the deputy `parent` a channel of its own, and start the deputy's code in it.
+
+    Raises ProcessGone, OSError, TimeoutError; the child is still traced then.
+    """
+    deputy_fd, shim_fd, signal_fd = open_channel(child, parent.stack, contextlib.ExitStack())
+    record = msgspec.structs.replace(
+        parent,
+        pid=child.tid,
+        deputy_fd=deputy_fd,
+        shim_fd=shim_fd,
+        signal_fd=signal_fd,
+        threads=[],
+        pending=[],
+        pending_codes=[],
+        start_ticks=int(read_stat(child.tid)[START_TICKS]),
+    )
+    take_unsent(child.tid, record.stack)  # it is its parent's
+    run_as_deputy([child], record)
+    return record
 
 
 def _entry(tracee: Tracee, address: int) -> Registers:

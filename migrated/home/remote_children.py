@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import signal
@@ -45,6 +46,14 @@ class RemoteChildren:
                 self._proxy = ProxyChild(deputy)
             except (OSError, MosixError) as error:
                 _log.warning("children.out_of_reach", extra={"pid": deputy.pid, "why": str(error)})
+
+    def succeed_root(self) -> Deputy | None:
+        """The root's deputy has been killed: make the proxy child a deputy.  None if there is none, or it is dead."""
+        if self._proxy is not None:
+            with contextlib.suppress(OSError, MosixError):
+                successor, self._proxy = self._proxy.become_deputy(), None
+                return successor
+        return None
 
     def signals(self) -> Iterator[Signal]:
         """The signals to forward now.

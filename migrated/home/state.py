@@ -190,6 +190,8 @@ class HomeState:
     is_recalled: bool = False
     """Whether the current request is a recall, during which the process waits anyway."""
     is_root_killed: bool = False
+    successor: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+    """Closing it ends the deputy that has succeeded that of a killed root; see `migrated.home.successor`."""
     """Whether the root's deputy has been killed, while those of descendants live on."""
     is_given_up: bool = False
     """Whether the link has been closed, which kills the body, because a recall has failed."""
@@ -280,7 +282,11 @@ class HomeState:
     def deputies(self) -> dict[int, Deputy]:
         """The deputies by PID, the root's first.  That is left out once it has been killed, unless it is the last."""
         others = {pid: one.deputy for pid, one in self.descendants.members.items() if one.deputy is not None}
-        return others if self.deputy is None or (self.is_root_killed and others) else {self.pid: self.deputy} | others
+        return (
+            others
+            if self.deputy is None or (self.is_root_killed and others)
+            else {self.deputy.pid: self.deputy} | others
+        )
 
     @property
     def user(self) -> Credentials:
@@ -358,6 +364,7 @@ class HomeState:
         self.holding.close()
         self.relays.close()
         self.remote_children.close()
+        self.successor.close()
 
     async def flush(self) -> None:
         """The process has ended: wait, with a timeout, until its last output is delivered."""

@@ -26,6 +26,7 @@ from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.notices import announce_loss
 from migrated.home.state import HomeState, SupervisedEvent
+from migrated.home.successor import promote_proxy_child
 from migrated.linux.clock import now
 from migrated.probe.status import state_of
 from migrated.relay.messages import Broken, Closed, EndOfInput
@@ -112,6 +113,8 @@ class Supervisor:
                         return None
                 elif self._begun is None and self._is_gone(dispatcher) and not self._is_recoverable:
                     return await self._guest_lost(dispatcher.why_lost)
+                elif self._home.is_root_killed and self._home.is_waiting and not self._home.descendants.members:
+                    self._killed.set()  # the readers of its output must not wait for a silent host
                 self._log_waiting()
                 await self._watch_original()
                 self._poll_resources()
@@ -143,12 +146,14 @@ class Supervisor:
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
         home = self._home
-        if home.is_away and not home.descendants.members and not home.is_root_killed:
+        is_alone = not home.descendants.members and not home.is_root_killed
+        if home.is_away and is_alone and (home.is_waiting or not promote_proxy_child(home)):
             self._ending(None).close()
         elif home.is_away and not home.is_waiting and home.session is not None:
             # Its children live on, as they would at home.  They are recalled when the host reports its end.
             if not home.is_root_killed:
                 home.is_root_killed = True
+                home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
                 home.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
             return
         self._killed.set()
@@ -291,6 +296,7 @@ class Supervisor:
         channel = self._home.channel
         assert channel is not None
         if self._home.is_root_killed:
+            self._home.successor.close()
             return
         with core_directory(self._home.run_dir, self._home.pid, event.how) as core_dir:
             if event.how == "exit":

@@ -11,18 +11,14 @@ import os
 import signal
 import time
 
-import msgspec
-
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.x86 import Call
-from migrated.deputy.create import START_TICKS, Deputy, open_channel, run_as_deputy
-from migrated.deputy.outbox import take_unsent
+from migrated.deputy.create import Deputy, start_copy_of_deputy
 from migrated.deputy.remote_calls import reap_child, run_in_deputy
 from migrated.inplace.reserve_pids import realtime_priority
 from migrated.inplace.restore_threads import next_id
 from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
 from migrated.linux.poll import readable
-from migrated.probe.maps import read_stat
 from migrated.ptrace.fd_state import read_open_files
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
@@ -52,28 +48,14 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
         for entry in read_open_files(pid):
             if entry.kind in UNINHERITED_KINDS or entry.fd in parent.own_fds:
                 child.call(Call.CLOSE, entry.fd)
-        deputy_fd, shim_fd, signal_fd = open_channel(child, parent.stack, contextlib.ExitStack())
         if reasons := session_reasons(pid, body):
             raise InPlaceRestoreFailed(pid, reasons[0])
         if body.group == pid or has_group(body.group):  # else the group's leader has yet to create it
             join_group_or_session(child, body)
-        record = msgspec.structs.replace(
-            parent,
-            pid=pid,
-            deputy_fd=deputy_fd,
-            shim_fd=shim_fd,
-            signal_fd=signal_fd,
-            threads=[],
-            pending=[],
-            pending_codes=[],
-            start_ticks=int(read_stat(pid)[START_TICKS]),
-        )
-        take_unsent(pid, record.stack)  # it is a copy of its parent's
-        run_as_deputy([child], record)
+        return start_copy_of_deputy(child, parent)
     except BaseException:
         _kill_traced(parent, child)
         raise
-    return record
 
 
 def outlive_parent(child: Tracee) -> None:

@@ -5,15 +5,17 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 from collections.abc import Iterator
 
 import pytest
 
 from omlab.cluster import Cluster
 from omlab.node import Node
-from omlab.process import PIPE
+from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
+from tests.support.placed_lab import processes_named
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -78,3 +80,35 @@ def test_the_children_of_a_root_that_is_killed_at_home_come_home(home: Node) -> 
         home.run(["kill", "-KILL", str(shell.pid)])
         home.wait_for(lambda: ask(shell, WHERE) == "home", "the recall")
         assert ask(shell, "sync; echo $?") == "0"
+
+
+@pytest.mark.parametrize("way", ["moved", "placed"])
+def test_a_child_forked_away_outlives_a_root_that_is_killed_at_home(home: Node, way: str) -> None:
+    with root_with_child_away(home, way) as shell:
+        home.run(["kill", "-KILL", str(shell.pid)])
+        assert shell.wait() == -signal.SIGKILL
+        home.wait_for(lambda: ask(shell, WHERE) == "home", "the recall")
+        assert ask(shell, "sync; echo $?") == "0"
+    home.wait_for(lambda: not processes_named(home, "om-children"), "the end of the successor")
+
+
+@pytest.mark.parametrize("way", [slow("moved"), "placed"])
+def test_a_child_forked_away_is_killed_with_its_group(home: Node, way: str) -> None:
+    with root_with_child_away(home, way) as shell:
+        home.run(["kill", "-KILL", "--", f"-{shell.pid}"])
+        assert read_line(shell) == ""
+
+
+@contextlib.contextmanager
+def root_with_child_away(home: Node, way: str) -> Iterator[NodeProcess]:
+    """The leader of a process group, with a child that runs each line of their input."""
+    prefix = ["mosrun", "-2"] if way == "placed" else []
+    with start(home, *prefix, "sh", "-c", f"echo ready; read go; sh -c '{ANSWERS}'; exit", user=USER) as shell:
+        if way == "moved":
+            migrate(home, shell, 2)
+        assert ask(shell, "go") == "ready"
+        assert ask(shell, WHERE) == "away"
+        shell.send_signal(signal.SIGCONT)  # a placed job gets the usual deputy
+        traced = ["pgrep", "--runstates", "t", "-P", str(shell.pid), "om-children"]
+        home.wait_for(lambda: home.run(traced, check=False).stdout, "the proxy child")
+        yield shell

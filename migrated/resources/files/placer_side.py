@@ -39,6 +39,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
         super().__init__(home, placement)
         self._handed: dict[int, Descriptor] = {}
         """By number in the file server."""
+        self._copies: dict[int, int] = {}
         self._logs: dict[int, SharedDescription] = {}
 
     @classmethod
@@ -134,7 +135,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
         file = self._files.add(copy_descriptor(self.home.pid, entry.fd))
         is_log = is_like_a_log(entry) and file.is_at_end()
         order.inherited[entry.fd] = number = server.add(file.fd, is_log=is_log, job=order.job)
-        self._handed[number] = entry
+        self._handed[number], self._copies[number] = entry, file.fd
         if (offset := server.next_offset(number)) is not None:
             self._logs[number], file.next_offset = file, offset
         there = replace(entry, position=entry.position if offset is None else offset)
@@ -143,9 +144,9 @@ class PlacerFiles(PlacerSide, HomeFiles):
 
     def _handed_as(self, link: str) -> Descriptor | None:
         """The file behind a link of the body, with the name that it has at home now."""
-        if (entry := self._handed.get(inherited_number(link) or 0)) is None:
+        if (entry := self._handed.get(number := inherited_number(link) or 0)) is None:
             return None
-        return replace(entry, target=os.readlink(f"/proc/{self.home.pid}/fd/{entry.fd}"))
+        return replace(entry, target=os.readlink(f"/proc/self/fd/{self._copies[number]}"))
 
     def _read_log_offsets(self) -> None:
         for number, file in self._logs.items():

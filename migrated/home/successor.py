@@ -1,0 +1,51 @@
+"""The successor: a deputy that takes the place of a root's deputy which SIGKILL has ended.
+
+That signal does not end the root's children.  Those that were forked on the host are recalled as orphans, and need a
+deputy from which theirs can be forked.  The successor was the proxy child, or the witness of a placed job.  A SIGKILL
+for the whole process group ends that too, and then the children.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+
+from migrated.deputy.create import Deputy
+from migrated.deputy.inject_fd import inject_descriptor_at
+from migrated.deputy.remote_calls import run_in_deputy
+from migrated.home.state import HomeState
+from migrated.ptrace.tracee import Tracee
+from omprotocol.errors import MosixError
+
+
+def promote_proxy_child(home: HomeState) -> bool:
+    """Make the proxy child the successor, with the root's relayed descriptors.  Returns whether that has worked."""
+    if (successor := home.remote_children.succeed_root()) is None:
+        return False
+
+    def give_descriptors(tracee: Tracee) -> None:
+        for relay in home.relays.relays:
+            if relay.fd >= 0 and (numbers := relay.numbers.get(home.pid)):
+                inject_descriptor_at(tracee, successor.pid, successor, relay.fd, dict.fromkeys(numbers, 0))
+
+    try:
+        adopt_successor(home, successor)
+        run_in_deputy(successor.pid, successor, give_descriptors)
+    except (OSError, MosixError):
+        return False
+    home.remote_children.ensure_proxy()
+    return True
+
+
+def adopt_successor(home: HomeState, successor: Deputy) -> None:
+    """It lives until `home.successor` is closed.  Raises ProcessLookupError."""
+    pidfd = os.pidfd_open(successor.pid)
+    home.deputy = successor
+    home.successor.callback(os.close, pidfd)
+    home.successor.callback(_kill, pidfd)
+
+
+def _kill(pidfd: int) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
