@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import signal
 from collections.abc import Iterable, Iterator
 
 from migrated.linux.libc import syscall_holding_gil
@@ -29,6 +30,7 @@ class ReservedPids:
         """Free a reserved PID by reaping its zombie. Blocks briefly."""
         if pid in self._held:
             self._held.remove(pid)
+            os.kill(pid, signal.SIGKILL)  # it hangs if another thread had asked for the GIL before the fork
             os.waitpid(pid, WAIT_ALL)
 
     def close(self) -> None:
