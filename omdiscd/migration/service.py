@@ -179,9 +179,9 @@ class Migration:
         """Whether this node is able to host placed processes.  It may still be refusing guests."""
         return not self._facts.profile.problem
 
-    async def open_standing(self, owner: JobOwner, node: int) -> None:
+    async def open_standing(self, owner: JobOwner, node: int, *, for_compilers: bool = False) -> None:
         """Return when programs of `owner` can be started on the other node `node`.  Idempotent.  Raises MosixError."""
-        await self.service.open_standing(owner, self._target(node))
+        await self.service.open_standing(owner, self._target(node), for_compilers=for_compilers)
 
     def guests(self) -> Sequence[GuestHere]:
         """Guests on this node now."""

@@ -22,6 +22,7 @@ from balancer.admission import HOME, Admission, StartTicket
 from balancer.lifetimes import Executable
 from balancer.memory_needs import UNKNOWN_BYTES
 from balancer.slots import Slots, slowness_of
+from migrated.catch.compilations import runs_compilation
 from migrated.catch.describe import describe
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
 from migrated.catch.kill_timer import KillTimer
@@ -258,12 +259,14 @@ class Catcher:
         attempt.uid = caller.owner.uid
         if not attempt.is_ordered:
             attempt.program = check_after_exec(caller, attempt.program.path, self._wanted)
+            attempt.is_compilation = attempt.program.is_compiler and runs_compilation(caller.pid)
             if is_first:
                 describe(caller.pid)  # no link is opened for a process that the placer would refuse
 
     def _queue(self, ticket: StartTicket) -> None:
         ticket.since = time.monotonic()
-        self._admission.add(ticket, OwnerLinks(self._placers, self._stopped[ticket].caller.owner))
+        caller, attempt, _ = self._stopped[ticket]
+        self._admission.add(ticket, OwnerLinks(self._placers, caller.owner, attempt.is_compilation))
         self._admit()
         if not ticket.node:
             asyncio.get_running_loop().call_later(LINK_WAIT_S * self._slowness, self._admit_soon)

@@ -70,10 +70,11 @@ class StillOpening(msgspec.Struct, tag=True):
 
 
 class LinkWanted(msgspec.Struct, tag=True):
-    """From the catcher: start the owner's placer if necessary, and have it link to `node`."""
+    """From the catcher: start the owner's placer if necessary, and have it link to `node`.  See LinkRequest."""
 
     owner: JobOwner
     node: int
+    for_compilers: bool = False
 
 
 class OrderTaken(msgspec.Struct, tag=True):

@@ -83,7 +83,7 @@ class PlacerEnds:
         """Whether the owner has a placer, or is getting one."""
         return owner in self._by_owner or any(one == owner for one, _ in self._opening)
 
-    def open_some(self, owner: JobOwner, nodes: list[int], now: float) -> bool:
+    def open_some(self, owner: JobOwner, nodes: list[int], now: float, *, for_compilers: bool) -> bool:
         """Have links to the first of `nodes` opened.  Returns whether one of them is being opened."""
         opening = {node for one, node in self._opening if one == owner}
         for node in nodes:
@@ -91,7 +91,7 @@ class PlacerEnds:
             if len(opening) < OPENING_MAX and node not in opening and not is_resting:
                 opening.add(node)
                 self._opening.add((owner, node))
-                self._ask(LinkWanted(owner, node))
+                self._ask(LinkWanted(owner, node, for_compilers))
         return not opening.isdisjoint(nodes)
 
     def link_settled(self, outcome: LinkOutcome, now: float) -> None:
@@ -140,6 +140,7 @@ class OwnerLinks(NamedTuple):
 
     placers: PlacerEnds
     owner: JobOwner
+    for_compilers: bool
 
     def open_nodes(self) -> frozenset[int]:
         """The hosts that can start a program now."""
@@ -149,4 +150,5 @@ class OwnerLinks(NamedTuple):
     def open_some(self, nodes: list[int], now: float) -> bool:
         """See `PlacerEnds.open_some`."""
         placer = self.placers.known(self.owner)
-        return (placer is None or not placer.is_late) and self.placers.open_some(self.owner, nodes, now)
+        is_late = placer is not None and placer.is_late
+        return not is_late and self.placers.open_some(self.owner, nodes, now, for_compilers=self.for_compilers)

@@ -239,8 +239,8 @@ class PlacementService:
 
     def _heard(self, message: FromCatcher) -> None:
         match message:
-            case LinkWanted(owner, node):
-                self._spawn(self._open_link(owner, node))
+            case LinkWanted(owner, node, for_compilers):
+                self._spawn(self._open_link(owner, node, for_compilers=for_compilers))
             case OrderTaken(pid):
                 self._orders.was_taken(pid)
             case CatchReport():
@@ -267,12 +267,12 @@ class PlacementService:
         assert self._tasks is not None
         self._tasks.create_task(work)
 
-    async def _open_link(self, owner: JobOwner, node: int) -> bool:
+    async def _open_link(self, owner: JobOwner, node: int, *, for_compilers: bool = False) -> bool:
         self._opening += 1
         if self._opening == 1:
             self._beat()
         try:
-            is_open = await self._try_link(owner, node)
+            is_open = await self._try_link(owner, node, for_compilers=for_compilers)
         finally:
             self._opening -= 1
             if not self._opening and self._next_beat is not None:
@@ -284,11 +284,11 @@ class PlacementService:
         self._catcher.send(StillOpening())
         self._next_beat = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
-    async def _try_link(self, owner: JobOwner, node: int) -> bool:
+    async def _try_link(self, owner: JobOwner, node: int, *, for_compilers: bool) -> bool:
         for _attempt in range(2):
             try:
                 async with asyncio.timeout(OPEN_S):
-                    await self._migration.open_standing(owner, node)
+                    await self._migration.open_standing(owner, node, for_compilers=for_compilers)
                 return True
             except (MosixError, OSError) as error:
                 if isinstance(error, MosixError) and error.code == "shim-lost":

@@ -54,6 +54,7 @@ class ProgramAttempt:
     share_at_home: float = 1.0
     is_committed: bool = False
     timer: asyncio.TimerHandle | None = None
+    is_compilation: bool = False
 
     @property
     def node(self) -> int:
