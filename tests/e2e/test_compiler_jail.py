@@ -8,19 +8,22 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from bench.counts import probes
+from migrated.linux import fs_syscalls, syscalls
 from omlab.node import DAEMON_LOG
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.test_placed_recovery import end_standing_jail
 from tests.support.clusters import configure, own_cluster, wait_for_map
-from tests.support.placed_lab import PLACING, PlacedLab, wait_until_placing
+from tests.support.placed_lab import PLACING, PlacedLab, processes_named, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER = "om"
+CLONE_FS = 0x200
 SOURCE = "#include <stdio.h>\n#include <a.h>\n#include <b.h>\nint main(void) { return puts(A B); }\n"
 FLAGS = "-Ione -Itwo -Bbin/ -c"
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
@@ -153,6 +156,39 @@ def test_jobs_append_to_the_log_that_they_inherit(project: Project) -> None:
 def test_a_chosen_directory_for_temporary_files_is_used(project: Project) -> None:
     project.before_assembling(f"{WHERE}; ls own | wc -l")
     assert project.sh(f"mkdir own; TMPDIR=$PWD/own mosrun -2 gcc {FLAGS} main.c; cmp main.o expected.o") == "away\n1\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "$on gcc -g -gsplit-dwarf -MD -save-temps $F; $on gcc -O2 -g -gsplit-dwarf -MD -save-temps $F",
+        "$on gcc -pipe -flto -frandom-seed=1 $F",
+        "$on gcc -Ione -Itwo -E main.c >> main.i; $on gcc -S main.i -o /dev/stdout > main.s",
+        "echo '#include <map>' > all.h; $on g++ -c all.h; $on g++ -H -include all.h $F 2> main.log; rm all.h.gch",
+    ],
+)
+def test_the_files_are_those_of_a_run_at_home(project: Project, commands: str) -> None:
+    script = f"F='{FLAGS} main.c'; {commands}; cksum main.*; rm main.[!c]*"
+    assert project.sh(f"on='mosrun -2'; {script}") == project.sh(f"on=nomig; {script}")
+
+
+@pytest.mark.slow
+def test_a_job_that_fills_the_room_for_temporary_files_is_recalled(lab: PlacedLab, project: Project) -> None:
+    def shrink() -> None:
+        with open(lab.host.path_of(f"/proc/{driver}/ns/mnt"), "rb") as namespace:
+            fs_syscalls.unshare(CLONE_FS)
+            fs_syscalls.setns(namespace.fileno(), fs_syscalls.CLONE_NEWNS)
+        fs_syscalls.mount("none", "/dev/.om/tmp", None, syscalls.MS_REMOUNT, "size=8k")
+
+    project.before_assembling(WAIT)
+    with project.start() as job, ThreadPoolExecutor(1) as thread:
+        project.until_waiting(job)
+        driver = processes_named(lab.host, "gcc")[0]
+        thread.submit(shrink).result()
+        lab.home.wait_for(lambda: "room for temporary files" in lab.home.log(), "the recall")
+        project.finish(job)
+    end_standing_jail(lab)
 
 
 def test_a_job_whose_late_write_has_failed_runs_again_at_home(project: Project) -> None:

@@ -32,6 +32,7 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.no_opens import HANDLE, NEEDS_HOME, writing_handle
 from migrated.mfs.protocol.open_leases import is_open_report
 from migrated.mfs.server import ops_directories, ops_files, ops_names
+from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_caching import CompilerCaching
 from migrated.mfs.server.standing.compiler_handles import CompilerHandles
@@ -63,6 +64,7 @@ class CompilerOperations:
             **{opcode: partial(self._with_attributes, usual[opcode]) for opcode in _WITH_ATTRIBUTES},
             **{opcode: partial(self._on_directory, usual[opcode]) for opcode in _ON_DIRECTORY},
             Opcode.OPEN: self._open_inherited,
+            Opcode.WRITE: self._write,
             Opcode.BATCH_FORGET: self._batch_forget,
         }
 
@@ -88,8 +90,23 @@ class CompilerOperations:
 
     def after_late_write(self, body: memoryview) -> None:
         """No close will report its error."""
-        if (file := self._session.file(HANDLE.unpack_from(body)[0])).late_error:
+        file = self._session.file(HANDLE.unpack_from(body)[0])
+        try:
+            self._flush(file)
+        except OSError as error:
+            file.late_error = error.errno or errno.EIO
+        if file.late_error:
             self._session.write_failed(file.job)
+
+    def _write(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
+        answer = ops_files.write(session, header, body)
+        self._flush(session.file(HANDLE.unpack_from(body)[0]))
+        return answer
+
+    def _flush(self, file: ServedFile) -> None:
+        """A network file system reports a full disk only at a close, and any write can be the last before that."""
+        if self._session.close_reports_errors:
+            os.close(os.dup(file.fd))
 
     def forgotten(self, node_id: int, body: memoryview) -> None:
         """Call this after a FORGET, which can also be the proxy's report that it has answered a READ."""

@@ -67,6 +67,7 @@ def test_a_job_sees_every_earlier_change_at_home(tmp_path: Path, age_s: float) -
     in_lab(tmp_path, work)
 
 
+@pytest.mark.slow
 def test_stale_pages_are_dropped_after_their_lease_has_ended(tmp_path: Path) -> None:
     def work() -> None:
         StandingLeases.held_s = 2  # type: ignore[misc]
@@ -131,7 +132,7 @@ class WithoutFifos(Script):
         return super().node(name, other, number + (number % 3 == 0), files)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_random_operations_have_the_results_of_a_local_disk(tmp_path: Path, seed: int) -> None:
     def outcomes(root: Path) -> list[object]:
         """Whether allocated blocks count as a hole depends on what has been read ahead."""
@@ -249,18 +250,19 @@ def test_a_rebuild_after_an_edit_can_be_rolled_back(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
-@pytest.mark.parametrize(("change", "name"), [("echo a > new", "new"), ("echo a > old", "old"), ("mv old new", "new")])
-def test_a_job_that_reads_a_changed_file_voids_the_point_of_its_writer(tmp_path: Path, change: str, name: str) -> None:
+def test_a_job_that_reads_a_changed_file_voids_the_point_of_its_writer(tmp_path: Path) -> None:
     def work() -> None:
-        sh("echo old > old", HOME)
+        sh("echo old | tee rewritten > old", HOME)
         time.sleep(SETTLED_S)
+        changes = {"new": "echo a > new", "rewritten": "echo a > rewritten", "renamed": "mv old renamed"}
         with with_undo_logs() as (lab, undo, jobs):
-            for job in (1, 2):
-                undo.begin(job)
-            assert jobs.run(1, f"cat old; {change}; cat {name}", subprocess.DEVNULL) == 0
-            lab.after_job()
-            assert undo.why_void(1) is None
-            assert jobs.run(2, f"cat {name}", subprocess.DEVNULL) == 0
-            assert roll_back(undo, 1) == NotUndone.UNDO_USED_BY_OTHERS()
+            assert jobs.run(reader := 9, "cat rewritten old", subprocess.DEVNULL) == 0
+            for writer, (name, change) in enumerate(changes.items(), 1):
+                undo.begin(writer)
+                assert jobs.run(writer, f"{change}; cat {name}", subprocess.DEVNULL) == 0
+                lab.after_job()
+                assert undo.why_void(writer) is None, name
+                assert jobs.run(reader, f"cat {name}", subprocess.DEVNULL) == 0
+                assert roll_back(undo, writer) == NotUndone.UNDO_USED_BY_OTHERS(), name
 
     in_lab(tmp_path, work)
