@@ -77,6 +77,19 @@ def test_a_running_job_keeps_only_the_removed_directory_that_it_is_in(home: Node
         assert is_reported(watcher, "used")
 
 
+@pytest.mark.parametrize("how", AWAY)
+def test_a_job_comes_home_with_a_file_that_was_removed_there(home: Node, how: str) -> None:
+    top = new_directory(home, "/tmp")
+    with python(home, top) as watcher, python(home, top, how) as job:
+        ask(watcher, "os.mkdir('folder'), print('text', file=open('folder/file', 'w'), flush=True)")
+        ask(job, "(fd := os.open('folder/file', os.O_RDONLY))")
+        ask(watcher, "(file := watch('folder/file')), shutil.rmtree('folder')")
+        home.wait_for(lambda: "(deleted)" in ask(job, "os.readlink(f'/proc/self/fd/{fd}')"), "the host's lookup")
+        home.run(["migrate", str(job.pid), "home"])
+        assert ask(job, "os.read(fd, 4), os.close(fd)") == "(b'text', None)"
+        assert is_reported(watcher, "file")
+
+
 @pytest.mark.parametrize("parent", ["/dev/shm", "/tmp"], ids=["tmpfs", "disk"])
 @pytest.mark.parametrize("how", AWAY)
 def test_a_read_returns_what_a_mapping_at_home_has_stored_and_announced(home: Node, how: str, parent: str) -> None:

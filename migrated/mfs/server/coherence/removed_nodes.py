@@ -11,10 +11,10 @@ by then belong to a new directory, in which getcwd(2) would fail. Only in a remo
 
 from __future__ import annotations
 
-import contextlib
 import os
 import stat
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_name
@@ -24,7 +24,26 @@ from migrated.mfs.server.attr_leases import Slot, slot_of
 from migrated.mfs.server.inode_table import NodeTable
 
 _PERIOD_S: Final = 1.0
-"""Interval at which renamed inodes are checked, since no watch may cover their new names."""
+"""Interval at which the displaced inodes are checked, since no watch may cover their new names."""
+
+
+@dataclass(slots=True)
+class _Displaced:
+    """An inode with a descriptor that has lost the name `slot`.
+
+    `told` is the path that the host was asked to look up. That lookup can miss the inode, as when its directory goes
+    too. So it is repeated when the path changes, and at `again_s`, after a `pause_s` that doubles.
+    """
+
+    slot: Slot
+    told: bytes = b""
+    again_s: float = 0.0
+    pause_s: float = _PERIOD_S
+
+    def is_to_tell(self, path: bytes, now: float) -> bool:
+        if is_due := path != self.told or now >= self.again_s:
+            self.told, self.again_s, self.pause_s = path, now + self.pause_s, 2 * self.pause_s
+        return is_due
 
 
 class RemovedNodes:
@@ -33,14 +52,14 @@ class RemovedNodes:
     def __init__(self, nodes: NodeTable) -> None:
         self.look_up: Callable[[bytes], None] | None = None
         self._nodes = nodes
-        self._displaced: dict[int, Slot] = {}
-        """By node id: the name that an inode with a descriptor has lost."""
+        self._displaced: dict[int, _Displaced] = {}
+        """By node id, until the host forgets the inode or finds it under another name."""
         self._due_s = 0.0
 
     def lost(self, slots: Collection[Slot] | None) -> None:
         """These names were removed, renamed or replaced at home. None stands for any name."""
         if self.look_up is not None and (held := self._nodes.held_at(slots)):
-            self._displaced.update((node.id, slot_of(node)) for node in held)
+            self._displaced.update((node.id, _Displaced(slot_of(node))) for node in held)
             self._due_s = 0.0
 
     def wait_s(self, now: float) -> float | None:
@@ -55,24 +74,34 @@ class RemovedNodes:
         """Returns the messages for the proxy, and the paths for `look_up`. Blocks as long as stat(2) does."""
         self._due_s = now + _PERIOD_S
         messages, paths = bytearray(), []
-        for node_id, slot in list(self._displaced.items()):
+        for node_id, displaced in list(self._displaced.items()):
             node = self._nodes.known(node_id)
-            if node is None or (fd := max(node.fd, node.used_fd)) < 0:
+            if node is None or (fd := max(node.fd, node.used_fd)) < 0 or self._is_found(node, fd, displaced.slot):
                 del self._displaced[node_id]
             elif _is_removed(fd) or not (node.handles or node.kind == stat.S_IFDIR):
-                del self._displaced[node_id]
+                if (path := self._path_of(node)) is None or not displaced.is_to_tell(path, now):
+                    continue
                 messages += forget_wanted(node_id)
-                with contextlib.suppress(OSError):  # the host has forgotten its directory, and so this name
-                    directory, name = slot_of(node)
-                    if _is_removed(above := self._nodes.get(directory).fd):
-                        messages += invalidate_name(directory, name, expire_only=False)
-                    else:
-                        paths.append(os.path.join(os.readlink(b"%d" % above), name))
-            elif slot_of(node) != slot or self._has_its_name(node):
-                del self._displaced[node_id]
+                if path:
+                    paths.append(path)
+                else:
+                    messages += invalidate_name(*slot_of(node), expire_only=False)
         return bytes(messages), paths
 
-    def _has_its_name(self, node: Inode) -> bool:
+    def _path_of(self, node: Inode) -> bytes | None:
+        """Its path on the host. Empty if its directory has been removed, and None if the host has forgotten that."""
+        try:
+            fd = self._nodes.get(slot_of(node)[0]).fd
+            return b"" if _is_removed(fd) else os.path.join(os.readlink(b"%d" % fd), node.name)
+        except OSError:
+            return None
+
+    def _is_found(self, node: Inode, fd: int, lost: Slot) -> bool:
+        """Whether the host knows the inode under a name that it has at home."""
+        if _is_removed(fd):
+            return False
+        if slot_of(node) != lost:
+            return True
         try:
             return node.is_like(os.stat(node.name, dir_fd=self._nodes.get(slot_of(node)[0]).fd, follow_symlinks=False))
         except OSError:
