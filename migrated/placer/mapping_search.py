@@ -1,15 +1,14 @@
-"""Searches home for files that are mapped for writing, as long as jobs start.  See `MappedForWriting`."""
+"""Searches home for files that are mapped for writing, when a job starts or a server asks.  See `MappedForWriting`."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import time
 from typing import Final
 
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
-from migrated.probe.file_users import FileKey, mapped_files
+from migrated.probe.file_users import FileKey, mapped_for_writing
 from migrated.probe.job_limits import own_processor_share
 
 _PAUSE_S: Final = 2.0
@@ -32,12 +31,11 @@ class MappingSearch:
             files, cpu_s = await asyncio.to_thread(_search)
             self.result.publish(files, began_ns)
             await asyncio.sleep(max(_PAUSE_S, cpu_s / _SHARE / own_processor_share()))
-            await self.is_wanted.wait()
+            while not (self.result.takes_want() or self.is_wanted.is_set()):
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(self.is_wanted.wait(), _PAUSE_S)
 
 
 def _search() -> tuple[set[FileKey], float]:
-    began_s, files = time.thread_time(), set()
-    for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
-        with contextlib.suppress(OSError):  # it maps a file of a file system that is gone
-            files |= {file for file, mapped in mapped_files([pid]).items() if mapped.is_writable}
-    return files, time.thread_time() - began_s
+    began_s = time.thread_time()
+    return mapped_for_writing(), time.thread_time() - began_s
