@@ -19,10 +19,9 @@ from msgspec.structs import replace
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
-from migrated.linux.fs_syscalls import file_system_type
+from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS, file_system_type
 from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.protocol.inode import Key
-from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
 from migrated.ptrace.process_state import BodyState
 from migrated.resources.interface.errors import NotInPlace
 

@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS as LOCAL_FILE_SYSTEMS
+from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.dir_leases import ANY_USER, User, caching_allowed, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from migrated.core.devices import mix_in_device, tag_atime, unique_inode
 from migrated.linux import fs_syscalls
+from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
@@ -26,7 +27,7 @@ from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, 
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import leased_handle
 from migrated.mfs.server.attr_leases import AttrLeases, Slot
-from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS, DirLeaseGranter
+from migrated.mfs.server.dir_lease_grant import DirLeaseGranter
 from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable

@@ -18,17 +18,17 @@ from dataclasses import dataclass
 from typing import Final
 
 from migrated.linux import fs_syscalls
+from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import Header
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
-from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.protocol.no_opens import CONTENTS, DROP_PAGES, about_node
-from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
 from migrated.mfs.server.ops_files import PUSH_MAX_BYTES
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.standing.compiler_handles import ALL_JOBS, CompilerHandles
-from migrated.mfs.server.standing.leases import STANDING_LEASE_S, UNKNOWN_CTIME, StandingLeases
+from migrated.mfs.server.standing.leases import STANDING_LEASE_S, StandingLeases
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
 _NOT_DROPPED: Final = -2

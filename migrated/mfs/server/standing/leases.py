@@ -16,8 +16,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
-from migrated.mfs.protocol.inode import UNKNOWN_CTIME as UNKNOWN_CTIME
-from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.server.attr_leases import MISSING, AttrLeases, NameExpiry, Slot, facts_of, is_settled, slot_of
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.standing.mapped_files import MappedForWriting

@@ -10,8 +10,8 @@ from typing import Final
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
 from migrated.linux import fs_syscalls
+from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
 from migrated.mfs.protocol.inode import Key
-from migrated.mfs.server.dir_lease_grant import LOCAL_FILE_SYSTEMS
 from migrated.mfs.server.undo.changed_file import ChangedFile
 from migrated.mfs.server.undo.use_watch import UseMark, UseWatch
 
