@@ -31,6 +31,7 @@ from migrated.wire.standing_requests import (
     LinkRequest,
     LinksRequest,
     PlacerRequest,
+    SettingsRequest,
     StandingLinks,
 )
 from omprotocol.errors import EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixError
@@ -69,6 +70,20 @@ class Placers:
                 _log.info("placer.adopted", extra={"uid": record.owner.uid, "pid": record.shim_pid})
             elif record is not None:
                 shutil.rmtree(directory, ignore_errors=True)
+
+    async def tell_settings(self) -> None:
+        """After `adopt`: have the placers use this daemon's settings for further jobs."""
+
+        async def tell(directory: Path, owner: JobOwner) -> None:
+            request = msgspec.convert(
+                placer_spec(self._node, self._terms, owner), SettingsRequest, from_attributes=True
+            )
+            try:
+                await self._ask(directory, request, NoResult, _STATUS_TIMEOUT_S)
+            except MosixError as error:  # it has just exited, or is of an earlier release
+                _log.info("placer.keeps_settings", extra={"uid": owner.uid, "why": error.message})
+
+        await asyncio.gather(*(tell(directory, record.owner) for directory, record in self._placers.items()))
 
     def away(self) -> list[PlacedAway]:
         """Return the placed processes."""

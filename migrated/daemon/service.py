@@ -84,6 +84,7 @@ class MigrationService:
         try:
             self._placers.adopt()
             async with asyncio.TaskGroup() as group:
+                group.create_task(self._placers.tell_settings(), name="settings of placers")
                 group.create_task(self._homes.run(), name="home shims")
                 group.create_task(self._hosting.run(), name="guests")
                 group.create_task(self._jails.run(), name="standing jails")

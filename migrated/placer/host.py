@@ -75,6 +75,8 @@ class StandingHost:
         self, spec: PlacerSpec, reservation: Reservation, link: Link, order: StandingOrder, *, for_compilers: bool
     ) -> None:
         self.for_compilers = for_compilers
+        self.is_retired = False
+        """It was built under other settings."""
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
@@ -157,7 +159,7 @@ class StandingHost:
     def takes_jobs(self) -> bool:
         """Whether a job is likely to start there now."""
         is_linked = self._link.is_connected and not self._link.is_closed and not self.lease.has_lapsed(now())
-        return is_linked and not self._server.ended() and not self._has_old_mounts
+        return is_linked and not self._server.ended() and not self._has_old_mounts and not self.is_retired
 
     async def run(self) -> None:
         """Serve the link until it ends, and then tell its jobs.  Never raises."""

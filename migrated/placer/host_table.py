@@ -36,6 +36,7 @@ class HostTable:
     ) -> None:
         self._spec, self._tasks, self._mapped, self._announce = spec, tasks, mapped, announce
         self._hosts: dict[_Jail, StandingHost] = {}
+        self._retired: set[StandingHost] = set()
         self._destinations: dict[int, Destination] = {}
         self._linking: dict[_Jail, asyncio.Lock] = {}
         self._adding: dict[_Jail, asyncio.Task[None]] = {}
@@ -43,11 +44,11 @@ class HostTable:
         self._open_nodes: set[int] = set()
 
     def __iter__(self) -> Iterator[StandingHost]:
-        return iter(list(self._hosts.values()))
+        return iter([*self._hosts.values(), *self._retired])
 
     def __bool__(self) -> bool:
         """Whether a link is open, or is being opened."""
-        return bool(self._hosts) or any(lock.locked() for lock in self._linking.values())
+        return bool(self._hosts or self._retired) or any(lock.locked() for lock in self._linking.values())
 
     def poll(self) -> None:
         """Call this about once a second."""
@@ -55,16 +56,29 @@ class HostTable:
             host.poll()
         self._announce_changes()
 
+    def renew(self, spec: PlacerSpec) -> None:
+        """Build all further jails by `spec`.  The present ones take no more jobs, and end with their last."""
+        self._spec = spec
+        for jail in list(self._hosts):
+            self._retire(jail)
+        self._announce_changes()
+
+    def _retire(self, jail: _Jail) -> None:
+        self._retired.add(host := self._hosts.pop(jail))
+        host.is_retired = True
+
     async def link(self, destination: Destination, *, for_compilers: bool) -> None:
         """Return when there is such a jail at `destination`.  Raises MosixError, OSError."""
         jail = _Jail(destination.node, for_compilers)
         self._destinations[jail.node] = destination
         async with self._linking.setdefault(jail, asyncio.Lock()):
-            if jail not in self._hosts:
-                await check_can_return(self._spec.owner)
-                host = await StandingHost.open(self._spec, destination, self._mapped, for_compilers=for_compilers)
+            while jail not in self._hosts:
+                await check_can_return((spec := self._spec).owner)
+                host = await StandingHost.open(spec, destination, self._mapped, for_compilers=for_compilers)
                 self._hosts[jail] = host
                 self._tasks.create_task(self._serve(jail, host), name=f"node {jail.node}")
+                if spec is not self._spec:
+                    self._retire(jail)
                 self._announce_changes()
 
     async def find(self, node: int, timeout_s: float, *, is_compilation: bool) -> StandingHost | None:
@@ -101,7 +115,10 @@ class HostTable:
         try:
             await host.run()
         finally:
-            del self._hosts[jail]
+            if host.is_retired:
+                self._retired.remove(host)
+            else:
+                del self._hosts[jail]
             self._announce_changes()
             await host.close()
 

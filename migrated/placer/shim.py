@@ -31,6 +31,7 @@ from migrated.wire.standing_requests import (
     LinkRequest,
     PlacerRequest,
     PlacerSpec,
+    SettingsRequest,
     StandingLinks,
 )
 from omprotocol.errors import MosixError
@@ -111,12 +112,21 @@ class PlacerShim:
                 return await self._job(pid).bring_home(progress)
             case JobStatusRequest(pid=pid):
                 return self._job(pid).status()
+            case SettingsRequest():
+                self._renew(msgspec.structs.replace(self._spec, **msgspec.structs.asdict(request)))
+                return NoResult()
             case ShutOutRequest():
                 for host in self._hosts:
                     host.shut_out(request)
                 return NoResult()
             case _:
                 return StandingLinks([host.migration_id for host in self._hosts])
+
+    def _renew(self, spec: PlacerSpec) -> None:
+        if spec != self._spec:
+            _log.info("placer.new_settings", extra={"uid": spec.owner.uid})
+            self._spec, self._site = spec, PlacerSite(spec, self._site.records, self._site.child_pids)
+            self._hosts.renew(spec)
 
     def _job(self, pid: int) -> JobAtHome:
         if (job := self._jobs.get(pid)) is None:

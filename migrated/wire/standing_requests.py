@@ -65,4 +65,15 @@ class StandingLinks(msgspec.Struct, frozen=True):
     migrations: list[str]
 
 
-PlacerRequest = LinkRequest | JobHomeRequest | JobStatusRequest | LinksRequest | ShutOutRequest
+class SettingsRequest(msgspec.Struct, frozen=True, tag_field="op", tag="settings"):
+    """From a new daemon: the fields of PlacerSpec that hold for further jobs.  The result is NoResult."""
+
+    lease_s: float
+    grace_s: float
+    carry_cpu_time: bool
+    profile: Profile
+    waived: tuple[str, ...]
+    recovery: RecoveryTerms
+
+
+PlacerRequest = LinkRequest | JobHomeRequest | JobStatusRequest | LinksRequest | SettingsRequest | ShutOutRequest

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -95,3 +96,26 @@ def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, 
     for one in pair:
         one.run(["mosctl", "noblock"])
         one.run(["mosctl", "nolstay"])
+
+
+def test_a_changed_setting_applies_to_the_next_job_while_an_earlier_one_runs_on(two_nodes: Cluster) -> None:
+    home, host = two_nodes.nodes.values()
+
+    def jail_of(job: NodeProcess) -> Path:
+        (entry,) = host.path_of("/run/openmosix/standing").glob(f"*/jobs/{job.pid}.*")
+        return entry.parents[1]
+
+    wait_until_placing(home)
+    with placed(home) as earlier:
+        old_jail, logged = jail_of(earlier), len(home.log())
+        configure(home, PLACING + "[migration]\nrecover = false\n")
+        assert verb(home, "reload")["changed"]
+        home.wait_for(lambda: "placer.new_settings" in home.log()[logged:], "the placer's new settings")
+        home.wait_for_daemon()
+        wait_for_map(two_nodes)
+        wait_until_placing(home)
+        with placed(home) as later:
+            assert jail_of(later) != old_jail
+            assert "recovery is switched off" in home.run(["mosctl", "explain", str(later.pid)]).stdout
+            assert (ask(earlier, "go"), is_placed(home, earlier.pid)) == ("1", True)
+    host.wait_for(lambda: not old_jail.exists(), "the end of the old jail")
