@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 
 import pytest
 
@@ -19,6 +20,7 @@ MODULES = (
     r"printf 'import m;\nint main() { return f(); }\n' > u.cc; "
     "for file in m.cc u.cc; do $on g++ -std=c++20 -fmodules-ts -c $file; done; cksum m.o u.o"
 )
+JAVAC = "echo 'class A {}' > A.java; $on javac A.java; cksum A.class"
 LOCKS = """
 import fcntl, os, sys
 fcntl.lockf(notes := open("a.gcno", "w"), fcntl.LOCK_EX)
@@ -50,7 +52,11 @@ def python_named(home: Node, name: str, program: str) -> tuple[str, str]:
     return top, f"cd {top}; bin/{name} -IS program.py"
 
 
-@pytest.mark.parametrize("script", [COVERAGE, MODULES], ids=["coverage", "modules"])
+@pytest.mark.parametrize(
+    "script",
+    [COVERAGE, MODULES, pytest.param(JAVAC, marks=pytest.mark.skipif(not shutil.which("javac"), reason="needs javac"))],
+    ids=["coverage", "modules", "javac"],
+)
 def test_it_stays_away_and_writes_the_same_files(home: Node, script: str) -> None:
     output = shell(home, f"for on in '' 'mosrun -2'; do rm -rf ./*; {script}; echo =; done")
     at_home, away, _ = output.split("=\n")
