@@ -15,6 +15,7 @@ from typing import Final
 from migrated.catch.group_witness import GroupWitness
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
+from migrated.core.reasons.placing import HOST_LOST
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.recall import RULES
 from migrated.deputy.remote_calls import reap_child
@@ -43,6 +44,7 @@ class DeputyPhase:
         self._home, self._session, self._tasks = home, home.session, tasks
         self._moving = asyncio.Lock()
         self._over = asyncio.Event()
+        self.is_recovering_from_loss = False
         self._moves = HomeMoves(home, tasks, self._over, self._recover_for_keeper)
         self._recalls = HomeRecalls(home, self._moving, partial(self.bring_home, _no_progress))
 
@@ -82,7 +84,7 @@ class DeputyPhase:
                     await asyncio.sleep(_POLL_S)
                 if not (self._can_recover and (needs_new_start or self._is_host_lost)):
                     raise
-            return await self._moves.recover(progress)
+            return await self._recover_now(progress)
 
     async def _rejoin(self, progress: ReportProgress) -> MoveReport:
         """Gives up as soon as the job can be recovered instead."""
@@ -117,9 +119,17 @@ class DeputyPhase:
         async with self._one_move():
             try:
                 if self._can_recover and self._is_host_lost:
-                    await self._moves.recover(_no_progress)
+                    await self._recover_now(_no_progress)
             except MosixError as error:
                 _log.info("placer.not_recovered", extra={"pid": self._home.pid, "why": error.message})
+
+    async def _recover_now(self, progress: ReportProgress) -> MoveReport:
+        self.is_recovering_from_loss = self._is_host_lost
+        try:
+            return await self._moves.recover(progress)
+        except BaseException:
+            self.is_recovering_from_loss = False
+            raise
 
     @contextlib.asynccontextmanager
     async def _one_move(self) -> AsyncIterator[None]:
@@ -133,6 +143,8 @@ class DeputyPhase:
     @property
     def why_recalled(self) -> Reason:
         """The recall's reason, whose code is its `Cause`; NO_REASON if the job was brought home on request."""
+        if self.is_recovering_from_loss:
+            return HOST_LOST
         if (wanted := self._recalls.last_wanted) is None:
             return NO_REASON
         return Reason(RULES[wanted.cause].text.format(name=wanted.name), wanted.cause.value)

@@ -18,7 +18,7 @@ from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
-from migrated.core.reasons.placing import NotPlaced, StaysHome
+from migrated.core.reasons.placing import HOST_LOST, NotPlaced, StaysHome
 from migrated.core.recall import Cause
 from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, has_opted_out
 from migrated.home.dispatch import HomeDispatcher
@@ -159,7 +159,8 @@ class JobAtHome:
 
     def _unlist(self) -> None:
         self._site.records.remove(self._held.pid)
-        self._held.came_home(NO_REASON)
+        is_loss = self._phase is not None and self._phase.is_recovering_from_loss
+        self._held.came_home(HOST_LOST if is_loss else NO_REASON)
 
     def _need_deputy(self) -> None:
         if self._supervisor is not None:

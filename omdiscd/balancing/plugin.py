@@ -6,6 +6,7 @@ This module provides the tick and the verbs; the core makes all decisions.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import time
@@ -36,6 +37,7 @@ from balancer.load import local_load
 from balancer.node import BalancerCore
 from balancer.settings import Settings
 from balancer.slots import slowness_of
+from omdiscd.admin import process_facts
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.arrivals import guest_arrived
 from omdiscd.balancing.away import AwayWatch
@@ -77,6 +79,9 @@ ASK_S = scaled(1.0)
 PLACE_LEASE_S = scaled(10.0)
 """The lease of a new program, which moves as soon as it has exec'd."""
 
+StartDecisions = Callable[[Callable[[int], bool]], dict[str, object]]
+"""See `StartHistory.plain`."""
+
 
 class Balancing:
     """The balancing service (see `omdiscd.cluster.service.Service`)."""
@@ -105,7 +110,7 @@ class Balancing:
         self._processor_model: int | None = None
         self._sample_listener: Callable[[Sequence[ProcessSample], float], None] = lambda _samples, _now: None
         self._explain_start: Callable[[int], list[str]] = lambda _pid: []
-        self._start_decisions: Callable[[], dict[str, object]] = dict
+        self._start_decisions: StartDecisions = lambda _may_see: {}
         incarnation = int(time.time()) & 0xFFFFFFFF
         self.core = BalancerCore(node.number, self._settings(), SystemRandom().getrandbits(63), incarnation)
         node.use_gossip(LoadGossip(self.core, self._vector, self._added_flags))
@@ -123,7 +128,7 @@ class Balancing:
         explaining = Explaining(self.core, self._node, self._migration, self._facts, self._why_off)
         explaining.explain_start = self._explain_start
         explaining.register(verbs, peer_verbs)
-        verbs.add("balancing.decisions", self._decisions, "admin")
+        verbs.add("balancing.decisions", self._decisions, "anyone")
         verbs.add("balancing.lending", self._lending_state, "anyone")
         self._guest_workers.register(peer_verbs)
         peer_verbs.add("lease-ask", self._lease_asked)
@@ -226,7 +231,7 @@ class Balancing:
         factor = min(SLOWEST_PACE, int(slowness_of(self.core.settings.cpus)))
         PACE.slow_down(factor, PLACING_S * factor)
 
-    def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: Callable[[], dict[str, object]]) -> None:
+    def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: StartDecisions) -> None:
         """Set the functions that add to `explain` and `balancing.decisions` what was decided at exec."""
         self._explain_start, self._start_decisions = explain, decisions
 
@@ -329,8 +334,11 @@ class Balancing:
             self._feed(LeaseReleased(asker=peer.node, ask_id=ask_id))
         return {}
 
-    async def _decisions(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
-        return {"now": time.monotonic(), "decisions": self.core.ring.plain(), **self._start_decisions()}
+    async def _decisions(self, caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
+        decisions: list[Any] = self.core.ring.plain()
+        if not caller.is_admin:  # a view describes the processes of all users
+            decisions = [one | {"view": {}} for one in decisions if _is_about(one["choice"], caller.uid)]
+        return {"now": time.monotonic(), "decisions": decisions, **self._start_decisions(caller.may_act_for)}
 
     async def _lending_state(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
         return {"lent": self._lending.is_on, "owner_active": self._lending.is_owner_active}
@@ -359,3 +367,10 @@ class Balancing:
             processor_model=self._processor_model,
             allowance=form.allowance,
         )
+
+
+def _is_about(choice: dict[str, Any], uid: int) -> bool:
+    """Whether a decision concerns a process of that user which still exists."""
+    with contextlib.suppress(MosixError, OSError):
+        return "pid" in choice and process_facts.owner(choice["pid"]) == uid
+    return False

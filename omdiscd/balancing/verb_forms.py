@@ -43,6 +43,10 @@ FORMS = {
         Explained,
         {"pid": PID, "node": VerbArgument(int, "a destination to explain")},
     ),
-    "balancing.decisions": VerbForm("The balancer's recent decisions, which `omsim` can replay.", DecisionsResult),
+    "balancing.decisions": VerbForm(
+        "The balancer's recent decisions, which `omsim` can replay. "
+        "An ordinary user gets those about their own processes, with an empty `view`.",
+        DecisionsResult,
+    ),
     "balancing.lending": VerbForm("The state of a lent machine.", LendingResult),
 }

@@ -5,9 +5,13 @@ from __future__ import annotations
 import contextlib
 import os
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
+import msgspec
+
 from balancer.lifetimes import Lifetimes
+from migrated.core.reasons.placing import NotPlaced
 from omdiscd.admin import process_facts
 from omdiscd.balancing.sampler import uptime_s
 from omdiscd.placement.busy_jobs import executable_of
@@ -27,18 +31,29 @@ class StartHistory:
         self._lifetimes = lifetimes
         self._events: deque[StartEvent] = deque(maxlen=REMEMBERED)
         self._placed = 0
+        self._failed_links: dict[int, dict[int, str]] = {}
+        """By user and node, why the last attempt to open a link has failed."""
+
+    def note_link(self, uid: int, node: int, why_failed: str) -> None:
+        """Take the result of opening a link.  `why_failed` is empty if it is open."""
+        failed = self._failed_links.setdefault(uid, {})
+        failed.pop(node, None)
+        if why_failed:
+            failed[node] = why_failed.rstrip(".")
 
     def add(self, event: StartEvent) -> None:
-        """Remember an event."""
+        """Remember an event.  The catcher knows that there is no link, but not why."""
+        if event.code == NotPlaced.START_NO_LINK.code and (failed := self._failed_links.get(event.uid)):
+            event = msgspec.structs.replace(event, why=next(reversed(failed.values())))
         self._events.append(event)
         self._placed += event.what == "placed"
 
-    def plain(self) -> dict[str, object]:
-        """The fields for the result of `balancing.decisions`."""
+    def plain(self, may_see: Callable[[int], bool]) -> dict[str, object]:
+        """The fields for the result of `balancing.decisions`, with the starts of the users that `may_see` accepts."""
         starts = [
             {"at": one.at, "pid": one.pid, "node": one.node, "what": one.what}
             | {"program": as_utf8(one.path), "why": as_utf8(_why(one))}
-            for one in list(self._events)[-LISTED:]
+            for one in [one for one in self._events if may_see(one.uid)][-LISTED:]
         ]
         return {"starts": starts, "placed": self._placed}
 
@@ -65,7 +80,7 @@ class StartHistory:
 def _why(event: StartEvent) -> str:
     if event.what == "placed":
         return "mosrun asked for that node" if event.is_ordered else "home had no free processor"
-    return event.why or "it was told to"
+    return event.why or "a user or the balancer asked for that"
 
 
 def _sentence(event: StartEvent, now: float) -> str:

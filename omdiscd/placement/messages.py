@@ -97,6 +97,7 @@ class StartEvent(msgspec.Struct, array_like=True):
     why: str = ""
     is_ordered: bool = False
     code: str = ""
+    uid: int = -1
 
 
 class CatchReport(msgspec.Struct, tag=True):

@@ -22,6 +22,7 @@ from balancer.speed import relative_speed
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile, markable
 from migrated.catch.messages import BEAT_S
+from migrated.core.reasons.placing import HOST_LOST
 from migrated.core.recall import Cause
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.balancing.programs import selection_of
@@ -255,7 +256,7 @@ class PlacementService:
             if event.what == "placed":
                 for listener in self._start_listeners:
                     listener(event.path, event.node)
-            is_worth_a_move = event.what != "placed" and event.why and event.code != Cause.MEMORY
+            is_worth_a_move = event.what != "placed" and event.why and event.code not in (Cause.MEMORY, HOST_LOST.code)
             if event.is_ordered and not self._orders.settle(event) and is_worth_a_move:
                 self._spawn(self._orders.send_again(event.pid, event.node))
         for run in report.runs:
@@ -289,11 +290,14 @@ class PlacementService:
             try:
                 async with asyncio.timeout(OPEN_S):
                     await self._migration.open_standing(owner, node, for_compilers=for_compilers)
+                self._history.note_link(owner.uid, node, "")
                 return True
             except (MosixError, OSError) as error:
                 if isinstance(error, MosixError) and error.code == "shim-lost":
                     continue  # an idle placer was just exiting
-                log.info("placement.no_link", extra={"uid": owner.uid, "node": node, "why": str(error) or "timeout"})
+                why = str(error) or f"node {node} did not answer in time"
+                log.info("placement.no_link", extra={"uid": owner.uid, "node": node, "why": why})
+                self._history.note_link(owner.uid, node, why)
             break
         return False
 

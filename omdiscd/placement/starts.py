@@ -23,7 +23,7 @@ from migrated.catch.messages import (
     WasPlaced,
 )
 from migrated.catch.waiting import find_waiting, release_waiting
-from migrated.core.reasons.placing import NotPlaced
+from migrated.core.reasons.placing import HOST_LOST, NotPlaced
 from migrated.probe.status import state_of
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import CatchReport, StartEvent
@@ -171,7 +171,7 @@ class Starts:
             return
         self._watch.returned(attempt.pid)
         self.stays(attempt, None)
-        if reason:
+        if reason and reason.code != HOST_LOST.code:
             self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "recalled", reason.sentence))
         self._add_event(attempt, "came home", reason)
 
@@ -198,7 +198,7 @@ class Starts:
             self._report_soon(is_urgent=run.end == "recalled" or run.cpu_s < CRAWLING * run.home_cpu_s)
 
     def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: Reason) -> None:
-        facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code
+        facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code, attempt.uid
         self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts))
         self._report_soon(is_urgent=attempt.is_ordered)
 

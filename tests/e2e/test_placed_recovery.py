@@ -113,6 +113,9 @@ def test_files_input_and_output_are_those_of_one_run(lab: PlacedLab) -> None:
         job.send(b"two\n")
         assert job.finish() == (7, b"out one\ntwo\n")
         assert job.files() == {"log": "0\none\n", "new": "old\n"}
+        said = f"{job.process.pid} ({SHELL}) came home from 2: its host was lost"
+        lab.home.wait_for(lambda: said in lab.home.run(["mosctl", "decisions"], user="om").stdout, "the cause")
+        assert not lab.home.run(["setpriv", "--reuid", "1001", "mosctl", "decisions"]).stdout
 
 
 def test_inherited_offsets_and_signal_settings_are_those_of_the_exec(lab: PlacedLab) -> None:

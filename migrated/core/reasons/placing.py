@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from typing import Final
 
 from migrated.core.reasons.catalog import Catalog
 from omprotocol.errors import MosixError
@@ -45,6 +46,10 @@ class NotPlaced(Catalog):
     # The host.  The catcher sends nothing there for a while.
     START_HOST_FULL = "node {node} takes no more guests"
     START_HOST_FAILED = "node {node} could not start it ({error})"
+
+
+HOST_LOST: Final = Reason("its host was lost, so it was recovered", "host-lost")
+"""Why a placed job is at home again.  Unlike a recall, it says nothing against the program."""
 
 
 class StaysHome(MosixError):
