@@ -103,7 +103,7 @@ class PlacerRig:
         self._shims: dict[str, Process] = {}
         self._is_ending = False
 
-    async def start(self, **terms: Any) -> None:
+    async def start(self, *, for_compilers: bool = False, **terms: Any) -> None:
         """Start the ports of both nodes, and the placer with these fields of its spec."""
         self._port = await self._listen(HOST, {STANDING_VERB: self._start_standing, "guest-fate": self._fate})
         self._home_port = await self._listen(HOME, {"guest-wanted": self._wanted})
@@ -123,7 +123,7 @@ class PlacerRig:
         )
         self._catcher = PacketChannel(catcher, msgspec.msgpack.Decoder(FromPlacer), self.reports.append, lambda: None)
         self._cleanup.callback(self._catcher.close)
-        await self.ask(LinkRequest(OWNER, Destination(HOST, ADDRESS, self._port.port)), NoResult)
+        await self.ask(LinkRequest(OWNER, Destination(HOST, ADDRESS, self._port.port), for_compilers), NoResult)
 
     async def _listen(self, node: int, handlers: dict[str, Any]) -> PeerServer:
         verbs, ready = PeerRegistry(), asyncio.Event()
@@ -226,7 +226,7 @@ class PlacerRig:
 
 @contextlib.asynccontextmanager
 async def placer_rig(**terms: Any) -> AsyncIterator[PlacerRig]:
-    """A placer that is linked to its host.  `terms`: fields of its PlacerSpec."""
+    """A placer that is linked to its host.  `terms`: fields of its PlacerSpec, and `for_compilers`."""
     async with contextlib.AsyncExitStack() as cleanup:
         (top := Path(cleanup.enter_context(tempfile.TemporaryDirectory()))).chmod(0o755)
         rig = PlacerRig(top, cleanup)

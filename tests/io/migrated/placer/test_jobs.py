@@ -14,6 +14,7 @@ from migrated.core.reasons.placing import NotPlaced
 from migrated.core.recovery.terms import RecoveryTerms
 from migrated.deputy.process_lock import is_free
 from migrated.home.journal import Journal
+from migrated.wire.standing_requests import LinksRequest, StandingLinks
 from omprotocol.paths import Paths
 from tests.support.placer_rig import PlacerRig, placer_rig, until
 from tests.support.standing_lab import LIMIT_S
@@ -79,3 +80,10 @@ async def test_the_held_output_of_a_killed_job_is_written() -> None:
                 await asyncio.sleep(0.05)
         job.process.kill()
         assert await job.finish() == (-signal.SIGKILL, b"said\n")
+
+
+async def test_a_host_with_only_a_compiler_jail_gets_an_ordinary_one_for_another_program() -> None:
+    async with placer_rig(for_compilers=True) as rig:
+        job = await rig.place("flock -n lock grep ^Seccomp: /proc/self/status; echo ${TMPDIR-unset}")
+        assert await job.finish() == (0, b"Seccomp:\t2\nunset\n")
+        assert len((await rig.ask(LinksRequest(), StandingLinks)).migrations) == 2

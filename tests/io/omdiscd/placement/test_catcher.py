@@ -285,3 +285,10 @@ def test_with_a_silent_daemon_nothing_is_placed(rig: Rig) -> None:
     rig.link()
     rig.send(CatchLoads(time.monotonic() - 3, NodeSize(1, 1, 1), [NodeSize(2, 1, 1)], dict.fromkeys(rig.idlers, 1.0)))
     assert rig.run() == AT_HOME
+
+
+def test_a_compilation_asks_for_a_compiler_jail(rig: Rig) -> None:
+    rig.learn(gcc := Path(shutil.copy("/bin/dash", rig.directory / "gcc")))
+    rig.load(2)
+    rig.keep(subprocess.Popen([gcc, "-c", JOB], cwd="/", stdin=subprocess.DEVNULL, stdout=-1, **AS_USER))
+    assert rig.expect(LinkWanted) == LinkWanted(OWNER, 2, for_compilers=True)
