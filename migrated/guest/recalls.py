@@ -38,6 +38,7 @@ from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallW
 
 _LONG_FREEZE_S: Final = 0.25
 _REPORT_COUNTS_S: Final = 5.0
+_LANDLOCK_RESTRICT_SELF: Final = 446
 
 
 class GuestRecalls:
@@ -48,6 +49,8 @@ class GuestRecalls:
         self._threads = ThreadPoolExecutor(thread_name_prefix="recalls")
         self._examined: set[int] = set()
         """The ids of the calls that are neither answered nor held yet.  The threads remove from it too."""
+        self.has_used_landlock = False
+        """A process of this local guest may be in a sandbox, which a dump would lose."""
         self._post = post
         self._listener = -1
         self._tree_pids: Callable[[], list[int]] = list
@@ -110,6 +113,7 @@ class GuestRecalls:
             examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
             examining.add_done_callback(Future.result)  # an exception in a callback is logged
         else:
+            self.has_used_landlock |= call.number == _LANDLOCK_RESTRICT_SELF
             answer(listener, call, None)
 
     def hold(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:

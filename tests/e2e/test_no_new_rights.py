@@ -81,3 +81,17 @@ os.execlp("setpriv", "setpriv", "--reuid=om", "--regid=om", "--init-groups", "sh
         with pytest.raises(MosixError, match="confined by Landlock"):
             migrate(home, process, 2)
         assert ask(process, "after") == "after"
+
+
+def test_a_local_guest_that_enters_a_sandbox_stays_at_home(home: Node) -> None:
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        assert ask(process, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
+        migrate(home, process, "home")
+        assert ask(process, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
+        assert ask(process, "libc.prctl(38, 1, 0, 0, 0)") == "0"
+        confine = "libc.syscall(446, rules := libc.syscall(444, struct.pack('Q', 1 << 11), 8, 0), 0), os.close(rules)"
+        assert ask(process, confine) == "(0, None)"
+        with pytest.raises(MosixError, match="confined by Landlock"):
+            migrate(home, process, 2)
+        assert ask(process, "1 + 1") == "2"
