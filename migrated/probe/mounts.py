@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import functools
+import select
 from collections.abc import Iterable
+from typing import BinaryIO
 
 from migrated.core.devices import KnownDevices, mount_point
-from migrated.linux.procfs import read_mounts
+from migrated.linux.procfs import open_own_mountinfo, read_mounts
 from migrated.probe.status import read_comm
 from migrated.probe.tree import Survey
 
@@ -25,6 +28,20 @@ def compares_devices(pids: Iterable[int]) -> bool:
             if read_comm(pid).decode(errors="replace") in _COMPARING_PROGRAMS:
                 return True
     return False
+
+
+def mount_changes() -> int:
+    """A number that is 0 at the first call, and greater after each change of the caller's mounts."""
+    mountinfo, changes = _watched_mounts()
+    watch = select.poll()
+    watch.register(mountinfo, select.POLLPRI)
+    changes[0] += len(watch.poll(0))
+    return changes[0]
+
+
+@functools.cache
+def _watched_mounts() -> tuple[BinaryIO, list[int]]:
+    return open_own_mountinfo(), [0]
 
 
 def kinds_of_mounts(pid: int) -> dict[str, str]:

@@ -24,7 +24,8 @@ ANSWERS = 'echo ready; while read line; do eval "$line" 2>&1 | xargs; done'
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
 UNHOOKED_STAT = bytes.fromhex("b8040000000f05c3")  # mov eax, 4; syscall; ret
 ODD_FILES = """cp /usr/bin/true /run/program; mkdir /read-only; mount -t tmpfs none /read-only
-install -m 666 /dev/null /read-only/file; mknod -m 666 /read-only/zero c 1 5; mount -o remount,ro /read-only"""
+install -m 666 /dev/null /read-only/file; mknod -m 666 /read-only/zero c 1 5; mount -o remount,ro /read-only
+mkdir /later; mount -t tmpfs none /later"""
 NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
 
 
@@ -201,6 +202,15 @@ def test_access_and_mmap_heed_the_flags_of_a_mount(home, shell):
     assert answer.startswith("False False True True")
     assert answer.endswith("Operation not permitted")
     assert "it was about to" not in home.run(["mosctl", "explain", str(shell.pid)]).stdout
+
+
+def test_a_placed_job_has_the_flags_of_a_mount_that_has_changed_since_its_jail_was_built(home):
+    command = "test -w /later || echo read-only"
+    with shell_away(home, "placed") as first:
+        assert ask(first, command) == ""
+        home.run(["mount", "-o", "remount,ro", "/later"])
+        with shell_away(home, "placed") as second:
+            assert (ask(second, command), ask(second, WHERE)) == ("read-only", "away")
 
 
 def test_a_program_on_a_noexec_mount_does_not_run(home, shell):

@@ -16,6 +16,7 @@ from migrated.probe.tree import Survey
 from migrated.resources.files.guest_side import GuestFiles
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.kernel_files import kernel_file_reasons
+from migrated.resources.files.later_mounts import PlacerMounts
 from migrated.resources.files.memfd import PREFIX
 from migrated.resources.files.placed_side import set_up_files
 from migrated.resources.files.placer_side import PlacerFiles
@@ -65,4 +66,4 @@ def _former_name_reasons(everything: list[Descriptor]) -> list[Reason]:
     return []
 
 
-FILES = Resource("files", FilesCheck, HomeFiles, GuestFiles, placer=[PlacerFiles], placed=set_up_files)
+FILES = Resource("files", FilesCheck, HomeFiles, GuestFiles, placer=[PlacerMounts, PlacerFiles], placed=set_up_files)

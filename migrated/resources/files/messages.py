@@ -53,3 +53,10 @@ class MemoryFiles(Section):
 
     carriers = (Captured,)
     own_memory: list[MemfdState] = []
+
+
+class LaterMounts(Section):
+    """For a placed job: the `file_systems` and `mount_facts` that replace those of its standing jail."""
+
+    carriers = (Prepare,)
+    later_mounts: tuple[dict[str, str], dict[str, tuple[int, int]]] | None = None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from migrated.resources.files.guest_side import GuestFiles
-from migrated.resources.files.messages import FilePlan
+from migrated.resources.files.messages import FilePlan, LaterMounts
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide
 from migrated.resources.interface.standing_site import JobSides, StandingSite
 
@@ -14,7 +14,8 @@ def set_up_files(site: StandingSite) -> JobSides:
 
     def sides(guest: Guest, arrival: Arrival) -> list[GuestSide]:
         plan = arrival.prepare.section(FilePlan)
-        plan.file_systems, plan.mount_facts = shared.file_systems, shared.mount_facts
+        later = arrival.prepare.section(LaterMounts).later_mounts
+        plan.file_systems, plan.mount_facts = later or (shared.file_systems, shared.mount_facts)
         arrival.prepare.add(plan)
         return [GuestFiles(guest, arrival)]
 

@@ -35,14 +35,20 @@ class PlacedIdentity:
         self._places = home.places
         self._shared = pair_standing_jail(home, jail.init_pid, jail.spec.mfs)
 
-    def identities_of(self, job: PlacedJob) -> Identities:
-        """The translation for a job that is ready, with the file systems that it has to itself."""
+    def identities_of(self, job: PlacedJob, restricted: tuple[int, int] = (0, 0)) -> Identities:
+        """The translation for a job that is ready, with the file systems that it has to itself.
+
+        `restricted`: a later value of that field of HomeNumbers.
+        """
+        first, *rows = self._shared.rows
+        if any(restricted):
+            first = DeviceRow(first.device, 0, *restricted)
         own = (
             DeviceRow(device, 0, self._places[path][0], 0)
             for path, device in job.devices.items()
             if path in self._places
         )
-        return Identities(self._shared.served, (*self._shared.rows, *own))
+        return Identities(self._shared.served, (first, *rows, *own))
 
 
 class JobIdentity(GuestSide):
@@ -57,6 +63,7 @@ class JobIdentity(GuestSide):
         super().__init__(guest, arrival)
         arrival.needs.intercepts_stats = True
         self._shared = shared
+        self._restricted = arrival.prepare.section(HomeNumbers).restricted
         self._calls = ThreadedSyscalls(threads)
         self.emulators.append(self._calls)
 
@@ -76,7 +83,7 @@ class JobIdentity(GuestSide):
 
     @cached_property
     def _identities(self) -> Identities:
-        return self._shared.identities_of(self._job)
+        return self._shared.identities_of(self._job, self._restricted)
 
     @cached_property
     def _emulator(self) -> StatEmulator:
