@@ -19,6 +19,7 @@ from migrated.resources.identity import call_hooks
 from migrated.resources.identity.call_sites import find_sites, library_code
 from migrated.resources.identity.identities import describe_home
 from migrated.resources.identity.placed import JobIdentity, PlacedIdentity
+from migrated.wire.messages import Prepare
 from tests.support.standing_lab import OWNER, Standing
 
 
@@ -43,7 +44,7 @@ def test_each_job_sees_the_numbers_of_home(standing: Standing) -> None:
         terminal.close()
         for job in jobs:
             guest: Any = SimpleNamespace(jail=job.placed)
-            arrival: Any = SimpleNamespace(needs=JailNeeds())
+            arrival: Any = SimpleNamespace(prepare=Prepare({}, []), needs=JailNeeds())
             job.intercept = JobIdentity(guest, arrival, identity, threads).intercept
             assert job.go().output() == at_home
             assert sum(call.number in STATS for call in job.calls) < 20  # those of the two loaders
