@@ -7,8 +7,8 @@ actions on all nodes, other users, markup in names, and missing data.
 from __future__ import annotations
 
 import signal
+import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.browser, pytest.mar
 SCREENSHOTS = Path(__file__).parents[2] / "docs/screenshots"
 NO_TOKEN = "mosctl join 10.77.0.1:5427/…"
 ROWS = "return document.querySelectorAll('.nodes tbody tr').length"
-JOBS_SHOWN = "return parseInt(document.querySelector('.page-head .soft').textContent) >= arguments[0]"
+BUILT_FILES = 36
 
 
 @pytest.fixture(scope="module")
@@ -141,8 +141,8 @@ def test_a_program_with_settings_of_mosrun(visit: Walk) -> None:
 
 def test_a_program_on_every_node_at_once(visit: Walk) -> None:
     def places() -> list[int]:
-        found = visit.home.run(["pgrep", "-f", "^/usr/bin/python3 -c .*in parallel"], check=False)
-        return sorted(visit.where(int(pid)) for pid in found.stdout.split())
+        lines = visit.home.run(["mps", "-eww", "-o", "pid,args"]).stdout.splitlines()
+        return sorted(int(line.split()[1]) for line in lines if "in parallel" in line)
 
     visit.open("/")
     visit.click("Run")
@@ -176,13 +176,15 @@ def test_markup_in_a_name_is_shown_as_text(visit: Walk) -> None:
 def test_a_build_on_the_timeline(visit: Walk) -> None:
     demo_build.write_project(visit.home)
     visit.open("/timeline")
-    with ThreadPoolExecutor() as thread:
-        build = thread.submit(demo_build.build, visit.home, 8)
-        visit.browser.wait(JOBS_SHOWN, "the build", 24)
-        visit.photograph("timeline")
-        visit.photograph("timeline-dark", is_dark=True)
-        visit.photograph("timeline-phone", PHONE)
-        build.result()
+    objects, began = [f"part{part}.o" for part in range(1, BUILT_FILES + 1)], time.monotonic()
+    with visit.home.popen(["make", "-sC", "project", "-j7", *objects], user="om") as make:
+        visit.browser.wait("return document.querySelector('.longest').textContent.includes('part')", "the build")
+        assert make.wait(300) == 0
+    visit.click("1 min" if time.monotonic() - began > 30 else "20 s")
+    visit.browser.script("document.querySelector('.said').textContent = 'Ready'")
+    visit.photograph("timeline")
+    visit.photograph("timeline-dark", is_dark=True)
+    visit.photograph("timeline-phone", PHONE)
     visit.click("5 min")
     visit.click("Pause")
     visit.browser.type(visit.browser.find("input[type='search']"), "part17")
