@@ -28,6 +28,7 @@ class Cause(enum.StrEnum):
     DESCRIPTOR = "descriptor"
     RELAYED_DESCRIPTOR = "relayed-descriptor"
     NEW_TERMINAL = "new-terminal"
+    """Only from a host of c3951ee9."""
     PRECAUTION = "precaution"
     """The call works on the host, but might prevent a later return."""
     MOUNTS = "mounts"

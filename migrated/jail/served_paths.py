@@ -23,9 +23,9 @@ _READ_AT_HOME: Final = "each open for reading fetches the file from home"
 _TABLE: Final = {
     "/dev": {
         _THE_SAME: "null zero full random urandom",
-        _OWN: "fd stdin stdout stderr ptmx",
+        _OWN: "fd stdin stdout stderr",
         _HOMES: "tty pts shm",
-        _OURS: ".om .terminals",
+        _OURS: ".om",
     },
     "/proc": {
         _OWN: "self thread-self",

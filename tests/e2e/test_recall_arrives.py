@@ -31,6 +31,7 @@ STATES = {
     "locked_twice": ["moved"],
     "many_descriptors": ["moved"],
     "system_v": ["moved"],
+    "new_terminal": ["moved", "placed"],
     "protection_key": [],
     "traced_child": ["moved"],
     "thread_apart": [],

@@ -28,7 +28,6 @@ from migrated.guest.root import GuestRoot
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.guest.standing.temporaries import JailTemporaries
 from migrated.jail.guest_records import GuestSpec
-from migrated.jail.standing.packets import NEW_TERMINALS_DIR
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
@@ -74,7 +73,6 @@ class StandingShim:
         self._links = JobLinks(link)
         self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
         self._hpc = RecallMount(partial(self._enter_mount, Cause.HPC_TREE))
-        self._new_terminals = RecallMount(partial(self._enter_mount, Cause.NEW_TERMINAL))
         self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
         self._kernel = KernelMounts(partial(self._enter_mount, Cause.SYSTEM_CALL))
         self._mfs_device: int | None = None
@@ -124,7 +122,6 @@ class StandingShim:
             await jail.build(self._root.device, mounted)
             self._numbers.set_jail(jail.proc_fd)
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
-            await self._new_terminals.cover(jail.init_pid, Path(NEW_TERMINALS_DIR))
             await self._kernel.cover(jail.init_pid, has_proc=False)
             jail.proc_covers = proc_covers()
             if spec.mfs is None and order.mfs_at_home:
@@ -227,7 +224,6 @@ class StandingShim:
         self._hpc.close()
         self._mfs.close()
         self._kernel.close()
-        self._new_terminals.close()
         if self._jail is not None:
             self._jail.kill()
         if self._shared is not None:

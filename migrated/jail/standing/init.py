@@ -20,7 +20,7 @@ from migrated.jail.messages import (
     send_event,
 )
 from migrated.jail.spec import JailSpec
-from migrated.jail.standing.packets import NEW_TERMINALS_DIR, SPAWNER_DIR
+from migrated.jail.standing.packets import SPAWNER_DIR
 from migrated.jail.standing.spawner_program import PROGRAM
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.cgroup_limits import GuestLimits
@@ -57,15 +57,7 @@ def _build(spec: JailSpec, fuse_fd: int | None, sock: socket.socket) -> None:
     disable_imports()
     rootfs.build(spec, fuse_fd, None, lambda: send_event(sock, RootMounted()))
     set_host_names(spec)
-    _divert_new_terminals()
     _reset_attributes()
-
-
-def _divert_new_terminals() -> None:
-    """A job that has made a pseudo-terminal on a host could not be restored in place."""
-    os.mkdir(NEW_TERMINALS_DIR, 0o755)
-    os.unlink("/dev/ptmx")
-    os.symlink(f"{NEW_TERMINALS_DIR}/ptmx", "/dev/ptmx")
 
 
 def _reset_attributes() -> None:

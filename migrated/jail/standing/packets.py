@@ -20,8 +20,6 @@ from migrated.probe.fds import Descriptor
 
 SPAWNER_DIR: Final = "/dev/.om"
 """A tmpfs in the jail that only root can enter."""
-NEW_TERMINALS_DIR: Final = "/dev/.terminals"
-"""Where /dev/ptmx leads.  The standing shim covers it with a mount that recalls the job."""
 OWN_MOUNTS: Final = ("/proc", "/dev/pts")
 """The file systems that a job can have to itself.  The event BORN carries their device numbers."""
 REQUEST_BYTES_MAX: Final = 1 << 21

@@ -18,7 +18,7 @@ from migrated.core.syscall_rules import SCRATCH_MARK, ByArgument, Recall, Rule
 from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, RECALL, STATS_OPTION, TABLE, entry_for
 
 _RULES: Final = dict(TABLE.values())
-_MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER, _TIOCSCTTY = 0x21, 1, 36, 0x540E
+_MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER = 0x21, 1, 36
 PR_SET_NAME: Final = 15
 _F_SETLK, _F_SETLKW = 6, 7
 _MAP_SHARED, _PROT_READ = 1, 1
@@ -94,7 +94,6 @@ _CHANGED: Final[dict[str, Rule]] = {
     "prctl": _except(
         "prctl", {(PR_SET_NAME,): EMULATED, (_PR_SET_CHILD_SUBREAPER,): _precaution("become a subreaper")}
     ),
-    "ioctl": _except("ioctl", {(_TIOCSCTTY,): _precaution("take a controlling terminal")}),
     "socket": _SOCKET,
     "socketpair": _narrowed(_SOCKET, _PAIR),
     "bind": _SERVER,

@@ -19,7 +19,7 @@ from migrated.linux.procfs import read_mounts
 from migrated.mfs.mount_point import mounted_here
 from migrated.resources.identity.messages import HomeNumbers
 
-_DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty", "ptmx", "fd", "stdin", "stdout", "stderr")
+_DEVICES: Final = ("null", "zero", "full", "random", "urandom", "tty", "fd", "stdin", "stdout", "stderr")
 _RESTRICTED: Final = (1 << 64) - 1
 """The device of the first row, which matches no file and carries `HomeNumbers.restricted` to translate.c."""
 _FILES: Final = ("/dev", *(f"/dev/{name}" for name in _DEVICES))

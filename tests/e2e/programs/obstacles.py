@@ -295,6 +295,14 @@ def system_v() -> None:
     say(libc.msgctl(queue, 0, None))
 
 
+def new_terminal() -> None:
+    without_local_guest()
+    master, slave = os.openpty()
+    need_home()
+    os.write(slave, b"x")
+    say(os.read(master, 1))
+
+
 def protection_key() -> None:
     """The key is from before the move.  A local guest lacks it, so the call must wait for a restore in place."""
     threading.Timer(2, os.close, [bar_restore_in_place()]).start()
