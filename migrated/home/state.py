@@ -72,6 +72,7 @@ from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import Destination
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 
 _log = logging.getLogger(__name__)
 BodyEvent = BodyEnded | DescendantGone | DescendantStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
@@ -308,6 +309,9 @@ class HomeState:
     def mark_effect(self) -> None:
         self.lock.effect()
         self.points.void(WhyLost.VOID_LOCK())
+
+    def void_point(self, why: Reason) -> None:
+        self.points.void(why)
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         self.events.put_nowait(job)

@@ -260,6 +260,45 @@ def test_the_user_finds_what_a_recovery_has_taken_away(rare: FaultLab) -> None:
         assert (directory / "out/result").read_text() == "only\n"
 
 
+WRITES_A_PROGRAM = """
+import os, time
+file = open('program', 'wb', opener=lambda path, flags: os.open(path, flags, 0o755))
+print(flush=True); input()
+file.write(open('/bin/true', 'rb').read()); file.close(); os.mkdir('closed')
+while not os.path.exists('go'): time.sleep(0.05)
+"""
+
+
+@contextlib.contextmanager
+def having_written_a_program(lab: FaultLab) -> Iterator[tuple[NodeProcess, str]]:
+    """A job that is away, and has closed a file that it had open for writing when it left."""
+    home, where = lab.home, lab.home.run(["mktemp", "-d"], user="om").stdout.strip()
+    with home.popen([PYTHON, "-c", WRITES_A_PROGRAM], user="om", directory=where, stdin=PIPE, stdout=PIPE) as process:
+        process.stdout.read(1)
+        ask(home, "migrate", pid=process.pid, to=2)
+        process.stdin.write(b"\n")
+        home.wait_for(home.path_of(f"{where}/closed").exists, "its work")
+        yield process, where
+
+
+def test_a_file_that_a_job_has_closed_can_be_executed_while_it_is_away(rare: FaultLab) -> None:
+    with having_written_a_program(rare) as (process, where):
+        rare.home.run([f"{where}/program"], user="om")
+        ask(rare.home, "migrate", pid=process.pid, to="home")
+        rare.home.path_of(f"{where}/go").touch()
+        assert process.wait() == 0
+
+
+def test_a_job_is_recovered_after_its_deputy_has_closed_a_file(rare: FaultLab) -> None:
+    with having_written_a_program(rare) as (process, where):
+        assert "/program" not in rare.home.run(["ls", "-l", f"/proc/{process.pid}/fd"]).stdout
+        with silent_host(rare):
+            rare.home.run(["mosctl", "recover", str(process.pid)], user="om")
+        rare.home.path_of(f"{where}/go").touch()
+        assert process.wait() == 0
+        rare.home.run(["cmp", "/bin/true", f"{where}/program"])
+
+
 def test_a_job_whose_directory_is_gone_keeps_its_results(rare: FaultLab) -> None:
     with packing(rare, "emptied") as (process, directory):
         (directory / "in").rmdir()

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import time
 from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol import open_leases
+from migrated.mfs.protocol.closed_files import report_closed
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import (
     FMODE_EXEC,
@@ -405,6 +407,8 @@ def release(session: ServerSession, header: Header, body: memoryview) -> bytes:
             session.credits.closed(handle, file)
         if session.locks is not None:
             session.locks.released(file)
+        if session.closed_files is not None and _is_last_restored_writer(session, file):
+            report_closed(session.closed_files, file.node.key)
         os.close(file.fd)
         file.node.handles -= 1
         is_last_close = not file.node.handles and session.locks is not None and not session.locks.is_arriving
@@ -414,6 +418,17 @@ def release(session: ServerSession, header: Header, body: memoryview) -> bytes:
             others = session.files.values() if file.node.handles else ()
             file.node.used_fd = next((other.fd for other in others if other.node is file.node), -1)
     return b""
+
+
+def _is_last_restored_writer(session: ServerSession, file: ServedFile) -> bool:
+    """Whether the deputies can close the file too.  They keep one that they may share with other processes."""
+
+    def is_restored_writer(one: ServedFile) -> bool:
+        return one.is_restored and fcntl.fcntl(one.fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+
+    if not is_restored_writer(file) or session.is_arriving or file.node.key in session.common:
+        return False
+    return not any(other.node is file.node and is_restored_writer(other) for other in session.files.values())
 
 
 def fsync(session: ServerSession, header: Header, body: memoryview) -> bytes:

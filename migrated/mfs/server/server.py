@@ -76,6 +76,7 @@ def serve(
     inherited: InheritedFiles | None = None,
     undo: UndoControl | None = None,
     job_files: JobFiles | None = None,
+    closed_files: socket.socket | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -90,6 +91,7 @@ def serve(
     * `digests` lets the host read equal system files from its own disk (see content_offers).
     * `undo` lets the shim take back the guest's changes (see undo/recorder).
     * `job_files` lets the placer close the files of one job (see standing/job_files).
+    * `closed_files` is told when the guest has closed a file that it had open for writing on arrival.
     * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
       invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
     """
@@ -110,6 +112,7 @@ def serve(
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     session = ServerSession(root_fd, options, flush=flush_matters, asker=asker, locks=locks)
     session.common = {file.key: file for file in common}
+    session.closed_files = closed_files
     session.add_kernel_files(kernel_files)
     if grants is not None:
         session.nodes.grants = grants

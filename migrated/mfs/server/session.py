@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import socket
 import stat
 import threading
 import time
@@ -120,6 +121,7 @@ class ServerSession:
             keeper = multi_user_table(kept_s)
         self.dir_leases = None if keeper is None else DirLeaseGranter(self, keeper)
         self.inotify_log = InotifyLog(self.nodes)
+        self.closed_files: socket.socket | None = None
         self.socket_files: SocketFiles | None = None
         self.inherited: ServedInheritance | None = None
         self.common: dict[tuple[int, int], SharedDescription] = {}

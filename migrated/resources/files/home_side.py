@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
+from functools import partial
 
 from migrated.images.ghost_files import ghost_directories
 from migrated.linux.clock import now
@@ -18,7 +20,8 @@ from migrated.resources.files.messages import FilePlan, OffsetMoved
 from migrated.resources.files.renamed import FileNames, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
-from migrated.resources.interface.file_server import FileServerPart
+from migrated.resources.files.written_files import WrittenFiles
+from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
@@ -32,6 +35,7 @@ class HomeFiles(HomeSide):
         super().__init__(home)
         self._files = SharedFiles(home.pid)
         self._kernel = KernelFiles(home.pid)
+        self._written = WrittenFiles(home)
         self._names_before: FileNames = set()
         self._ghosts: dict[Session, list[str]] = {}
         """Directories that a restore creates at home for a moment, to open deleted files in them."""
@@ -47,15 +51,20 @@ class HomeFiles(HomeSide):
         with contextlib.closing(self._kernel), contextlib.closing(self._files):
             self._files.take(self.home.tree, self.home.user)
             self._kernel.take(self.home.tree)
+            self._written.take()
             yield
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
-        yield FileServerPart(lambda: {"common": self._files.for_server(), "kernel_files": self._kernel.for_server()})
+        with self._written.serving(session) as channel:
+            yield FileServerPart(partial(self._for_server, channel), [channel])
         for directory in reversed(self._ghosts.pop(session, [])):
             # Only an interrupted restore leaves one behind.  Act as the user: another node may have chosen the path.
             with contextlib.suppress(OSError), acting_as(self.home.user):
                 os.rmdir(directory)
+
+    def _for_server(self, channel: socket.socket) -> FileServerArguments:
+        return {"common": self._files.for_server(), "kernel_files": self._kernel.for_server(), "closed_files": channel}
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.source is None:
@@ -78,12 +87,16 @@ class HomeFiles(HomeSide):
 
     @contextlib.contextmanager
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
+        self._written.session = session
         session.link.updates = lambda: self._files.offsets.changes() if self.home.is_away else ()
         yield
 
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, OffsetMoved)
         self._files.offsets.apply(message)
+
+    def resume(self) -> None:
+        self._written.close_late()
 
     def poll(self) -> None:
         session = self.home.session

@@ -15,6 +15,7 @@ from migrated.mfs.server.shared_descriptions import SharedDescription
 class FileServerArguments(TypedDict, total=False):
     """The arguments of `mfs.server.server.serve` that the kinds provide, each by one kind."""
 
+    closed_files: socket.socket
     common: Sequence[SharedDescription]
     socket_files: socket.socket
     kernel_files: Sequence[int]

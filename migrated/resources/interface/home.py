@@ -161,6 +161,9 @@ class Home(Protocol):
     def mark_effect(self) -> None:
         """Record that the body has had an effect at home.  Call it before a change not requested over the link."""
 
+    def void_point(self, why: Reason) -> None:
+        """Give up the tree's recovery point."""
+
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         """Run `job` in sequence with the body's stops and its exit.  If a move interrupts it, it is run again."""
 

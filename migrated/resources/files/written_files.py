@@ -1,0 +1,93 @@
+"""Closes in the deputies the files that the tree had open for writing when it left, once the body has closed them.
+
+The kernel would not execute such a file (ETXTBSY) for as long as a deputy has it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+from collections import defaultdict
+from collections.abc import Iterator
+
+from migrated.core.reasons.losing import WhyLost
+from migrated.linux.credentials import acting_as
+from migrated.linux.syscalls import copy_descriptor
+from migrated.mfs.protocol.closed_files import answer_closed, next_closed
+from migrated.mfs.protocol.inode import Key
+from migrated.resources.interface.home import Home, Session
+
+
+class WrittenFiles:
+    """Those of one tree.  Needs a running event loop."""
+
+    def __init__(self, home: Home) -> None:
+        self._home = home
+        self._holders: dict[Key, dict[int, list[int]]] = defaultdict(lambda: defaultdict(list))
+        """For each file, the deputies' descriptors by PID."""
+        self.session: Session | None = None
+        """Where the body runs, or is being started."""
+        self._late: set[Key] = set()
+        """Files that were closed during a move, when the deputies must not change."""
+
+    def take(self) -> None:
+        """Note the files of the frozen tree."""
+        self._holders.clear()
+        self._late.clear()
+        for process in self._home.tree.all_processes:
+            for entry in process.descriptors:
+                if entry.kind == "file" and entry.access != os.O_RDONLY:
+                    self._holders[entry.device, entry.inode][process.facts.pid].append(entry.fd)
+
+    @contextlib.contextmanager
+    def serving(self, session: Session) -> Iterator[socket.socket]:
+        """Answer the file server of `session`.  Yields its end of the channel."""
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        loop = asyncio.get_running_loop()
+        with ours, theirs:
+            loop.add_reader(ours, self._answer, ours, session)
+            try:
+                yield theirs
+            finally:
+                loop.remove_reader(ours)
+
+    def close_late(self) -> None:
+        """The body runs again after a move."""
+        while self._late:
+            for fd in self._close(self._late.pop()):
+                os.close(fd)
+
+    def _answer(self, channel: socket.socket, session: Session) -> None:
+        if (key := next_closed(channel)) is None:
+            asyncio.get_running_loop().remove_reader(channel)
+            return
+        is_current = session is self.session
+        if is_current and not self._home.is_away:
+            self._late.add(key)
+        answer_closed(channel, key, self._close(key) if is_current and self._home.is_away else [])
+
+    def _close(self, key: Key) -> list[int]:
+        """Returns copies of the open files that it has closed."""
+        copies: list[int] = []
+        for pid, numbers in self._holders.pop(key, {}).items():
+            if pid in self._home.deputies and (still_open := [fd for fd in numbers if _key_of(pid, fd) == key]):
+                with contextlib.suppress(OSError):  # the deputy has been killed
+                    copies += [copy_descriptor(pid, fd) for fd in still_open]
+                    if not self._can_reopen(os.readlink(f"/proc/{pid}/fd/{still_open[0]}")):
+                        self._home.void_point(WhyLost.VOID_EFFECT(what="closing a file that it may not open again"))
+                self._home.close_in_deputies({pid: still_open})
+        return copies
+
+    def _can_reopen(self, path: str) -> bool:
+        """A recovery would have to."""
+        with acting_as(self._home.user):
+            return os.access(path, os.R_OK | os.W_OK, effective_ids=True)
+
+
+def _key_of(pid: int, fd: int) -> Key | None:
+    with contextlib.suppress(OSError):
+        status = os.stat(f"/proc/{pid}/fd/{fd}")
+        return status.st_dev, status.st_ino
+    return None
