@@ -124,6 +124,7 @@ class BindReply(Message, tag="Claimed"):
 class DirectoryRenamed(Message, tag="Renamed"):
     """From home: a directory that the body has looked up was renamed to this path, or the path was removed."""
 
+    is_effect = False
     delivery = Delivery.URGENT
     path: bytes
 
