@@ -2,10 +2,10 @@
 
 import re
 
-from tests.e2e.test_differences import CASES, SEEN_FROM_HOME
+from tests.e2e.test_differences import CASES
 from tests.support.paths import CHECKOUT
 
 
 def test_every_case_has_its_row():
     named = re.findall(r"\| `([a-z-]+)` \|$", (CHECKOUT / "docs/differences.md").read_text(), re.MULTILINE)
-    assert sorted(named) == sorted(CASES | SEEN_FROM_HOME)
+    assert sorted(named) == sorted(CASES)
