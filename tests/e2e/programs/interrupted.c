@@ -1,7 +1,7 @@
 /* Makes calls under frequent signals whose handler has no SA_RESTART. Answers each line with the calls that went wrong.
  *
  * "storm": calls that cannot block must not fail with EINTR. "block": calls that do block must.
- * "storm-more", "block-more": the same with calls for which a placed job is recalled.
+ * "storm-more", "block-more": the same with calls that only a moved job may make. "objects" must come first, at home.
  * "handler PID": a handler that interrupts a hooked call must have its own calls intercepted. PID: a process at home.
  * "thread": starts a second thread, after which glibc makes its calls in another way. "again": starts itself anew.
  */
@@ -34,6 +34,7 @@ static char data[1 << 16], own_file[32];
 static volatile int marked, passed;
 static dev_t null_device;
 static long outsider;
+static int queue, set;
 
 static void ignore(int signo) { (void)signo; }
 
@@ -72,16 +73,14 @@ static void storm_more(void) {
     tick(500);
     TRY(flock(fd, LOCK_SH)) TRY(flock(fd, LOCK_UN)) TRY(fcntl(fd, F_SETLKW, &(struct flock){.l_type = F_RDLCK}))
     TRY(mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0)) TRY(listen(unnamed, 1)) TRY(bind(fd, 0, 0))
-    int queue = msgget(IPC_PRIVATE, 0600), set = semget(IPC_PRIVATE, 1, 0600);
     TRY(msgsnd(queue, &note, 1, 0)) TRY(msgrcv(queue, &note, 1, 0, 0)) TRY(semop(set, &(struct sembuf){0, 1, 0}, 1))
     TRY(msgrcv(queue, &note, 1, 0, IPC_NOWAIT)) TRY(semop(set, &(struct sembuf){0, -99, IPC_NOWAIT}, 1))
     tick(0);
     if (semctl(set, 0, GETVAL) != 30) printf("semop repeated; ");
-    msgctl(queue, IPC_RMID, 0), semctl(set, 0, IPC_RMID), close(fd), close(unnamed);
+    close(fd), close(unnamed);
 }
 
 static void block_more(void) {
-    int queue = msgget(IPC_PRIVATE, 0600), set = semget(IPC_PRIVATE, 1, 0600);
     int holder = open(own_file, O_RDONLY | O_CREAT, 0600), waiter = open(own_file, O_RDONLY);
     flock(holder, LOCK_EX);
     tick(50000);
@@ -124,6 +123,7 @@ int main(int count, char **arguments) {
         if (!strcmp(line, "thread\n") && !pthread_create(&thread, 0, nothing, 0)) pthread_join(thread, 0);
         if (!strcmp(line, "storm\n")) storm(arguments[0]);
         if (!strcmp(line, "block\n")) block();
+        if (!strcmp(line, "objects\n")) queue = msgget(IPC_PRIVATE, 0600), set = semget(IPC_PRIVATE, 1, 0600);
         if (!strcmp(line, "storm-more\n")) storm_more();
         if (!strcmp(line, "block-more\n")) block_more();
         if (sscanf(line, "handler %ld", &outsider) == 1) handler();
