@@ -45,7 +45,6 @@ from migrated.mfs.protocol.fuse_wire import (
     error_reply,
     invalidate_pages,
     reply,
-    store_pages,
 )
 from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_PAGES, number_in
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
@@ -378,8 +377,6 @@ class ProxyConnection:
         if opcode == Opcode.FLUSH and self._compilers is None:
             return reply(unique) if self._local_close.answers(request) else b""
         if opcode == Opcode.OPEN and (answer := self._open_leases.answer(unique, node_id, request)):
-            if contents := self._open_leases.take_contents(node_id):
-                self._store(store_pages(node_id, contents))
             return answer
         if opcode == Opcode.RELEASE and self._open_leases.released(request):
             return b"" if self._local_close.is_noticed(request) else reply(unique)

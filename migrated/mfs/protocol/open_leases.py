@@ -4,9 +4,6 @@ Each such open gets a *derived handle*: home's handle with a serial number in th
 leased file, and gives it a file of its own when it takes a lock. A lease ends with the next invalidation of the file's
 attributes. The proxy releases home's handle after the last derived one.
 
-A lease can also come with a lookup, before any open. It then carries the file's contents, which the proxy stores in the
-page cache at the first open.
-
 The undo log must know what each job has read. So the proxy reports each open that it answers, as a FORGET of no lookups
 that travels with the next request. An older server ignores that.
 """
@@ -29,8 +26,6 @@ _FIRST_SERIAL, _SERIAL_MAX = 1, (1 << 64 - _SERIAL_SHIFT) - 1
 _LEASE: Final = struct.Struct("=QQI")
 _NEEDS_HOME: Final = os.O_ACCMODE | os.O_TRUNC | os.O_DIRECT | os.O_NOATIME
 _RELEASE_BATCH: Final = 512
-MAX_UNOPENED_BYTES: Final = 4 << 20
-"""Contents beyond this are dropped, and the kernel reads them from home."""
 
 
 def is_leasable(flags: int) -> bool:
@@ -48,11 +43,6 @@ def leased_handle(handle: int) -> int:
     return handle & (1 << _SERIAL_SHIFT) - 1
 
 
-def grant_ahead(node_id: int, handle: int, how: int, contents: bytes) -> bytes:
-    """The lease message for a file that the kernel is looking up for the first time. `contents` is not empty."""
-    return notification(OPEN_LEASE, _LEASE.pack(node_id, handle, how) + contents)
-
-
 def open_report(node_id: int, job: int) -> bytes:
     """The message that `job` has opened this file under its lease. It is as long as an OPEN request."""
     return request(Opcode.FORGET, NO_ANSWER, node_id, FORGET_IN.pack(0), pid=job)
@@ -64,7 +54,7 @@ def is_open_report(forget_body: memoryview) -> bool:
 
 
 class _Lease:
-    __slots__ = ("contents", "handle", "how", "node_id", "opens", "serial")
+    __slots__ = ("handle", "how", "node_id", "opens", "serial")
 
     def __init__(self, node_id: int, handle: int, how: int) -> None:
         self.node_id = node_id
@@ -72,7 +62,6 @@ class _Lease:
         self.how = how
         self.serial = _FIRST_SERIAL
         self.opens = 1
-        self.contents = b""
 
 
 class OpenLeaseCache:
@@ -82,7 +71,6 @@ class OpenLeaseCache:
         self._current: dict[int, _Lease] = {}  # by node
         self._held: dict[int, _Lease] = {}  # by handle; these include ended leases whose files are still open
         self._unused: list[_Lease] = []
-        self._unopened_bytes = 0
 
     def has_unused(self) -> bool:
         """Whether `give_back` has handles to release."""
@@ -95,19 +83,8 @@ class OpenLeaseCache:
         lease = _Lease(*_LEASE.unpack_from(message, REPLY_HEADER_BYTES))
         self.end(lease.node_id)
         self._current[lease.node_id] = self._held[lease.handle] = lease
-        if contents := message[REPLY_HEADER_BYTES + _LEASE.size :]:
+        if len(message) > REPLY_HEADER_BYTES + _LEASE.size:  # c3951ee9 sends a lease with contents before any open
             lease.opens = 0
-            if self._unopened_bytes + len(contents) <= MAX_UNOPENED_BYTES:
-                lease.contents = bytes(contents)
-                self._unopened_bytes += len(contents)
-
-    def take_contents(self, node_id: int) -> bytes:
-        """The contents that came with the file's lease, only once. Usually empty."""
-        if (lease := self._current.get(node_id)) is None:
-            return b""
-        contents, lease.contents = lease.contents, b""
-        self._unopened_bytes -= len(contents)
-        return contents
 
     def answer(self, unique: int, node_id: int, asked: memoryview) -> bytes:
         """The reply to an OPEN, or empty if it must go to home. The file's lease ends then."""
@@ -129,7 +106,6 @@ class OpenLeaseCache:
 
     def end(self, node_id: int) -> None:
         """End the lease of this file, if it has one."""
-        self.take_contents(node_id)
         if (lease := self._current.pop(node_id, None)) is not None:
             self._retire_if_unused(lease)
 

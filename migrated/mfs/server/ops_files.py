@@ -6,7 +6,6 @@ was opened for appending, and that page must land where it belongs.
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import fcntl
 import os
@@ -89,29 +88,6 @@ def _add_file(session: ServerSession, fd: int, node: Inode) -> tuple[int, Served
     return handle, file
 
 
-def open_ahead(session: ServerSession, directory: Inode, node: Inode, status: os.stat_result) -> None:
-    """Send an open lease and the contents with the first lookup of a small file that will probably be read."""
-    standing = session.standing_opens
-    if standing is None or node.handles or not 0 < status.st_size <= min(PUSH_MAX_BYTES, session.options.max_write):
-        return
-    if not standing.expects_read(directory, status) or (fd := session.nodes.open_file(node.id, os.O_RDONLY)) is None:
-        return
-    contents = b""
-    with contextlib.suppress(OSError):  # the guest's own open or read will get the error
-        status = os.fstat(fd)
-        keeps_pages = standing.keeps_pages(node, status, time.monotonic())
-        if keeps_pages and standing.grants_lease(fd, node, status, os.O_RDONLY, len(session.files)):
-            contents = os.pread(fd, status.st_size, 0)
-    if not contents or len(contents) != status.st_size:
-        os.close(fd)
-        return
-    handle, _ = _add_file(session, fd, node)
-    _note_reader(session, fd, node, status, os.O_RDONLY)
-    node.handles, node.used_fd, node.sent = 1, fd, (status.st_mtime_ns, status.st_size)
-    node.is_uncached, node.is_read_cached = False, True
-    session.ahead += open_leases.grant_ahead(node.id, handle, OpenReply.KEEP_CACHE | OpenReply.NOFLUSH, contents)
-
-
 def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     handle, file = _add_file(session, fd, node)
     if file.is_restored and (common := session.common.get(node.key)) and common.is_log_with(flags):
@@ -142,7 +118,6 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
         how |= OpenReply.NOFLUSH  # a placed job is recalled before it takes a record lock
         lease, handle = open_leases.grant(node.id, handle, how)
         session.ahead += lease
-        standing.expect_more_reads()
     return OPEN_OUT.pack(handle, how, 0)
 
 

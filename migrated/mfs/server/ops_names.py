@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import stat
@@ -17,7 +16,6 @@ from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKN
 from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
 from migrated.mfs.server.lookup_prefetch import prefetch_target
-from migrated.mfs.server.ops_files import open_ahead
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession, checked_name
 from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
 
@@ -67,8 +65,6 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
         prefetch_target(session, node)
     elif node.kind == stat.S_IFREG and node.refs == 1 and session.dir_leases is not None:
         session.dir_leases.found(parent, (header.uid, header.gid), time.monotonic())
-        with contextlib.suppress(OSError):  # the lookup has succeeded, and is counted
-            open_ahead(session, parent, node, status)
     if socket_files is not None and node.kind == SOCKET and not socket_files.is_ready(header.unique, node, entry):
         raise AnsweredLater
     return entry

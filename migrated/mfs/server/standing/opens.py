@@ -7,21 +7,15 @@ restored, so the server compares the ctime at each open. `now` is in monotonic s
 from __future__ import annotations
 
 import os
-import time
 from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import is_leasable
-from migrated.mfs.server.attr_leases import SETTLED_NS
 from migrated.mfs.server.standing.leases import StandingLeases
 
 MAX_OPEN_FILES: Final = 2048
 """No open lease is granted while the server has this many files open."""
-OPENS_AHEAD: Final = 64
-"""After so many files have been opened at their lookup, the guest must ask for an open again for that to continue."""
-_ATIME_KEPT_NS: Final = 23 * 3600 * 10**9
-"""With relatime, a read sets an access time that is a day old."""
 
 
 class StandingOpens:
@@ -29,28 +23,8 @@ class StandingOpens:
 
     def __init__(self, leases: StandingLeases) -> None:
         self._leases = leases
-        self._began_ns = time.time_ns()
-        self._opens_ahead = 0
         self.may_lease = True
         """False if the undo logs would not learn of the opens under a lease."""
-
-    def expect_more_reads(self) -> None:
-        """The guest has opened an unchanging file for reading."""
-        self._opens_ahead = OPENS_AHEAD
-
-    def expects_read(self, directory: Inode, status: os.stat_result) -> bool:
-        """Whether to read a file that has only been looked up so far. That never changes its access time.
-
-        A file that a job of this connection may have changed is left out: its undo log must learn who opens it.
-        """
-        if not self._opens_ahead or status.st_ctime_ns >= self._began_ns - SETTLED_NS:
-            return False
-        flags = os.fstatvfs(directory.fd).f_flag
-        was_read = status.st_atime_ns > max(status.st_mtime_ns, status.st_ctime_ns, time.time_ns() - _ATIME_KEPT_NS)
-        keeps_atime = bool(flags & (os.ST_NOATIME | os.ST_RDONLY) or (flags & os.ST_RELATIME and was_read))
-        if is_expected := keeps_atime and status.st_dev == directory.key[0]:
-            self._opens_ahead -= 1
-        return is_expected
 
     def keeps_pages(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Record an open of the file, and return whether the host's kernel may keep the pages that it has."""

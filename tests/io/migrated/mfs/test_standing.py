@@ -25,7 +25,7 @@ from tests.support.mfs_script import Script, picture
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 STANDING = ServerConfig(ServerMode.STANDING)
 SETTLED_S = 1.1
-IN_Q_OVERFLOW = 0x4000
+IN_OPEN, IN_Q_OVERFLOW = 0x20, 0x4000
 
 
 def standing(**more: object) -> contextlib.AbstractContextManager[Lab]:
@@ -241,24 +241,23 @@ def headers(*names: str) -> None:
         (HOME / name).read_bytes()
 
 
-def test_a_file_comes_with_its_lookup_unless_that_would_change_its_access_time(tmp_path: Path) -> None:
+def test_a_lookup_neither_opens_a_file_nor_changes_its_access_time(tmp_path: Path) -> None:
     def work() -> None:
         (HOME / "unread").write_bytes(b"old")
         headers("second")
         atime_ns = (HOME / "unread").stat().st_atime_ns
-        with standing() as lab:
+        watch = fs_syscalls.inotify_init(os.O_NONBLOCK)
+        fs_syscalls.inotify_add_watch(watch, str(HOME / "second"), IN_OPEN)
+        with standing():
             (AWAY / "first").read_bytes()
             assert [(AWAY / name).stat().st_size for name in ("second", "unread")] == [3, 3]
-            with without_home(lab):
-                fd = os.open(AWAY / "second", os.O_RDONLY)
-                assert os.read(fd, 3) == b"old"
-                os.close(fd)
+        assert not list(fs_syscalls.inotify_events(watch))
         assert (HOME / "unread").stat().st_atime_ns == atime_ns
 
     in_lab(tmp_path, work)
 
 
-def test_a_file_that_came_with_its_lookup_is_read_as_it_is_now(tmp_path: Path) -> None:
+def test_a_file_that_was_only_looked_up_is_read_as_it_is_now(tmp_path: Path) -> None:
     def work() -> None:
         fs_syscalls.mount("none", str(HOME), None, MS_SHARED)
         (HOME / "links").mkdir()
