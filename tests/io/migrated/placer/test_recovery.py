@@ -16,6 +16,7 @@ from tests.support.standing_lab import LIMIT_S
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 WAIT = ": > waits; read word"
+MAKE_SHARED, OPEN_SHARED = ": > shared", "exec 8< shared"
 LONG_S = 0.5
 
 
@@ -51,16 +52,30 @@ async def until_new_point(job: RigJob) -> None:
 
 
 async def until_last_point(rig: PlacerRig, job: RigJob) -> None:
-    """The same.  Another job's file lock then prevents further points."""
+    """The same, for a job that has run OPEN_SHARED.  Another job's lock on that file then prevents further points."""
     await until_new_point(job)
-    await (await rig.place(f"exec 9> lock; flock -n 9 && {WAIT}")).until_file("waits")
+    await (await rig.place(f"exec 9< {job.directory}/shared; flock -n 9 && {WAIT}")).until_file("waits")
     assert job.is_placed
+
+
+async def test_a_lock_denies_a_new_point_only_to_the_jobs_that_have_its_file_open() -> None:
+    async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
+        holder = await rig.place(f"{OPEN_SHARED}; flock -n 8; echo question; {WAIT}", MAKE_SHARED)
+        assert await holder.line() == b"question\n"
+        other = await rig.place(f"echo question; {WAIT}")
+        assert await other.line() == b"question\n"
+        for job in holder, other:
+            job.process.send_signal(signal.SIGCONT)
+        await until_new_point(other)
+        async with asyncio.timeout(LIMIT_S):
+            while "file lock" not in str((await holder.status()).outlook):
+                await asyncio.sleep(0.05)
 
 
 async def test_a_long_job_gets_a_new_point_where_it_is_and_goes_on_from_there() -> None:
     script = f"echo 1 >> log; echo one >&3; echo question; read word; echo 2 $word >> log; echo two >&3; {WAIT}"
     async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
-        job = await rig.place(f"{script}; echo 3 $word >> log; echo three >&3", redirect="3> out")
+        job = await rig.place(f"{OPEN_SHARED}; {script}; echo 3 $word >> log; echo three >&3", MAKE_SHARED, "3> out")
         neighbour = await rig.place(f"exec 3< /etc/passwd; echo 1 > log; {WAIT}; cat log")
         assert await job.line() == b"question\n"  # which has voided its first point
         job.process.send_signal(signal.SIGCONT)  # for the usual deputy, which an older job has anyway
@@ -78,7 +93,8 @@ async def test_a_long_job_gets_a_new_point_where_it_is_and_goes_on_from_there() 
 
 async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None:
     async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
-        job = await rig.place(f"exec 3< input; echo question; read word; rm input; {WAIT}", "echo data > input")
+        script = f"{OPEN_SHARED} 3< input; echo question; read word; rm input; {WAIT}"
+        job = await rig.place(script, f"{MAKE_SHARED}; echo data > input")
         assert await job.line() == b"question\n"
         job.process.send_signal(signal.SIGCONT)
         await until_last_point(rig, job)
@@ -105,7 +121,7 @@ async def test_a_large_job_is_copied_in_rounds_and_recovered_with_its_last_write
         "data[::4096] = b'y' * (200 << 8); print(zlib.crc32(data), flush=True); input(); print(zlib.crc32(data))"
     )
     async with placer_rig(recovery=RecoveryTerms(interval_s=LONG_S, share=0.5)) as rig:
-        job = await rig.place(f"exec python3 -IS -c {shlex.quote(program)}")
+        job = await rig.place(f"{OPEN_SHARED}; exec python3 -IS -c {shlex.quote(program)}", MAKE_SHARED)
         assert await job.line() == b"\n"
         job.process.send_signal(signal.SIGCONT)
         await until_new_point(job)
