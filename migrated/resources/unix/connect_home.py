@@ -55,6 +55,7 @@ class HomeProxies:
         self._is_awaited = self._is_open = False
         self._claimed: dict[bytes, socket.socket] = {}
         self._early: list[ProxyConnected | Listening | BindRequest] = []
+        self._renamed: list[bytes] = []
         self._user = Credentials(0, 0)
         self._sockets = HomeSockets(HomeRelays(), (0, 0, 0))
         self._loop = asyncio.get_running_loop()
@@ -73,6 +74,8 @@ class HomeProxies:
             self._is_open = True
             for number in self._waiting:
                 self._request_proxy(number)
+            while self._renamed:
+                self._tell_renamed(self._renamed.pop(0))
             early, self._early = self._early, []
             for message in early:
                 self.handle(message)
@@ -110,6 +113,13 @@ class HomeProxies:
         self._waiting.clear()
         self._files.clear()
 
+    def _tell_renamed(self, path: bytes) -> None:
+        """Not before the body runs: until then the guest shim takes any message for the end of the move."""
+        if self._is_open:
+            self._post(DirectoryRenamed(path=path))
+        else:
+            self._renamed.append(path)
+
     def _read_request(self) -> None:
         assert self._channel is not None
         try:
@@ -128,10 +138,10 @@ class HomeProxies:
                 self._bound.pop(next(iter(self._bound))).close()
             return
         if kind == REMOVED:
-            self._post(DirectoryRenamed(path=request[REQUEST.size :]))
+            self._tell_renamed(request[REQUEST.size :])
             return
         if kind == RENAMED:
-            self._post(DirectoryRenamed(path=os.readlink(b"/proc/self/fd/%d" % files[0])))
+            self._tell_renamed(os.readlink(b"/proc/self/fd/%d" % files[0]))
             os.close(files[0])
             return
         if not self._is_awaited:
