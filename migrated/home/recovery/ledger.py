@@ -213,10 +213,12 @@ class PointLedger:
                     if not self.intercepts(message, deliver):
                         deliver(message)
 
-    def take(self) -> RecoveryPoint:
-        """While sealed: drop all that the body has done since the point or does later, and hand the point over."""
+    def take(self) -> RecoveryPoint | None:
+        """While sealed: drop all that the body has done since the point or does later, and hand the point over.
+
+        None if a message to the body has voided it during the rollback; `why_none` then has the reason.
+        """
         point = self._validity.void(WhyLost.RECOVERY_BEGUN())
-        assert point is not None
         self._stay, self._sealed = None, []
         self._held.take(now())
         return point

@@ -127,16 +127,24 @@ async def _roll_back(home: HomeState, session: HostSession, point: RecoveryPoint
     try:
         undone = await session.undo.roll_back(session.job, home_pids(home), why_not_now, line_for_common_logs(home))
     except UndoFailed as error:  # some files may have been set back
-        home.points.take().close()
-        home.points.leave(_failure(error))
-        close_session(home, session)
-        announce_rollback(home, error.undone)
-        raise NotRecovered(home, _failure(error), is_lost=True) from error
+        if (taken := home.points.take()) is not None:
+            taken.close()
+        raise _lost_after_rollback(home, session, _failure(error), error.undone) from error
     if isinstance(undone, Reason):
         if undone.code != WhyLost.RECOVERY_SIGNALLED.code:
             home.points.void(undone)
         raise NotRecovered(home, undone, is_lost=False)
-    return home.points.take(), undone
+    if (taken := home.points.take()) is None:
+        raise _lost_after_rollback(home, session, home.points.why_none, undone)
+    return taken, undone
+
+
+def _lost_after_rollback(home: HomeState, session: HostSession, why: Reason, undone: Undone) -> NotRecovered:
+    """The body must not go on with files that were set back, and its user must learn where their contents are."""
+    home.points.leave(why)
+    close_session(home, session)
+    announce_rollback(home, undone)
+    return NotRecovered(home, why, is_lost=True)
 
 
 async def _until_stopped(home: HomeState, session: HostSession) -> None:

@@ -135,6 +135,14 @@ def test_a_recovery_drops_all_that_the_body_has_said_since_the_point(job: Job) -
     assert job.delivered == []
 
 
+def test_a_point_that_is_voided_during_the_rollback_is_not_handed_over(job: Job) -> None:
+    with job.ledger.sealed():
+        job.link.on_post(Signal(signal.SIGCONT, b""))
+        job.says(BodyEnded("exit", 0, {}))
+        assert job.ledger.take() is None
+    assert (job.delivered, job.ledger.why_none.code) == ([], "void-stop")
+
+
 def test_a_recovery_that_does_not_begin_loses_no_message(job: Job) -> None:
     said = [Data(OUTPUT, b"held"), BodyEnded("exit", 0, {})]
     with job.ledger.sealed():
