@@ -27,6 +27,8 @@ class Rank(IntEnum):
     """A request for a named node."""
     HOME = 2
     """A request to go home, or a recall."""
+    AGAIN = 3
+    """The daemon's own request to send a recalled job of `mosrun` to its node again.  Like NODE, but refuses nobody."""
 
 
 @dataclass
@@ -72,11 +74,12 @@ class Turns:
 
 
 async def _wait_behind(other: _Turn, pid: int, rank: Rank) -> None:
-    if rank is Rank.BALANCER or rank is other.rank is Rank.NODE:
+    names_node = rank in (Rank.NODE, Rank.AGAIN)
+    if rank is Rank.BALANCER or (names_node and other.rank is Rank.NODE):
         raise MosixError("busy", "Process was already sent elsewhere.", 255)
     token = object()
-    if rank is Rank.NODE:
+    if names_node:
         other.wanted.add(token)
     await other.over.wait()
-    if rank is Rank.NODE and token not in other.wanted:
+    if names_node and token not in other.wanted:
         raise MosixError("cancelled", f"The move of process {pid} was called off before it began.", 255)

@@ -226,12 +226,19 @@ class Migration:
         return Usage(*used, status.waiting, status.kept_for_s, status.outlook, has_children)
 
     async def move(
-        self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None, *, is_recall: bool = False
+        self,
+        pid: int,
+        to: MoveTarget,
+        progress: Progress,
+        hints: Hints | None = None,
+        *,
+        is_recall: bool = False,
+        is_again: bool = False,
     ) -> Mapping[str, Any]:
         """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.
 
         `hints` mark a request of a balancer, which yields to all other requests. A recall to another node ranks like
-        one to home.
+        one to home. For `is_again` see `Rank.AGAIN`.
         """
         by_balancer = hints is not None or to in ("balance", -1)
         advisor, is_here = self._advisor, self._current(pid) == self._node.number
@@ -245,6 +252,7 @@ class Migration:
             to, hints = place.node, msgspec.structs.replace(hints or NO_HINTS, ask_id=place.ask_id)
         target = self._target(to)
         rank = Rank.BALANCER if by_balancer else Rank.HOME if is_recall or target == self._node.number else Rank.NODE
+        rank = Rank.AGAIN if is_again else rank
         attempt = Attempt.begin(pid, self._current(pid), target, by_balancer)
         try:
             async with self._turns.turn(self.service.root_of(pid), rank):

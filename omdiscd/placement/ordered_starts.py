@@ -98,6 +98,6 @@ class OrderedStarts:
                 async with asyncio.timeout(_RETURN_S):
                     while any(one.pid == pid and one.is_placed for one in self._migration.away()):
                         await asyncio.sleep(_RETURN_POLL_S)
-            await self._migration.move(pid, node, nobody_listens)
+            await self._migration.move(pid, node, nobody_listens, is_again=True)
         except (MosixError, OSError) as error:
             log.info("placement.not_sent_again", extra={"pid": pid, "node": node, "why": str(error)})

@@ -70,3 +70,20 @@ async def test_a_request_for_a_node_waits_for_a_move_home_unless_it_is_called_of
         await asyncio.sleep(0)
         order.append("home")
     assert order == ["home", "interrupted: cancelled", "first", "second: busy"]
+
+
+async def test_a_user_waits_for_a_job_that_the_daemon_sends_again_and_is_never_overruled_by_that() -> None:
+    turns = Turns()
+
+    async def request(rank: Rank) -> None:
+        async with turns.turn(7, rank):
+            pass
+
+    async with turns.turn(7, Rank.AGAIN):
+        waiting = asyncio.create_task(request(Rank.NODE))
+        await asyncio.sleep(0)
+        assert not waiting.done()
+    await waiting
+    async with turns.turn(7, Rank.NODE):
+        with pytest.raises(MosixError, match="already sent elsewhere"):
+            await request(Rank.AGAIN)
