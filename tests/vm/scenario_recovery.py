@@ -29,11 +29,12 @@ def recovered(home: Machine) -> int:
 def test_a_build_outlives_the_reset_of_its_host(pair: Pair) -> None:
     home, host = pair
     home.user(WRITE_PROJECT + SLOW_COMPILES)
-    alone = home.user(BUILD, timeout=10 * PATIENCE_S)
+    script = BUILD.format(make="make")
+    alone = home.user(script, timeout=10 * PATIENCE_S)
     home.configure(balancing={"automatic": True})
     wait_for("the catcher", lambda: home.run("grep -qsx om-catcher /proc/[0-9]*/comm").status == 0, pause=2)
     before = recovered(home)
-    build = home.start(f"bash -ec '{BUILD}'")
+    build = home.start(f"bash -ec '{script}'")
     wait_for("a compiler on the host", lambda: host.run("sleep 3; pgrep -x cc1").status == 0, 2 * PATIENCE_S)
     host.reset()
     assert build.wait(10 * PATIENCE_S) == 0
