@@ -5,6 +5,7 @@ Usage: .venv/bin/python packaging/manual.py
 A source is plain text: the first line "name(section) - what it is", then "## SECTION" headings, "- term: text" for
 lists, indented lines for examples, *word* for bold. OPTIONS and EXAMPLES come from the command's own parser.
 A line "@include PATH" inserts a Markdown page of the repository, so that its text is written only once.
+The first line may name several commands, as in "mosrun, nomig(1)"; the pages of the others are links to the first.
 """
 
 from __future__ import annotations
@@ -23,44 +24,53 @@ from parsers import COMMANDS, options_of, parser_of  # noqa: E402
 SOURCE = ROOT / "docs/man/source"
 TARGET = ROOT / "docs/man"
 MANUAL = "openMosix in user space"
-COMMON_EXIT = """0 done; 1 failed; 2 wrong usage; 3 refused or not permitted; 4 no such process or node; 5 no answer in
-time; 6 no daemon runs here."""
 
 
 def main() -> int:
     """Write every page."""
     for source in sorted(SOURCE.glob("*.txt")):
-        name, section = source.stem.rsplit(".", 1)
-        (TARGET / f"{name}.{section}").write_text(page(name, section, source.read_text()), encoding="utf-8")
+        for file_name, text in pages_of(source).items():
+            (TARGET / file_name).write_text(text, encoding="utf-8")
     return 0
+
+
+def pages_of(source: Path) -> dict[str, str]:
+    """The page of a source and the links to it, by file name."""
+    name, section = source.stem.rsplit(".", 1)
+    text = source.read_text(encoding="utf-8")
+    links = {f"{other}.{section}": f".so man{section}/{source.stem}\n" for other in _names(text)[1:]}
+    return {source.stem: page(name, section, text), **links}
+
+
+def _names(text: str) -> list[str]:
+    return text.partition("(")[0].split(", ")
 
 
 def page(name: str, section: str, text: str) -> str:
     """One page in man's macros."""
     title, _, body = text.partition("\n")
     body = re.sub(r"^@include (.+)$", lambda found: _from_markdown(ROOT / found[1]), body, flags=re.MULTILINE)
-    summary = title.partition(" - ")[2]
-    parts = [f'.TH {name.upper()} {section} "" "{MANUAL}"', ".SH NAME", f"{_escape(name)} \\- {_escape(summary)}"]
+    names, summary = ", ".join(_names(title)), title.partition(" - ")[2]
+    parts = [f'.TH {name.upper()} {section} "" "{MANUAL}"', ".SH NAME", f"{_escape(names)} \\- {_escape(summary)}"]
     parser = parser_of(name) if name in COMMANDS else None
     if parser is not None and "## SYNOPSIS" not in body:
         usage = " ".join(parser.format_usage().removeprefix("usage: ").split())
         parts += [".SH SYNOPSIS", _bold_first(usage)]
-    sections = re.split(r"^## ", body, flags=re.MULTILINE)
-    done_options = parser is None
-    for part in sections[1:]:
+    for part in re.split(r"^## ", body, flags=re.MULTILINE)[1:]:
         heading, _, content = part.partition("\n")
+        if heading == "SEE ALSO":
+            parts += _examples(parser)
+            if section in "18" and "## EXIT STATUS" not in body:
+                parts += [".SH EXIT STATUS", "See openmosix(7)."]
         parts += [f".SH {heading}", *_body(content)]
         if heading == "DESCRIPTION" and parser is not None:
             parts += [".SH OPTIONS", *_options(parser)]
-            done_options = True
-    if not done_options and parser is not None:
-        parts += [".SH OPTIONS", *_options(parser)]
-    examples = getattr(parser, "_examples", "") if parser is not None else ""
-    if examples:
-        parts += [".SH EXAMPLES", ".nf", *(_escape(line.strip()) for line in examples.strip().splitlines()), ".fi"]
-    if section in "18" and "## EXIT STATUS" not in body:
-        parts += [".SH EXIT STATUS", _escape(" ".join(COMMON_EXIT.split()))]
     return "\n".join(parts) + "\n"
+
+
+def _examples(parser: argparse.ArgumentParser | None) -> list[str]:
+    lines = getattr(parser, "_examples", "").strip().splitlines()
+    return [".SH EXAMPLES", ".nf", *(_escape(line.strip()) for line in lines), ".fi"] if lines else []
 
 
 def _from_markdown(path: Path) -> str:

@@ -1,7 +1,8 @@
 """What this machine's kernel offers: the requirements of migration, and the optional features.
 
 The rest of the code assumes everything that Linux 6.1 has.  Each newer feature in use has an entry in `Feature`, is
-probed once per process, and has a fallback; docs/admin/requirements.md lists them.  Changes nothing on the machine.
+probed once per process, and has a fallback, which its entry describes.  docs/admin/requirements.md has those that an
+administrator must know.  Changes nothing on the machine.
 
 For tests, an empty file `features-off/NAME` in the run directory makes the node behave as if its kernel lacked that
 feature.  Only root can create it.
@@ -58,34 +59,70 @@ class Feature(enum.Enum):
     """Features that are optional, or newer than OLDEST_KERNEL.  The value names the file that switches one off."""
 
     EVENTFD_SEMAPHORE_INFO = "eventfd-semaphore-info"
-    """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore."""
+    """6.5: /proc/PID/fdinfo says whether an eventfd is a semaphore.
+
+    Without it, the eventfd of the frozen process is read once, and its count is put back.
+    """
     PAGEMAP_SCAN = "pagemap-scan"
-    """6.7: PAGEMAP_SCAN finds the pages in use without reading an entry for every page."""
+    """6.7: PAGEMAP_SCAN finds the pages in use without reading an entry for every page.
+
+    Without it, the whole page map is read, and a process that reserves more than 1 TiB while away cannot come home.
+    """
     WRITE_TRACKING = "write-tracking"
-    """6.7: a userfaultfd in asynchronous write-protect mode, with PAGEMAP_SCAN, tracks which pages are written."""
+    """6.7: a userfaultfd in asynchronous write-protect mode, with PAGEMAP_SCAN, tracks which pages are written.
+
+    Without it, a live move uses SOFT_DIRTY and has one round only.
+    """
     USERFAULTFD = "userfaultfd"
     """CONFIG_USERFAULTFD: a process can run before it has all its pages."""
     SOFT_DIRTY = "soft-dirty"
-    """CONFIG_MEM_SOFT_DIRTY: the older way to track them."""
+    """CONFIG_MEM_SOFT_DIRTY: the older way to track them.  Without either, all memory is copied during the freeze."""
     DROPPABLE_MAPPINGS = "droppable-mappings"
-    """6.11: MAP_DROPPABLE, in which glibc 2.41 keeps the state of getrandom(3)."""
+    """6.11: MAP_DROPPABLE, in which glibc 2.41 keeps the state of getrandom(3).
+
+    Without it, such memory arrives as private memory that is wiped on fork and never dropped.
+    """
     GUARD_REGION_SCAN = "guard-region-scan"
-    """6.15: PAGEMAP_SCAN reports guard regions."""
+    """6.15: PAGEMAP_SCAN reports guard regions.
+
+    Without it, a process that has some is refused.  If it made its first ones while away, a move to a third node fails
+    and it stays where it is.  6.13 and 6.14 have guard regions, but do not report them.
+    """
     TIMER_RESTORE_IDS = "timer-restore-ids"
-    """6.15: timer_create(2) can be told which id to use."""
+    """6.15: timer_create(2) can be told which id to use.
+
+    Without it, a process that made a POSIX timer while away comes home as a local guest if the deputy's next timer id
+    is past that timer's, or more than 4096 below it.
+    """
     SOCKET_PASSRIGHTS = "socket-passrights"
-    """6.16: a unix socket can refuse passed descriptors."""
+    """6.16: a unix socket can refuse passed descriptors.
+
+    It matters only for a guest whose home runs release 0.1.0, and which therefore cannot be recalled.  Without it,
+    passing a descriptor to a process at home ends the connection instead of failing with EPERM.
+    """
     OPEN_PERMISSION = "open-permission"
-    """CONFIG_FANOTIFY_ACCESS_PERMISSIONS: the open of a file can be delayed."""
+    """CONFIG_FANOTIFY_ACCESS_PERMISSIONS: the open of a file can be delayed.
+
+    Without it at home, no program is placed, a process with a shared mapping of a file is refused or recalled, and one
+    that holds a write lock on a part of a file cannot be restored in place.
+    """
 
 
 class FuseFeature(enum.Enum):
     """Features that the kernel announces in FUSE_INIT, once per mount, so they have a switch but no probe."""
 
     EXPIRE_ONLY = "fuse-expire-only"
-    """6.2: a cached name can be expired without being unhashed."""
+    """6.2: a cached name can be expired without being unhashed.
+
+    Without it, getcwd(3) fails for a moment after the directory was renamed at home, and an open file that was renamed
+    there shows as "(deleted)" in /proc/PID/fd at once.
+    """
     DIRECT_IO_MMAP = "fuse-direct-io-mmap"
-    """6.6: a file that is open without the page cache can be mapped shared."""
+    """6.6: a file that is open without the page cache can be mapped shared.
+
+    Without it, files that are open for reading and writing go through the host's page cache.  Appended lines can then
+    be mixed with those of other writers, and a reader can see zeros at the end of a file that its own tree appends to.
+    """
 
 
 def has(feature: Feature) -> bool:

@@ -1,8 +1,15 @@
 """Freeze a process or a process tree in a temporary cgroup, without its parent noticing.
 
 Uses the cgroup v2 freezer and falls back to the v1 freezer hierarchy. The cgroup `om.<label>` is created below the
-process's current one, because only there does the process keep its limits and its systemd unit (see
-docs/admin/systemd.md). A Freezer can be stored as JSON, so that another process can thaw and release it after a crash.
+process's current one, because only there does the process keep its limits and its systemd unit. A Freezer can be
+stored as JSON, so that another process can thaw and release it after a crash.
+
+systemd has not delegated that place to openMosix, but every alternative would harm the job:
+
+* Freezing the job's own cgroup would also stop its shell and the rest of the login session.
+* systemd removes a scope whose last process has left, so the job could not return from a delegated cgroup elsewhere.
+* SIGSTOP is visible to the job's parent.
+* A process that is stopped only by ptrace resumes if the tracer dies, and would then run beside its copy.
 """
 
 from __future__ import annotations

@@ -23,6 +23,12 @@ PAGES = sorted((CHECKOUT / "docs/man").glob("*.[1-8]"))
 REMAKE = "run .venv/bin/python packaging/manual.py and packaging/completion.py, and commit what changed"
 
 
+def shown(path: Path) -> str:
+    """The text of a page, or of the page to which it links."""
+    link = re.fullmatch(rf"\.so man{path.suffix[1:]}/(\S+)\n", path.read_text())
+    return (path.with_name(link[1]) if link else path).read_text()
+
+
 def described_options(page: str) -> set[str]:
     """Options that a page lists as terms of its OPTIONS."""
     section = page.partition("\n.SH OPTIONS\n")[2].partition("\n.SH ")[0]
@@ -34,7 +40,7 @@ def described_options(page: str) -> set[str]:
 
 @pytest.mark.parametrize("command", sorted(parsers.COMMANDS))
 def test_every_option_is_described_and_every_described_option_exists(command: str) -> None:
-    page = next(path for path in PAGES if path.stem == command).read_text()
+    page = shown(next(path for path in PAGES if path.stem == command))
     real = {option for action in parsers.options_of(parsers.parser_of(command)) for option in action.option_strings}
     assert described_options(page) == real, REMAKE
     for action in parsers.options_of(parsers.parser_of(command)):
@@ -48,22 +54,25 @@ def test_every_word_of_mosctl_is_described() -> None:
 
 
 def test_every_page_has_its_source_and_every_command_its_page() -> None:
-    assert {path.name for path in PAGES} == {path.stem for path in (CHECKOUT / "docs/man/source").glob("*.txt")}
+    assert {path.name for path in PAGES} == {
+        name for source in manual.SOURCE.glob("*.txt") for name in manual.pages_of(source)
+    }
     commands = {*parsers.COMMANDS, "mps", *completion.WRAPPERS}
     assert commands <= {path.stem for path in PAGES}
 
 
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: path.name)
 def test_pages_are_made_of_known_macros(path: Path) -> None:
-    text = path.read_text()
+    text = shown(path)
     assert text.startswith(".TH ")
+    assert path.stem in text.splitlines()[2].replace("\\-", "-").partition(" - ")[0].split(", "), "not in NAME"
     for line in text.splitlines():
         if line.startswith("."):
             assert line.split()[0] in (".TH", ".SH", ".TP", ".PP", ".nf", ".fi"), line
         assert re.fullmatch(r"(?:[^\\]|\\[-e&]|\\f[BIR])*", line), line
     if shutil.which("groff"):
         checked = subprocess.run(
-            ["groff", "-man", "-Tutf8", "-ww", "-z", str(path)], capture_output=True, text=True, timeout=60, check=True
+            ["groff", "-man", "-Tutf8", "-ww", "-z"], input=text, capture_output=True, text=True, timeout=60, check=True
         )
         assert checked.stderr == ""
 
