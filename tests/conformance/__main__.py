@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import groupby
 from pathlib import Path
 
 from omlab.cluster import Cluster
@@ -17,7 +18,7 @@ from tests.conformance.losses import KILLED, LOSS, MODES, RECOVERED, RecoveryRun
 from tests.conformance.old_kernel import oldest_kernel
 from tests.conformance.placed import run_placed
 from tests.conformance.protocol import PLACED
-from tests.conformance.rows import Row, all_rows, build, chosen
+from tests.conformance.rows import GROUPS, Row, all_rows, build, chosen
 from tests.conformance.table import write_table
 from tests.support.clusters import start_daemons, wait_for_map
 from tests.support.placed_lab import placed_lab
@@ -47,8 +48,10 @@ def main() -> int:
     known = all_rows(BUILD)
     rows = chosen(known, options.row)
     if options.list:
-        for row in rows:
-            print(f"{row.title:32} {row.holds}")
+        for group, members in groupby(rows, lambda row: row.group):
+            print(f"{group}: {GROUPS[group]}")
+            for row in members:
+                print(f"  {row.title:32} {row.holds}")
         return 0
     reset_ignored_internal_signals()
     ways = [options.mode] if options.mode else options.way or [*WAYS, PLACED]

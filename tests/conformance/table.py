@@ -1,6 +1,6 @@
 """Stores the results of conformance runs, and renders the tables of docs/conformance.md from them.
 
-The page lists only the rows that did not pass and counts the others.  The result of every row is therefore kept in
+The page lists only the rows that did not pass, and counts the others.  The result of every row is therefore kept in
 results.tsv, so that a run of some rows can update the page.
 """
 
@@ -14,14 +14,14 @@ from pathlib import Path
 import msgspec
 
 from tests.conformance.protocol import PLACED, PLACES, WAYS, Verdict
-from tests.conformance.rows import GROUPS, Row
+from tests.conformance.rows import Row
 
 PAGE = Path("docs/conformance.md")
 RESULTS = Path(__file__).with_name("results.tsv")
 BEGIN, END = "<!-- table: make conformance -->", "<!-- end of the table -->"
 _NOT_RUN = "not run"
 _WORDS = {"pass": "yes", "refused": "refused", "fail": "no"}
-_COUNTED = ("group", "subject", "rows", "yes in every way", "of these, as a local guest")
+_COUNTED = ("rows", "yes in every way", "of these, as a local guest")
 _REFUSAL_PREFIX = re.compile(r"^(\w+: )?Process is unmovable: ")
 
 
@@ -74,29 +74,33 @@ def write_table(
 
 
 def render(results: Mapping[Row, Result]) -> str:
-    """Markdown: the rows that did not pass in every way, those that fail when placed, and the counts per group."""
+    """Markdown: the rows that did not pass in every way, those that fail when placed, and the counts."""
     exceptions = (
-        [row.title, row.holds, *("**no**" if word == "no" else word for word in result.ways), result.reasons]
+        [row.title, row.holds, _ways_not_passed(result), result.reasons]
         for row, result in results.items()
         if not result.passed
     )
     wrong = [[row.title, row.holds, result.placed_reason] for row, result in results.items() if result.placed == "no"]
-    counts = [
-        [group, GROUPS[group], *_counts([result for row, result in results.items() if row.group == group])]
-        for group in dict.fromkeys(row.group for row in results)
-    ]
-    total = ["**total**", "", *_counts(list(results.values()))]
     return "\n".join(
         [
+            "\n### All rows\n",
+            _markdown([*_COUNTED, *(f"placed: {place}" for place in PLACES)], [_counts(list(results.values()))]),
             '\n### Rows that are not "yes" in every way\n',
-            _markdown(["row", "situation", *WAYS, "reason"], exceptions),
+            _markdown(["row", "situation", "result", "reason"], exceptions),
             "\n### Rows that fail when placed\n",
             _markdown(["row", "situation", "difference"], wrong) if wrong else "None.",
-            "\n### All rows by group\n",
-            _markdown([*_COUNTED, *(f"placed: {place}" for place in PLACES)], [*counts, total]),
             "",
         ]
     )
+
+
+def _ways_not_passed(result: Result) -> str:
+    """Each result other than "yes", with the numbers of its ways: "refused in 4, 5, 6"."""
+    numbers: dict[str, list[str]] = {}
+    for number, word in enumerate(result.ways, 1):
+        if word != "yes":
+            numbers.setdefault("**no**" if word == "no" else word, []).append(str(number))
+    return "; ".join(f"{word} in {', '.join(ways)}" for word, ways in numbers.items())
 
 
 def _counts(results: Sequence[Result]) -> list[str]:

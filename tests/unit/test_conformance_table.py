@@ -30,10 +30,9 @@ def written(directory: Path, verdicts: dict[Row, dict[str, Verdict]]) -> str:
 
 def test_it_lists_the_exceptions_and_counts_the_rest(tmp_path: Path) -> None:
     text = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: LOCAL_GUEST})
-    assert "| files/two | a \\| b | yes | yes | refused | yes | yes | refused | it is traced |\n" in text
+    assert "| files/two | a \\| b | refused in 3, 6 | it is traced |\n" in text
     assert "files/one" not in text
-    assert "| 2 | 1 | 0 | 0 | 0 | 0 |\n| locks |" in text
-    assert "| **total** |  | 3 | 2 | 1 | 0 | 0 | 0 |\n" in text
+    assert "\n| 3 | 2 | 1 | 0 | 0 | 0 |\n" in text
     assert text.startswith("before\n")
     assert text.endswith("\nafter\n")
     assert "stale" not in text
@@ -42,16 +41,16 @@ def test_it_lists_the_exceptions_and_counts_the_rest(tmp_path: Path) -> None:
 def test_a_run_of_some_rows_keeps_the_results_of_the_others(tmp_path: Path) -> None:
     whole = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: LOCAL_GUEST})
     failed = written(tmp_path, {ONE: PASSED | {"away": Verdict("fail", 'offset\tis "3"\nnot 4')}})
-    assert '| files/one | first | yes | **no** | yes | yes | yes | yes | offset is "3" not 4 |\n' in failed
+    assert '| files/one | first | **no** in 2 | offset is "3" not 4 |\n' in failed
     assert written(tmp_path, {}) == failed
     assert written(tmp_path, {ONE: PASSED}) == whole
 
 
 def test_what_was_not_run_does_not_count_as_passed(tmp_path: Path) -> None:
     text = written(tmp_path, {ONE: {"away": Verdict("pass")}})
-    assert "| files/one | first | not run | yes | not run |" in text
-    assert "| locks/three | third | not run | not run |" in text
-    assert "| **total** |  | 3 | 0 | 0 | 0 | 0 | 0 |\n" in text
+    assert "| files/one | first | not run in 1, 3, 4, 5, 6 |" in text
+    assert "| locks/three | third | not run in 1, 2, 3, 4, 5, 6 |" in text
+    assert "\n| 3 | 0 | 0 | 0 | 0 | 0 |\n" in text
 
 
 def test_the_placed_column_is_kept_apart_from_the_moves(tmp_path: Path) -> None:
@@ -59,10 +58,15 @@ def test_the_placed_column_is_kept_apart_from_the_moves(tmp_path: Path) -> None:
     placed = Verdict("pass", place="away"), Verdict("fail", "EPERM", place="away"), Verdict("pass", place="recalled")
     text = written(tmp_path, {row: {PLACED: verdict} for row, verdict in zip(ROWS, placed, strict=True)})
     assert "| files/two | a \\| b | EPERM |\n" in text
-    assert "| **total** |  | 3 | 3 | 0 | 1 | 1 | 0 |\n" in text
+    assert "\n| 3 | 3 | 0 | 1 | 1 | 0 |\n" in text
     assert written(tmp_path, {TWO: PASSED}) == text
 
 
 def test_the_page_has_a_place_for_the_tables() -> None:
     text = (ROOT / PAGE).read_text()
     assert text.index(BEGIN) < text.index(END)
+
+
+def test_the_page_numbers_the_ways_as_the_tables_do() -> None:
+    text = (ROOT / PAGE).read_text()
+    assert "".join(f"{number}. {way}\n" for number, way in enumerate(WAYS, 1)) in text
