@@ -96,6 +96,10 @@ class AttrLeases:
             lease.facts, lease.until_s = facts_of(status), now + ATTR_LEASE_S
         return is_leased
 
+    def lease_s(self, node: Inode) -> int:
+        """The length of the lease that `node` has just got."""
+        return self.held_s
+
     def record_attributes(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
         slot = slot_of(node)

@@ -235,7 +235,7 @@ class ServedConnection:
         asides.clear()
 
     def before_flush(self) -> None:
-        """Call this before the shim's request for a flush is answered."""
+        """Call this after the check for a flush, and before its answer."""
         if self._undo is not None:
             self._undo.poll(is_before_flush=True)
 

@@ -11,7 +11,7 @@ import contextlib
 import os
 import time
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 from migrated.linux import fs_syscalls
@@ -91,13 +91,14 @@ class Invalidator:
                 self._standing.mapped = order.mapped
                 self.removed.look_up = order.tell_renamed
 
-    def answer(self, order: InvalidationOrder) -> None:
-        """Handle the home shim's request to flush invalidations."""
+    def answer(self, order: InvalidationOrder, after_check: Callable[[], None] = lambda: None) -> None:
+        """Handle the home shim's request to flush invalidations. `after_check` may add some to the leases."""
         question = order.question()
         self.poll()
+        if self._standing is not None and order.takes_check():
+            self._standing.check(time.monotonic())
+        after_check()
         if self._standing is not None:
-            if order.takes_check():
-                self._standing.check(time.monotonic())
             self.poll_leases()
         if self.data_files is not None and order.takes_announcement():
             self._add_invalidations(self.data_files.check())

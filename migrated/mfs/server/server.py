@@ -47,9 +47,10 @@ _TABLE_FDS: Final = 4096
 """Size to which the descriptor table is grown in advance. The kernel uses powers of two, at 8 bytes per entry."""
 _NEW_OBJECTS_MAX: Final = 50_000
 """Allocations between garbage collections. It is high because nodes are long-lived and a listing creates a thousand."""
-_EVENTS_PAUSE_S: Final = 0.2
+_EVENTS_PAUSE_S, _RESTING_PAUSE_S = 0.2, 6.4
 """After inotify has woken a standing server, it cannot do so again for this long. Otherwise every write of every job
-would wake the servers of all hosts. A flush, and a reply that could reveal a change, still read the events."""
+would wake the servers of all hosts. While no job waits for a change, the pause doubles as long as events keep coming.
+A flush, and a reply that could reveal a change, still read the events."""
 
 
 class ServeEnd(enum.Enum):
@@ -199,18 +200,23 @@ class _Poller:
     def __init__(self, stream: Stream, session: ServerSession) -> None:
         self._poller = _poller(stream, session)
         self._pausing_fd = session.watch.fd if session.watch is not None and session.options.is_standing else -1
-        self._paused_s = 0.0
+        self._leases = session.standing_leases
+        self._is_paused, self._paused_s, self._pause_s = False, 0.0, _EVENTS_PAUSE_S
 
     def poll(self, timeout_s: float | None) -> list[tuple[int, int]]:
-        if self._paused_s:
-            if (left_s := self._paused_s + _EVENTS_PAUSE_S - time.monotonic()) > 0:
+        if self._is_paused:
+            if self._leases is not None and not self._leases.is_resting():
+                self._pause_s = _EVENTS_PAUSE_S
+            if (left_s := self._paused_s + self._pause_s - time.monotonic()) > 0:
                 timeout_s = left_s if timeout_s is None else min(timeout_s, left_s)
             else:
-                self._paused_s = 0.0
+                self._is_paused = False
                 self._poller.register(self._pausing_fd, select.POLLIN)
         events = self._poller.poll(timeout_s and timeout_s * 1e3 + 1)
         if (self._pausing_fd, select.POLLIN) in events:
-            self._paused_s = time.monotonic()
+            keep_coming = (now := time.monotonic()) < self._paused_s + 2 * self._pause_s
+            self._pause_s = min(2 * self._pause_s, _RESTING_PAUSE_S) if keep_coming else _EVENTS_PAUSE_S
+            self._is_paused, self._paused_s = True, now
             self._poller.unregister(self._pausing_fd)
         return events
 
@@ -254,8 +260,7 @@ def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poll
             break
         ready = dict(events)
         if watch is not None and watch.order is not None and watch.order.asked in ready:
-            connection.before_flush()
-            watch.answer(watch.order)
+            watch.answer(watch.order, connection.before_flush)
         elif watch is not None and watch.fd in ready:
             watch.poll()
         elif rosters is not None and rosters.table.fd in ready:

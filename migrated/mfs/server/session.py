@@ -39,7 +39,7 @@ from migrated.mfs.server.readdir_prefetch import TreeWalk
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
-from migrated.mfs.server.standing.leases import Leases, StandingLeases
+from migrated.mfs.server.standing.leases import LONG_LEASE_S, Leases, StandingLeases
 from migrated.mfs.server.standing.opens import StandingOpens
 from migrated.mfs.server.write_credits import Credits
 
@@ -115,7 +115,7 @@ class ServerSession:
         self.walk = TreeWalk(self.nodes, kept_s)
         keeper = None
         if kept_s and self.watch is not None:
-            held_s = self.attr_leases.held_s if options.is_standing else kept_s
+            held_s = LONG_LEASE_S if options.is_standing else kept_s
             keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, held_s, owns_fd=False)
         elif kept_s and asker is not None:
             keeper = multi_user_table(kept_s)
@@ -313,7 +313,7 @@ class ServerSession:
         else:
             entry = attr = self._timeout
         if self.attr_leases.record(node, st, slot, time.monotonic()):
-            entry = attr = self.attr_leases.held_s, 0
+            entry = attr = self.attr_leases.lease_s(node), 0
         # The kernel checks no ACL for a file's owner.
         is_checked = node.kind == DIRECTORY or st.st_uid != self.user
         self.track(node, with_lacking=is_checked)
@@ -344,9 +344,8 @@ class ServerSession:
             return b""
         if self.standing_leases is None:
             return self.missing() if self.watch.awaits(directory, name) else b""
-        if self.watch.enter(directory) and self.standing_leases.record_missing(directory, name, time.monotonic()):
-            return pack_entry(0, 0, self.standing_leases.held_s, *(0,) * 19)
-        return b""
+        lease_s = self.watch.enter(directory) and self.standing_leases.record_missing(directory, name, time.monotonic())
+        return pack_entry(0, 0, lease_s, *(0,) * 19) if lease_s else b""
 
     def track(self, node: Inode, *, with_lacking: bool = True) -> None:
         """Track `node` for invalidation because it is in the current reply, and report which xattrs it lacks."""
@@ -390,8 +389,9 @@ class ServerSession:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
         if node is not None and node.is_inherited:
             return pack_attr_out(0, 0, *self.attributes(st))
-        is_leased = node is not None and self.attr_leases.record_attributes(node, st, time.monotonic())
-        return pack_attr_out(*((self.attr_leases.held_s, 0) if is_leased else self._timeout), *self.attributes(st))
+        if node is not None and self.attr_leases.record_attributes(node, st, time.monotonic()):
+            return pack_attr_out(self.attr_leases.lease_s(node), 0, *self.attributes(st))
+        return pack_attr_out(*self._timeout, *self.attributes(st))
 
 
 class AnsweredLater(Exception):

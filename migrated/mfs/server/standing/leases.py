@@ -1,9 +1,8 @@
 """The attribute leases of a standing connection, on which new jobs start and must see all that has happened at home.
 
 Unlike `AttrLeases`, this table has every name and every attribute that the host's kernel may have cached, however
-briefly. `check` runs before a job starts, and once in each period while jobs run. It compares a name with the file
-system, at the cost of one stat(2), if inotify has reported it or does not cover it (see reported_names). `now` is in
-monotonic seconds.
+briefly. `check` runs before a job starts, and periodically. It compares a name with the file system, at the cost of one
+stat(2), if inotify has reported it or does not cover it (see reported_names). `now` is in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -16,28 +15,31 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
-from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
+from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode, Key
 from migrated.mfs.server.attr_leases import MISSING, AttrLeases, NameExpiry, Slot, facts_of, is_settled, slot_of
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.reported_names import ReportedNames
 
 STANDING_LEASE_S: Final = 60
+LONG_LEASE_S: Final = 300
+"""For what inotify covers, which costs nothing at a check."""
 MAX_NAMES: Final = 4096
 """Limits the cost of a check to about 10 ms. Further names get no lease, and leave the table after two periods."""
-MAX_SEARCHED_DIRECTORIES, MAX_MISSING_NAMES = 512, 1024
+MAX_SEARCHED_DIRECTORIES, MAX_MISSING_NAMES = 1024, 1024
 """Limits on the directories that have cached missing names, and on those names in each."""
 RESTING_S: Final = 15.0
-"""Interval of the checks while the host has no job. They only end leases."""
+"""Interval of the checks while no job may be waiting for a change. They end leases."""
 _UNSETTLED: Final = (-1,)
 """Stands for attributes that may change without a new ctime. They are equal to none."""
 
 
 class _Name:
-    __slots__ = ("is_leased", "node", "until_s")
+    __slots__ = ("ctime_ns", "is_leased", "node", "until_s")
 
-    def __init__(self, node: Inode) -> None:
+    def __init__(self, node: Inode, ctime_ns: int) -> None:
         self.node = node
+        self.ctime_ns = ctime_ns
         self.is_leased = False
         self.until_s = 0.0
 
@@ -70,6 +72,8 @@ class StandingLeases:
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
         self.expiry = NameExpiry(nodes)
         self.is_resting: Callable[[], bool] = lambda: False
+        self.on_change: Callable[[Key | None], None] = lambda key: None
+        """Is given each file that may have changed or lost a name; None for all that were below a directory."""
         self.mapped: MappedForWriting | None = None
         self.nodes = nodes
         self._period_s = period_s
@@ -99,23 +103,27 @@ class StandingLeases:
             if name is not None:
                 self._invalidate(name.node)
                 self._drop(slot)
-            name = self._names[slot] = _Name(node)
+            name = self._names[slot] = _Name(node, status.st_ctime_ns)
             self._uncovered.add(slot)
         is_leased = found_at is not None and (name.is_leased or len(self._names) <= MAX_NAMES)
         if is_leased and not name.is_leased:
             name.is_leased = True
             self._cover(slot, node, status)
-        name.until_s = max(name.until_s, now + (self.held_s if is_leased else self._period_s))
+        name.until_s = max(name.until_s, now + (self.lease_s(node) if is_leased else self._period_s))
         return is_leased
+
+    def lease_s(self, node: Inode) -> int:
+        """The length of the lease that `node` has just got."""
+        return LONG_LEASE_S if node.id in self._covered or node is self.nodes.root else self.held_s
 
     def record_attributes(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
         self.record_unleased(node, status)
         if node is self.nodes.root:
-            self._root_until_s = now + self.held_s + self._period_s
+            self._root_until_s = now + self.lease_s(node) + self._period_s
             return True
         if (name := self._leased_name(node)) is not None:
-            name.until_s = now + self.held_s
+            name.until_s = max(name.until_s, now + self.lease_s(node))
         return name is not None
 
     def record_unleased(self, node: Inode, status: os.stat_result) -> None:
@@ -124,11 +132,11 @@ class StandingLeases:
             self._invalidate(node)
         node.told = facts_of(status) if is_settled(status) else _UNSETTLED
 
-    def record_missing(self, directory: Inode, name: bytes, now: float) -> bool:
-        """Record a failed lookup. Returns whether the kernel may cache it under a lease."""
+    def record_missing(self, directory: Inode, name: bytes, now: float) -> int:
+        """Record a failed lookup. Returns for how many seconds the kernel may cache it."""
         if (missing := self._missing.get(directory.id)) is None:
             if len(self._missing) >= MAX_SEARCHED_DIRECTORIES:
-                return False
+                return 0
             is_covered = self.reported is not None and self.reported.covers_directory(directory)
             missing = self._missing[directory.id] = _Missing(is_covered=is_covered)
         if missing.listed is not None:
@@ -136,12 +144,13 @@ class StandingLeases:
         elif len(missing.names) < MAX_MISSING_NAMES:
             missing.names.add(name)
         else:
-            return False
+            return 0
         if (earlier := self._drop((directory.id, name))) is not None:
             self._invalidate(earlier.node)
         self._suspects.add((directory.id, name))
-        missing.until_s = now + self.held_s
-        return True
+        lease_s = LONG_LEASE_S if missing.is_covered else self.held_s
+        missing.until_s = max(missing.until_s, now + lease_s)
+        return lease_s
 
     def record_listing(self, directory: Inode, names: Iterable[bytes], now: float) -> bool:
         """Record a directory lease, after `record_missing`. Returns whether the kernel may cache all other names."""
@@ -149,7 +158,7 @@ class StandingLeases:
         if missing is None:
             return False
         missing.listed = set(names) if missing.listed is None else missing.listed.intersection(names)
-        missing.until_s = now + self.held_s
+        missing.until_s = now + LONG_LEASE_S
         return True
 
     def record_open(self, node: Inode, status: os.stat_result) -> bool:
@@ -280,8 +289,10 @@ class StandingLeases:
             self._suspects.add(slot)
 
     def _drop(self, slot: Slot) -> _Name | None:
-        name = self._names.pop(slot, None)
-        if name is not None and self._covered.get(name.node.id) == slot:
+        if (name := self._names.pop(slot, None)) is None:
+            return None
+        self.on_change(None if name.node.kind == stat.S_IFDIR else name.node.key)
+        if self._covered.get(name.node.id) == slot:
             del self._covered[name.node.id]
             if self.reported is not None:
                 self.reported.forget(name.node.id)
@@ -300,6 +311,9 @@ class StandingLeases:
         except OSError:  # the kernel's own lookup will get the error
             status = None
         if status is not None and node.is_like(status):
+            if name.ctime_ns != status.st_ctime_ns:
+                name.ctime_ns = status.st_ctime_ns
+                self.on_change(node.key)
             if not node.told or node.told == facts_of(status):
                 return True
             if node.kind == stat.S_IFDIR or not self.expiry.has_expire_only:

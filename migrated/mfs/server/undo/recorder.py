@@ -43,10 +43,13 @@ UNKNOWN_JOB: Final = 0
 _NOTICED: Final = frozenset({Opcode.LOOKUP, Opcode.OPEN, Opcode.OPENDIR, Opcode.SETLK, Opcode.SETLKW, Opcode.RELEASE})
 """The requests that change nothing, and matter nevertheless.  A RELEASE only must not run during an order."""
 _OPENS: Final = frozenset({Opcode.OPEN, Opcode.CREATE})
-_CHECK_S, _CHECK_SHARE = 1.0, 0.005
-"""Logs are checked once a second, or less often if that would take more than this part of a processor."""
+_CHECK_S, _CHECK_SHARE, _STANDING_SHARE = 1.0, 0.005, 0.0005
+"""Logs are checked once a second, or less often if that would take more than this part of a processor.  A build has
+a standing server for each host."""
 _VERIFIED_FROM_S: Final = 5.0
 """A younger log is verified only for a rollback, so that short jobs cost nothing."""
+_ALL_CACHED_S: Final = 15.0
+"""The leases report a change of a cached input.  For those whose lease has ended, a flush compares all this often."""
 _COMMON_LOGS_NAMED: Final = 8
 _Perform = Callable[[Header, memoryview], bool]
 
@@ -61,6 +64,9 @@ class UndoRecorder:
         self._prepared: dict[int, Rollback] = {}
         self._cached = Inputs()
         """What the host's kernel can read without a request counts as an input of all jobs."""
+        self._suspects: set[Key | None] = set()
+        """Those of them that may have changed; None stands for all.  Only the server's loop uses this."""
+        self._all_cached_at_s = 0.0
         self._outdated: deque[Key] = deque()
         """The files that have been taken from there.  The kernel must read them again, or it would do so unnoticed."""
         self._may_run: set[int] = set()
@@ -78,6 +84,8 @@ class UndoRecorder:
                 self._mount_points.add((_key_of(os.path.dirname(path)), os.path.basename(path) + b"\0"))
         self._is_in_cluster_files = False
         session.notes_origins = True
+        if session.standing_leases is not None:
+            session.standing_leases.on_change = self._suspects.add
         if control.is_in_cluster_files:
             self._enters_cluster_files(SOLE_JOB)
         threading.Thread(target=self._serve_orders, name="undo orders", daemon=True).start()
@@ -126,31 +134,46 @@ class UndoRecorder:
         if self._has_flushed:
             self._may_run = set(self._table.jobs())
         self._has_flushed = is_before_flush
-        if self._ends != self._table.ends or time.monotonic() >= self._check_at_s:
+        if is_before_flush and (now := time.monotonic()) >= self._all_cached_at_s:
+            self._all_cached_at_s = now + _ALL_CACHED_S
+            self._suspects.add(None)
+        if self._suspects:
             with self._lock:
-                self._check(not_started=set(self._table.jobs()) - self._may_run if is_before_flush else ())
+                self._check_suspects(not_started=set(self._table.jobs()) - self._may_run if is_before_flush else ())
+        if self._ends != self._table.ends or (self._logs and time.monotonic() >= self._check_at_s):
+            with self._lock:
+                self._check()
         while self._outdated:
             node, leases = self._session.nodes.with_key(self._outdated.popleft()), self._session.standing_leases
             if node is not None and leases is not None:
                 leases.distrust_pages(node.id)
 
-    def _check(self, not_started: Container[int] = ()) -> None:
+    def _check(self) -> None:
         self._ends = self._table.ends
         for job in [job for job in self._logs if not self._table.has(job)]:
             self._drop(job)
         self._void_used()
         if (began_s := time.monotonic()) >= self._check_at_s:
             began_cpu_s = time.thread_time()
-            self._check_cached(not_started)
+            old = {job for job, log in self._logs.items() if began_s > log.began_s + _VERIFIED_FROM_S}
+            if verified := set(filter(self._table.has_changes, old)):
+                self._check_cached()
             for job, log in list(self._logs.items()):
                 self._attempt(job, log.check_room)
-                if job in self._logs and self._table.has_changes(job) and began_s > log.began_s + _VERIFIED_FROM_S:
+                if job in self._logs and job in verified:
                     self._attempt(job, log.verify)
-            self._check_at_s = began_s + max(_CHECK_S, (time.thread_time() - began_cpu_s) / _CHECK_SHARE)
+            share = _STANDING_SHARE if self._session.options.is_standing else _CHECK_SHARE
+            self._check_at_s = began_s + max(_CHECK_S, (time.thread_time() - began_cpu_s) / share)
 
-    def _check_cached(self, not_started: Container[int] = ()) -> None:
+    def _check_suspects(self, not_started: Container[int]) -> None:
         self._take_cached(not_started)
-        self._spoil_readers(self._cached.take_changed(), not_started)
+        for key in [None] if None in self._suspects else self._suspects:
+            self._spoil_readers(self._cached.take_changed(key), not_started)
+        self._suspects.clear()
+
+    def _check_cached(self) -> None:
+        self._take_cached()
+        self._spoil_readers(self._cached.take_changed(), ())
 
     def _spoil_readers(self, changed: Iterable[FileOrigin], not_started: Container[int]) -> None:
         for origin in changed:
