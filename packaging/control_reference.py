@@ -13,6 +13,9 @@ import sys
 import tempfile
 import types
 import typing
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Any, Literal, NotRequired, get_args, get_origin
 
@@ -52,13 +55,26 @@ command. A refused or failed move may add `reasons` and `causes`, as in [`cantmo
 Released verbs and fields [keep working](compatibility.md). Ignore fields that you do not know. A request goes on if its
 caller disconnects, except that emptying this node starts no further move.
 
-| caller | meaning |
-|---|---|
-| anyone | every local user |
-| owner | the user to whom the process belongs, or an administrator; some verbs leave system processes to root |
-| admin | an administrator: root, or a member of the group `openmosix` |
-| root | only root |
+Below, a type in parentheses applies to all names since the last semicolon; other names are integers. `name?` may be
+absent, `type[]` is a list, `{type}` is an object with such values, and a slash separates alternatives. Unless described
+otherwise, these arguments mean:
+
 """
+CALLERS = {
+    "anyone": "Verbs for everyone",
+    "owner": "Verbs for a process's owner\n\nAdministrators may call them too. Some leave system processes to root.",
+    "admin": "Verbs for administrators\n\nAn administrator is root, or a member of the group `openmosix`.",
+    "root": "Verbs for root",
+}
+USUAL_ARGUMENTS = {
+    "node": "a node; this one if 0 or absent",
+    "pid": "a process of this node",
+    "cantmove": "also find out why each process cannot move, which is slow",
+    "start": "its start time in clock ticks, from `process.table`",
+}
+
+Fields = dict[str, tuple[Any, bool, str]]
+"""By name: the type, whether it is always present, and the description."""
 
 
 def declared_forms() -> dict[str, VerbForm]:
@@ -86,8 +102,8 @@ def is_record(kind: Any) -> bool:
     return is_struct or typing.is_typeddict(kind) or dataclasses.is_dataclass(kind)
 
 
-def fields_of(record: Any) -> dict[str, tuple[Any, bool, str]]:
-    """For each field of a record: its type, whether it is always present, and its description."""
+def fields_of(record: Any) -> Fields:
+    """The fields of a record."""
     fields = {}
     for name, hint in typing.get_type_hints(record, include_extras=True).items():
         is_required = get_origin(hint) is not NotRequired
@@ -97,6 +113,14 @@ def fields_of(record: Any) -> dict[str, tuple[Any, bool, str]]:
     return fields
 
 
+def records_in(kind: Any) -> Iterator[Any]:
+    """Each mention of a record in the type `kind`, without those in the records' own fields."""
+    if is_record(kind):
+        yield kind
+    for part in get_args(kind):
+        yield from records_in(part)
+
+
 class Page:
     """The text of the reference. A record that is not just one verb's result gets a section at the end."""
 
@@ -104,51 +128,63 @@ class Page:
         self._records: dict[str, Any] = {}
 
     def text(self, forms: dict[str, VerbForm], access: dict[str, Access]) -> str:
-        parts = [INTRODUCTION, "## Verbs\n"]
-        results = [form.result for form in forms.values()]
-        for verb, form in forms.items():
-            parts.append(f"### `{verb}`\n\n{form.summary} Caller: {'root' if form.is_for_root else access[verb]}.\n")
-            if form.arguments:
-                parts.append(
-                    self._table(
-                        "argument",
-                        {name: (one.kind, one.is_required, one.meaning) for name, one in form.arguments.items()},
-                    )
-                )
-            if is_record(form.result) and results.count(form.result) == 1:
-                parts.append(self._record("result", form.result))
-            else:
-                parts.append(f"Result: {self._type(form.result)}.\n")
+        parts = [INTRODUCTION + "".join(f"* `{name}`: {meaning}\n" for name, meaning in USUAL_ARGUMENTS.items())]
+        uses = Counter(record for form in forms.values() for record in records_in(form.result))
+        callers = {verb: "root" if form.is_for_root else str(access[verb]) for verb, form in forms.items()}
+        for caller, verbs in groupby(sorted(forms, key=lambda verb: list(CALLERS).index(callers[verb])), callers.get):
+            parts.append(f"## {CALLERS[str(caller)]}\n")
+            parts += (self._verb(verb, forms[verb], uses) for verb in verbs)
         sections: dict[str, str] = {}
         while pending := self._records.keys() - sections.keys():
-            sections |= {name: f"### {name}\n\n{self._record('field', self._records[name])}" for name in pending}
+            sections |= {name: f"### {name}\n\n{self._record(self._records[name]).lstrip()}" for name in pending}
         return "\n".join([*parts, "## Objects\n", *(sections[name] for name in sorted(sections))])
 
-    def _record(self, title: str, record: Any) -> str:
-        about = re.sub(r"(?<=\.)  ", " ", inspect.cleandoc(vars(record).get("__doc__") or ""))
-        return self._table(title, fields_of(record)) + (f"\n{about}\n" if about else "")
+    def _verb(self, verb: str, form: VerbForm, uses: Counter[Any]) -> str:
+        parts = [f"### `{verb}`\n", f"{form.summary}\n"]
+        if form.arguments:
+            arguments = {
+                name: (one.kind, one.is_required, "" if one.meaning == USUAL_ARGUMENTS.get(name) else one.meaning)
+                for name, one in form.arguments.items()
+            }
+            parts.append(f"Arguments:{self._fields(arguments)}")
+        is_its_own = is_record(form.result) and uses[form.result] == 1
+        parts.append(f"Result:{self._record(form.result)}" if is_its_own else f"Result: {self._type(form.result)}\n")
+        return "\n".join(parts)
 
-    def _table(self, title: str, fields: dict[str, tuple[Any, bool, str]]) -> str:
-        rows = [
-            f"| `{name}` | {self._type(kind)}{'' if is_required else '; optional'} | {meaning} |\n"
-            for name, (kind, is_required, meaning) in fields.items()
-        ]
-        return f"| {title} | type | meaning |\n|---|---|---|\n{''.join(rows)}"
+    def _record(self, record: Any) -> str:
+        about = re.sub(r"(?<=\.)  ", " ", inspect.cleandoc(vars(record).get("__doc__") or ""))
+        return self._fields(fields_of(record)) + (f"\n{about}\n" if about else "")
+
+    def _fields(self, fields: Fields) -> str:
+        """The rest of a line with the fields that have no description, by type, and then a list of the others."""
+        plain: defaultdict[str, list[str]] = defaultdict(list)
+        items = []
+        for name, (kind, is_required, meaning) in fields.items():
+            label = f"`{name}{'' if is_required else '?'}`"
+            suffix = "" if self._type(kind) == "integer" else f" ({self._type(kind)})"
+            if meaning:
+                items.append(f"{label}{suffix}: {meaning}")
+            else:
+                plain[suffix].append(label)
+        line = "; ".join(", ".join(labels) + suffix for suffix, labels in sorted(plain.items()))
+        if not line and len(items) == 1:
+            line = items.pop()
+        return f" {line}".rstrip() + "\n" + ("\n" if items else "") + "".join(f"* {item}\n" for item in items)
 
     def _type(self, kind: Any) -> str:
         origin, parts = get_origin(kind), get_args(kind)
         if origin is Annotated:
             return self._type(parts[0])
         if origin is Literal:
-            return " or ".join(f"`{part}`" for part in parts)
+            return "/".join(f"`{part}`" for part in parts)
         if origin in (typing.Union, types.UnionType):
-            return " or ".join(map(self._type, parts))
+            return "/".join(map(self._type, parts))
         if origin is dict:
-            return "object" if parts[1] is Any else f"object of {self._type(parts[1])}"
+            return "object" if parts[1] is Any else f"{{{self._type(parts[1])}}}"
         if origin is tuple and parts[-1] is not ...:
             return f"[{', '.join(map(self._type, parts))}]"
         if origin in (list, tuple, frozenset):
-            return f"list of {self._type(parts[0])}"
+            return f"{self._type(parts[0])}[]"
         if is_record(kind):
             self._records[kind.__name__] = kind
             return f"[{kind.__name__}](#{kind.__name__.lower()})"

@@ -25,6 +25,8 @@ class ChangeResult(TypedDict):
 
 
 class EvacuationResult(TypedDict):
+    """For this node, progress lines with `phase` (`moving`), `done`, `failed` and `total` come first."""
+
     moved: Annotated[int, "the number of process trees that moved"]
 
 
@@ -64,7 +66,7 @@ class ProcessResult(ProcessRules):
     """A process's settings, as in its hpc files, and its place."""
 
     pid: int
-    where: Annotated[int, "the node on which it runs; 0 is here"]
+    where: Annotated[int, "where it runs; 0 is here"]
     nmigs: Annotated[int, "how often it has moved"]
     cantmove: Annotated[list[str], "why it cannot move; empty if it can"]
 
@@ -79,17 +81,17 @@ class PlacedResult(TypedDict):
 
 class ProcessListRow(TypedDict):
     pid: int
-    where: Annotated[int, "the node on which it runs; 0 is here"]
+    where: Annotated[int, "where it runs; 0 is here"]
     nmigs: int
     lock: bool
     guest: NotRequired[Annotated[int, "of a guest: its home node"]]
     home_pid: NotRequired[Annotated[int, "of a guest: its PID at home"]]
     jail_of: NotRequired[Annotated[int, "of any process in a guest's jail: the guest's home node"]]
     part_of: NotRequired[Annotated[int, "of a child that only serves a deputy: the deputy's PID"]]
-    cpu_s: NotRequired[Annotated[float, "of a process that is away: its CPU time; if placed, with its children's"]]
-    rss_bytes: NotRequired[Annotated[int, "of a process that is away: its resident memory"]]
-    waiting: NotRequired[Annotated[bool, "of a process that is away: its host is unreachable"]]
-    repeat_s: NotRequired[Annotated[float | None, "of a process that is away: the work that a recovery would repeat"]]
+    cpu_s: NotRequired[Annotated[float, "if it is away: its CPU time; if placed, with its children's"]]
+    rss_bytes: NotRequired[Annotated[int, "if it is away: its resident memory"]]
+    waiting: NotRequired[Annotated[bool, "if it is away: its host is unreachable"]]
+    repeat_s: NotRequired[Annotated[float | None, "if it is away: the work that a recovery would repeat"]]
     why_lost: NotRequired[Annotated[str, "if `repeat_s` is null: why it would be lost with its host"]]
     why_lost_code: NotRequired[Annotated[str, "the stable code of that reason"]]
     cantmove: NotRequired[Annotated[list[str], "if asked for"]]
@@ -139,8 +141,7 @@ def _names(names: Any) -> str:
 
 
 def _evacuation(summary: str) -> VerbForm:
-    progress = "For this node, progress lines have `phase` (`moving`), `done`, `failed` and `total`."
-    return VerbForm(f"{summary} {progress}", EvacuationResult, {"node": NODE})
+    return VerbForm(summary, EvacuationResult, {"node": NODE})
 
 
 _OWN_PID = VerbArgument(int, "a process of this node; the caller if 0 or absent")

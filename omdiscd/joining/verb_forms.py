@@ -11,7 +11,7 @@ class InviteResult(TypedDict):
 
 
 class SeedResult(TypedDict):
-    changed: Annotated[list[str], "the paths of the files that were written"]
+    changed: Annotated[list[str], "the paths that were written"]
 
 
 class JoinResult(SeedResult):

@@ -20,13 +20,13 @@ class AlreadyThere(TypedDict):
 
 class CancelResult(TypedDict):
     pid: int
-    node: Annotated[int, "the node on which it runs; 0 is here"]
+    node: Annotated[int, "where it runs; 0 is here"]
     moving: Annotated[bool, "the move has not ended yet"]
 
 
 class WhereResult(TypedDict):
     pid: int
-    node: Annotated[int, "the node on which it runs; 0 is here"]
+    node: Annotated[int, "where it runs; 0 is here"]
     nmigs: Annotated[int, "how often it has moved"]
     cpu_s: NotRequired[Annotated[float, "if it is away: the CPU time that its host reports for the root of its tree"]]
     rss_bytes: NotRequired[Annotated[int, "if it is away: the resident memory, likewise"]]
