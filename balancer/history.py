@@ -4,6 +4,10 @@ The best guide is an earlier run with the same arguments, as when a project is b
 is used. A run that left the node is known only to have lived at least so long, so that median is Kaplan and Meier's
 for censored data. Beyond the longest run, a process is expected to live as long again. CPU times are on the standard
 processor.
+
+A program is an executable, together with its script if it is an interpreter. The history lasts until the daemon
+restarts. A process may move at its first sample if an earlier run had the same arguments, if the runs in its process
+group are alike, or if no run has ended within LONG_S.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ or cannot stay away rests for a while.
 
 All children of a placed job run on its host.  So a program that runs several busy processes at once starts at home,
 where each of them can be placed.
+
+A rest doubles each time.  It ends when the program's file or script has changed, and is not stored.  Runs of a compiler
+are of one kind if they have the same options -c, -S, -E, -f..., -m... and --..., and each kind rests by itself.  While
+a compiler rests, its child, such as cc1, can be learned; otherwise the child counts for the compiler.
 """
 
 from __future__ import annotations

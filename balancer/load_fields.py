@@ -6,6 +6,10 @@ forward entries without it.
 An entry keeps its fields as the bytes that its node encoded, a msgpack map, so fields of a later release are passed on.
 The extension is a msgpack list of (positions, fields), where bit N of `positions` stands for the Nth entry of the
 vector. Entries with equal fields share one item.
+
+If an entry arrives without fields, the last ones of that node count until they are 120 s old or the node restarts.
+Malformed fields are all unknown, but the load still counts. Fields that do not fit into the extension are left out,
+never those of the sender. A full vector gives up as many as six of its entries for the extension.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Learns how much memory the runs of each placed program need, from the runs that stay at home.
 
 A program is known by the path of its ELF file, since its node is chosen before a script's name can be read.
+
+The reservations of home's jobs on a host must fit into what that host had free without them. A job that grows beyond
+that is sent home by the host.
 """
 
 from __future__ import annotations

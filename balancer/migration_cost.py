@@ -3,6 +3,9 @@
 The CPU time lost to a move is modelled as `fixed + bytes / bandwidth`, fitted by a regression in which old moves fade.
 Two assumed moves form the prior: 0.1 s fixed and 80 MB/s. The time for which memory is copied while the process still
 runs is no loss; it is kept apart, because it delays the gain. The model is immutable; an update returns a new one.
+
+A move counts as the CPU time of its home shim, or as the CPU time that the process lost while it stood still, if that
+is more.
 """
 
 from __future__ import annotations

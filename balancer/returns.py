@@ -3,6 +3,8 @@
 A process loses time away while it waits for calls that are served at home, and home spends CPU time on serving them.
 Both are measured, so every kind of call counts, and the loss is remembered for the process's program. A process may
 also just have less to do than before, so the loss is forgotten again if it is no faster after its return.
+
+Processes that were moved by hand, or that have children away, are not judged.
 """
 
 from __future__ import annotations

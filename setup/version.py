@@ -2,6 +2,10 @@
 
 A version is the series, and the date and time (UTC) of the commit: 0.3.20261229.113258.  Unlike a tag or a count of
 commits, that time is also known to a shallow clone and to an archive.  pip, dpkg and rpm order such versions alike.
+
+In a clone, that time is at least one second after that of the commit's parents.  So a shallow clone or an archive of a
+rebased commit can be a few seconds older than a full clone.  Uncommitted changes do not count.  A copy without .git
+takes the time of the last change to a module.
 """
 
 import shutil

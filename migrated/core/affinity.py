@@ -2,6 +2,8 @@
 
 What a move carries is the affinity that was *asked for*: a list of CPU numbers, empty if nobody has restricted the
 thread.  What the thread has on a node is that, cut down to the node's processors.
+
+A node that has none of these CPUs allows all of its own.
 """
 
 from __future__ import annotations

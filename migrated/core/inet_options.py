@@ -1,6 +1,8 @@
 """The socket options that a move carries.  The list is closed: any other causes a refusal or a recall.  Pure.
 
 Numbers are from asm-generic/socket.h, and from in.h, in6.h, tcp.h and udp.h in include/uapi/linux/.
+
+CRIU sets IPV6_V6ONLY on every connected socket that it restores, so reading that option causes a recall too.
 """
 
 from __future__ import annotations

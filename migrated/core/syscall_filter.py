@@ -3,6 +3,9 @@
 The program finds the call's number by binary search, and reads arguments only where the rule depends on them.  The
 kernel therefore sees that most calls are always allowed, and does not run the filter for those at all.
 Sources: seccomp(2), linux/bpf_common.h, seccomp_is_const_allow() in kernel/seccomp.c.
+
+The filter is installed before CRIU starts, so CRIU's calls pass through it too.  HOOK_MARK counts only at the page
+offset of the hooks' `syscall` instruction, because a signal handler inherits the register that holds it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """CRIU's failures: the error type, and the reading of a CRIU log.
 
 The log's error lines are always kept, because only they tell a user why a process cannot move.
+
+Some obstacles are known only from these lines: a blocked and pending SIGTRAP, a timer on the CPU clock of a thread that
+has exited, and a process that cannot map another 100 kB or so.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A standing shim starts jobs without the daemon, but only while the daemon holds the lock on its gate file.  So a node
 without a daemon takes no jobs, as it takes no other guests.
+
+The gates are polled every 0.2 s, and up to five times less often under a quota of half a processor or less.
 """
 
 from __future__ import annotations

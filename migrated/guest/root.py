@@ -1,4 +1,9 @@
-"""The guest shim's handle on the guest's root file system: the FUSE device and the FUSE proxy process."""
+"""The guest shim's handle on the guest's root file system: the FUSE device and the FUSE proxy process.
+
+A body that waits for a FUSE reply is in uninterruptible sleep, so every such wait is bounded: the connection is closed
+after the lease plus the grace time, or within seconds if the body is killed.  For that the proxy is asked to stop and
+never killed, because one of its threads may itself be waiting for a page from home.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds data in registers that this processor lacks.  CRIU would drop it, and report success."""
+"""Finds data in registers that this processor lacks.  CRIU would drop it, and report success.
+
+A placed job with such data is started anew at home in place of a recall, if its recovery point is valid.
+"""
 
 from __future__ import annotations
 

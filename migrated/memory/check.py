@@ -1,6 +1,10 @@
 """Finds the memory that prevents a move: unknown kinds of mapping, and memory shared with processes outside the tree.
 
 `mapping_reasons` is cheap.  The other checks make the kernel walk page tables, which takes about 10 ms per GiB.
+
+A tree that comes to reserve too much address space while away can only be restored in place, and before Linux 6.7 only
+up to 1 TiB.  /proc does not show a protection key that no mapping uses.  Such a key stays allocated in the deputy, and
+its first use causes a recall.
 """
 
 from __future__ import annotations

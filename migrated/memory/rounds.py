@@ -1,6 +1,8 @@
 """Pre-copy at the source: sends memory in rounds while the tree runs, and knows which of it is still current.
 
 Nothing here changes what the tree computes, and `close` ends all of it.  See docs/dev/live-migration.md.
+
+Pages of zeros are not sent.  A page that a child shares with its parent since a fork is sent for the parent only.
 """
 
 from __future__ import annotations

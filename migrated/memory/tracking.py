@@ -8,6 +8,8 @@ A page counts as unchanged only if the kernel says so of its present address.  W
 or replaces by execve(2) therefore needs no special care.
 
 Sources: Documentation/admin-guide/mm/pagemap.rst and soft-dirty.rst, PAGEMAP_SCAN(2const).
+
+With soft-dirty bits, a mapping that grows counts as written throughout, and so does a huge page after one write.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Gives a placed job the usual deputy, and serves it from then on with the home shim's code.
 
 The body stays in the standing jail.  It gets recovery points there, and its only move is a restore in place.
+
+The jobs of one host share one port for pages, so they take turns with their points and returns.  A job gets no point
+while a file that it has open or mapped is locked by any job of that host.
 """
 
 from __future__ import annotations

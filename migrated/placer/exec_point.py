@@ -1,6 +1,11 @@
 """The first recovery point of a placed job, which is its exec.  A recovery has the deputy start the program anew.
 
 Messages are treated as for any point, unless a resource kind can take them back.
+
+A restart can make up for input from a pipe without other readers (up to 4 MiB), tokens of a jobserver, offsets of
+inherited files that nobody else has moved since, and up to 1 KiB of keys that the job did not wait for.  Output to a
+pipe is held.  Output to a file is not, so a warning in `make -j > log 2>&1` appears twice after a recovery.  A job that
+has changed no file is recovered even if its file server has died.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ with HeldOutcome.NEEDS_DEPUTY, and leaves the events to the ordinary Supervisor.
 
 A held process can still be released if the program never ran.  The usual deputy cannot, and input that was read at home
 cannot be put back.  So both wait until the program is known to run.
+
+The usual deputy is needed when the job is stopped, signals a process at home, dumps core, leaves orphans, runs on after
+closing a pipe, or is to come home.  It is also needed when its process group gets a signal, and when the job has
+started another program and is 2 s old.  Any job gets it after 1 s of CPU time or at the age of 10 s, but one in a
+compiler jail only when its second recovery point is due.
 """
 
 from __future__ import annotations

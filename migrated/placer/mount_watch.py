@@ -1,6 +1,8 @@
 """Notices mounts and unmounts at home, and whether they have reached a file server.
 
 The server has its own copy of the mounts.  Changes propagate to it only below shared mounts, as all are under systemd.
+
+If a change has not reached the server, the jobs of its host are recalled and the link is replaced.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The tracing of a guest whose processes have run on processors of another kind than this host's."""
+"""The tracing of a guest whose processes have run on processors of another kind than this host's.
+
+A thread that a process of the tree wants to trace is given up to it.  If the recall for an argument such as
+-march=native fails, the process is killed.  An @FILE argument may hide such an argument, so it causes a recall too,
+unless the job is placed.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 A missing instruction faults before it has any effect, so the thread can repeat it on another node.  A thread has only
 one tracer, and must not run without this one.  So a `Tracee` of this process *borrows* the thread instead of attaching.
 The tracer is the thread of the event loop.  See docs/dev/processors.md.
+
+`ud2` is meant to fault, so its SIGILL is delivered.  While a thread waits for its move, it repeats the instruction five
+times a second, and so still takes other signals.  The kernel sends a traced thread even the signals that it ignores; a
+call that such a signal interrupts is restarted or completed.  For CRIU, the tracer detaches while the tree is frozen.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 In `while read file; do gzip $file; done` each gzip inherits the list as its input, and a forked child inherits its
 parent's connections.  Home must not consume such input unless the body reads it.  So home announces that input is
 available, the guest shim watches for a process that blocks on it, and home then reads only as much as that asks for.
+
+A body that waits in poll(2) or select(2) is given up to 4 KiB, or one token of make's jobserver.
 """
 
 from __future__ import annotations

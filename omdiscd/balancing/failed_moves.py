@@ -1,6 +1,8 @@
 """When the balancer may try again after a failed move.  Pure.
 
 A move that fails in the dump or the restore has frozen the process for nothing, and usually would again.
+
+A guest must remain able to leave, so it only gets a pause, which doubles each time.
 """
 
 from __future__ import annotations

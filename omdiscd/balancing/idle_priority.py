@@ -1,6 +1,8 @@
 """Runs guests at idle priority, through their control groups.
 
 Nice value and scheduling policy are not touched: the guest would see them, and would take them to its next node.
+
+The idle priority is lifted while guests leave, because saving a process takes CPU time and it is frozen meanwhile.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The fastest of several short loops, timed in CPU time and spread over a second, is used, so CPU quotas have little
 effect. A busy sibling thread or hypervisor can still slow a whole measurement. So it is repeated, and the highest
 result counts.
+
+The intervals double from a minute to six hours. No measurement is made while programs are placed.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The kernel counts calls and bytes per process (proc_pid_io(5)), not per file. Devices that every node has cost nothing,
 so reads are ignored if the process has /dev/zero or a random device open, and writes if its stdout is /dev/null.
 `send` and `recv` are not counted there, so each wait of a process that has a socket counts as a call.
+
+I/O in the first three CPU seconds is forgotten quickly, because it is mostly the loading of libraries. A new process
+inherits the estimate from earlier runs of its program.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Keeps the known nodes in `known-nodes.json` in the state directory.  Everything here blocks."""
+"""Keeps the known nodes in `known-nodes.json` in the state directory.  Everything here blocks.
+
+Announcements also go by unicast to known nodes that are absent, so a node finds them again without multicast.  The file
+counts only under the cluster key that it was written with.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Keeps the known nodes up to date: follows machines to new addresses, and stores them for the next start."""
+"""Keeps the known nodes up to date: follows machines to new addresses, and stores them for the next start.
+
+A machine counts as renumbered when its ID is up under a new number, and no longer under the old one. Shims and their
+records keep the old number, and the daemon translates it. If a third machine takes that number, lists show the third
+one, but no job is affected. If a node meets its own ID, as after a disk was cloned, the one with the higher number
+makes a new key.
+"""
 
 from __future__ import annotations
 

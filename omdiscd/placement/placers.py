@@ -1,4 +1,8 @@
-"""The catcher's connections with the placers, and what it knows of their links."""
+"""The catcher's connections with the placers, and what it knows of their links.
+
+A placer speaks every 0.2 s while it has a waiting process. One that has been silent for SILENT_S gets no further
+process until it speaks again.
+"""
 
 from __future__ import annotations
 

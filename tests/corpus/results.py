@@ -1,4 +1,7 @@
-"""The verdict on a run, the stored results, and the report that is made of them."""
+"""The verdict on a run, the stored results, and the report that is made of them.
+
+A speed-up means something only if both runs had the machine to themselves.
+"""
 
 from __future__ import annotations
 

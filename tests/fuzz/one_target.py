@@ -1,6 +1,9 @@
 """one_target.py TARGET SECONDS DIRECTORY: runs atheris on one target, until it has used that much CPU time.
 
 The corpus in DIRECTORY grows from run to run. An input that breaks the target is written beside it.
+
+A target fails on an exception that its parser does not promise, on an input that takes 2 s of CPU time, and at 512 MB
+of memory.
 """
 
 import gc

@@ -1,4 +1,9 @@
-"""Two machines and the cable between them. A checkout has at most one pair running."""
+"""Two machines and the cable between them. A checkout has at most one pair running.
+
+The machines reach each other and nothing else, so packages are built in a chroot. Their settings switch the balancer
+off, and allow for emulation with `[timeouts] scale`. Release 0.1.0 has no such setting, so the pair `previous` needs
+two idle cores: on a busy machine its daemons log `mfs.not_started` and never get ready.
+"""
 
 from __future__ import annotations
 

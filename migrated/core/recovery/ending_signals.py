@@ -1,4 +1,7 @@
-"""Which signals could end a job right after its recovery.  It could then not repeat the work that was undone.  Pure."""
+"""Which signals could end a job right after its recovery.  It could then not repeat the work that was undone.  Pure.
+
+SIGHUP, SIGINT, SIGQUIT and SIGTERM count even if they have a handler, since such a handler usually exits.
+"""
 
 from __future__ import annotations
 

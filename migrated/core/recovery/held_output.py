@@ -1,6 +1,9 @@
 """Output that home keeps back until the next recovery point, so that a recovery can drop it.  Pure.
 
 Source: Cully et al., Remus (NSDI 2008).
+
+A job can also wait for an answer without sleeping.  An input that arrives right after held output was passed on
+suggests that.  The job's output is then not held for a while, in proportion to the time that it has lost.
 """
 
 from __future__ import annotations

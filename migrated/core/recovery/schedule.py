@@ -1,4 +1,8 @@
-"""When a job gets its next recovery point.  Pure; all times are seconds on one clock of home."""
+"""When a job gets its next recovery point.  Pure; all times are seconds on one clock of home.
+
+After a point that took t, the next waits t / `share`.  The wait doubles with each point that fails or is voided at
+once.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A job's TMPDIR is a symbolic link to /tmp at home.  The job's own mount namespace covers it with a directory in a tmpfs.
 So once its files have been copied to /tmp, the job finds them at home under the same paths, and removes them there.
+
+This applies only if the user has not chosen another directory than /tmp.  Jobs are recalled when their files fill a
+sixteenth of the host's memory.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Makes a body on a host, up to the barrier at which it waits for the commit.
 
 A `BodySource` says where the body comes from.  criu_bodies.py has the two that restore a dump.
+
+Home gives up a restore after 60 s, plus one second for every 5 MB of memory.
 """
 
 from __future__ import annotations

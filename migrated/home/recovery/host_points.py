@@ -2,6 +2,8 @@
 
 A large tree is first copied in rounds.  The host then goes on tracking its writes, so that later points carry only the
 pages written since.
+
+A message that passes after the capture, and that the captured state therefore lacks, spoils the new point.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A point is a prefix of the file, in which later pages replace earlier ones.  The file needs no sync, since a job does
 not outlive its home, and it disappears with the shim.  Its blocks stay on the disk, though, so each log has a random
 key that exists only in the shim's memory.
+
+A new file is begun when one has twice the size of its last point.  The files leave a tenth of the file system free, or
+2 GiB if that is less.
 """
 
 from __future__ import annotations

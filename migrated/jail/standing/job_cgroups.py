@@ -7,6 +7,8 @@
                 1, 2, ...           the freezer of one job
 
 Creating and removing a group costs more than starting a job, so a job's group is used again.
+
+The first job sets the limits, which are those of its user's slice at home.  A job with other limits runs at home.
 """
 
 from __future__ import annotations

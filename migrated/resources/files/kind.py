@@ -1,4 +1,7 @@
-"""The resource kind for regular files."""
+"""The resource kind for regular files.
+
+A process that opens a file while away, and then removes its own access to the directory, stays on that host.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ Each kernel has its own offset.  Processes that take turns must notify each othe
 changed offset is sent ahead of every such message.  If both sides move an offset with no message in between, it is no
 longer synchronized: they may be seeking under a lock, and a seek by the shim would disturb that.  For logs, see
 migrated.mfs.server.shared_descriptions.
+
+A file counts as a log if it is open write-only or as standard output or error, its offset is at the end, and it is not
+locked.
 """
 
 from __future__ import annotations

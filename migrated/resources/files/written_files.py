@@ -1,6 +1,9 @@
 """Closes in the deputies the files that the tree had open for writing when it left, once the body has closed them.
 
 The kernel would not execute such a file (ETXTBSY) for as long as a deputy has it.
+
+The file server waits for that and makes the last close itself, since one by another process would void the recovery
+point.
 """
 
 from __future__ import annotations

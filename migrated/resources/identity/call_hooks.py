@@ -8,6 +8,8 @@ The process gets four pages of code.  In its private copy of the library, one in
 jump to them.  It is exactly one whole instruction, so a thread may be stopped anywhere.  No file changes.  The patch is
 ordinary memory: it moves with the process and disappears at the next execve(2).  A stat call that is not redirected is
 emulated by the guest shim, which is slower but has the same result.
+
+A call that can block at home too, such as open(2) or flock(2), is repeated only if it would not have blocked.
 """
 
 from __future__ import annotations

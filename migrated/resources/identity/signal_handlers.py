@@ -3,6 +3,9 @@
 Such a call fails if a signal arrives before the guest shim has received it, and the handler lacks SA_RESTART.  The
 hooks of call_hooks.py repeat it, but only in glibc.  With any other C library, or none, a process is recalled before it
 installs such a handler, and does not move while it has one.
+
+That includes a build of glibc whose code is not recognised, and a static program with more than 16 MiB of code.
+Handlers for faults do not count, and those of Go have SA_RESTART.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Finds what a move would not carry of an internet socket.
 
 Options are compared with those of a new socket.  Every number is tried, so the options of later kernels are found too.
+
+This runs only once the process is frozen, because a duplicate of a running process's socket would keep its port open
+after a close(2).
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The deputies' instances keep collecting all events, so a move loses none.  Where the replay cannot report an event, the
 process is recalled and reads it at home.  Where neither is certain, it gets an overflow event.
+
+The process is recalled before it creates an instance or changes its watches, when a watched object is renamed, removed
+or unmounted, and when more than 65536 events are waiting.  If the recall keeps failing, events are held back for 20 s.
+The replay then continues, and the overflow event follows when the process comes home.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The resource kind for pipes and FIFOs."""
+"""The resource kind for pipes and FIFOs.
+
+A FIFO of which the tree holds both ends moves with it.  Writes from home still reach it, unless a process at home also
+has it open for reading.
+"""
 
 from __future__ import annotations
 

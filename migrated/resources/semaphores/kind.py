@@ -1,4 +1,8 @@
-"""The resource kind for named POSIX semaphores that processes outside the tree use too."""
+"""The resource kind for named POSIX semaphores that processes outside the tree use too.
+
+If a full pipe holds up a sem_post(3) for two seconds, the process is brought home, because the output that it waits for
+may be another thread's.  Unnamed semaphores in shared memory are ordinary shared memory.
+"""
 
 from __future__ import annotations
 

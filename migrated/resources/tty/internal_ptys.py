@@ -2,6 +2,8 @@
 
 The deputies keep theirs, so a restore in place only copies the modes, the size and the unread data from the body's.
 Ends are matched by descriptor number and name: a descriptor must be the same end at home.
+
+They keep their numbers, up to 512.  A tree that has started a session on one while away can only come home.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Keeps a local guest where it is while it shares an open file that was passed over a unix socket.
 
 Such a file has no relay, so a move would give the tree a copy that its other holders know nothing of.
+
+A connection to one of the tree's own relayed listeners leads through the home shim, so a file that is sent over it
+counts as shared until it has arrived.  A local guest that is about to pass on a relayed descriptor, such as its
+standard output, is restored in place first.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Notices that another process opens, reads or writes a file.  Source: fanotify(7).
 
 Unlike inotify, it tells the server's own accesses from those of others.  It needs no privileges, and delays nobody.
+
+The watch takes one of the user's `fs.fanotify.max_user_groups`.  It does not notice a process that has only seen a name
+or its attributes, or that reads through an older mapping.
 """
 
 from __future__ import annotations
