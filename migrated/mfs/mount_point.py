@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from migrated.linux.procfs import read_mounts
+from migrated.mfs.protocol.content_digests import recorded_trees
 from migrated.mfs.protocol.mount import detach
 
 KIND: Final = "fuse.mfs"
@@ -30,6 +31,11 @@ def recorded_mount_point(run_dir: Path) -> str:
         return (run_dir / "mfs" / "mount_point").read_text()
     except OSError:
         return ""
+
+
+def recorded_settings(run_dir: Path) -> tuple[str, list[str]]:
+    """The settings of [mfs] that are built into a standing jail.  A daemon records them before it serves anything."""
+    return recorded_mount_point(run_dir), recorded_trees(run_dir)
 
 
 def mounted_here(run_dir: Path) -> str | None:

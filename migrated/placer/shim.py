@@ -17,6 +17,7 @@ from migrated.catch.compilations import runs_compilation
 from migrated.catch.held import HeldProcess
 from migrated.catch.intake import Intake
 from migrated.core.reasons.placing import NotPlaced
+from migrated.mfs.mount_point import recorded_settings
 from migrated.placer.child_pids import ChildPids
 from migrated.placer.host_table import HostTable
 from migrated.placer.job import JobAtHome, at_home_error
@@ -57,6 +58,7 @@ class PlacerShim:
         self._jobs: dict[int, JobAtHome] = {}
         """The newest job of each PID.  One that has come home may still feed a pipe when it is placed again."""
         self._running = 0
+        self._mfs_settings = recorded_settings(Path(spec.run_dir))
 
     async def run(self, on_ready: Callable[[], None]) -> None:
         """Serve until idle.  Calls `on_ready` once the request socket accepts connections."""
@@ -84,7 +86,8 @@ class PlacerShim:
         job = None
         try:
             is_compilation = held.is_compiler and runs_compilation(held.pid)
-            host = await self._hosts.find(held.node, held.time_left_s / 2, is_compilation=is_compilation)
+            wait_s = held.time_left_s / 2 if held.is_compiler or held.is_ordered else 0.0
+            host = await self._hosts.find(held.node, wait_s, is_compilation=is_compilation)
             if host is None and self._hosts.is_opening(held.node):
                 await held.release(NotPlaced.START_NO_LINK())
             elif host is None:
@@ -123,7 +126,9 @@ class PlacerShim:
                 return StandingLinks([host.migration_id for host in self._hosts])
 
     def _renew(self, spec: PlacerSpec) -> None:
-        if spec != self._spec:
+        mfs_settings = recorded_settings(Path(spec.run_dir))
+        if (spec, mfs_settings) != (self._spec, self._mfs_settings):
+            self._mfs_settings = mfs_settings
             _log.info("placer.new_settings", extra={"uid": spec.owner.uid})
             self._spec, self._site = spec, PlacerSite(spec, self._site.records, self._site.child_pids)
             self._hosts.renew(spec)

@@ -98,16 +98,51 @@ def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, 
         one.run(["mosctl", "nolstay"])
 
 
+def jail_of(host: Node, job: NodeProcess) -> Path:
+    (entry,) = host.path_of("/run/openmosix/standing").glob(f"*/jobs/{job.pid}.*")
+    return entry.parents[1]
+
+
+def list_equal_files(cluster: Cluster, node: Node) -> None:
+    """Change a setting of [mfs] and no other."""
+    config = node.path_of("/etc/openmosix/openmosix.toml")
+    config.write_text(config.read_text().replace("[mfs]\n", '[mfs]\nidentical = ["/opt"]\n'))
+    assert verb(node, "reload")["changed"]
+    node.wait_for(lambda: "/opt" in node.path_of("/run/openmosix/mfs/equal-trees.json").read_text(), "the restart")
+    node.wait_for_daemon()
+    wait_for_map(cluster)
+
+
+@pytest.mark.slow
+def test_a_standing_jail_takes_no_job_after_a_change_of_mfs_on_either_node(two_nodes: Cluster) -> None:
+    home, host = two_nodes.nodes.values()
+
+    def is_refused() -> bool:
+        home.run(["mosrun", "-2", "true"], user="om", check=False)
+        return "its [mfs] settings have changed" in home.run(["mosctl", "decisions"]).stdout
+
+    wait_until_placing(home)
+    with placed(home) as first:
+        first_jail, logged = jail_of(host, first), len(home.log())
+        list_equal_files(two_nodes, home)
+        home.wait_for(lambda: "placer.new_settings" in home.log()[logged:], "the placer's new settings")
+        wait_until_placing(home)
+        with placed(home) as second:
+            assert (second_jail := jail_of(host, second)) != first_jail
+            list_equal_files(two_nodes, host)
+            home.wait_for(is_refused, "the refusal")
+            assert (ask(first, "go"), ask(second, "go")) == ("1", "1")
+    wait_until_placing(home)
+    with placed(home) as third:
+        assert jail_of(host, third) not in (first_jail, second_jail)
+
+
 def test_a_changed_setting_applies_to_the_next_job_while_an_earlier_one_runs_on(two_nodes: Cluster) -> None:
     home, host = two_nodes.nodes.values()
 
-    def jail_of(job: NodeProcess) -> Path:
-        (entry,) = host.path_of("/run/openmosix/standing").glob(f"*/jobs/{job.pid}.*")
-        return entry.parents[1]
-
     wait_until_placing(home)
     with placed(home) as earlier:
-        old_jail, logged = jail_of(earlier), len(home.log())
+        old_jail, logged = jail_of(host, earlier), len(home.log())
         configure(home, PLACING + "[migration]\nrecover = false\n")
         assert verb(home, "reload")["changed"]
         home.wait_for(lambda: "placer.new_settings" in home.log()[logged:], "the placer's new settings")
@@ -115,7 +150,7 @@ def test_a_changed_setting_applies_to_the_next_job_while_an_earlier_one_runs_on(
         wait_for_map(two_nodes)
         wait_until_placing(home)
         with placed(home) as later:
-            assert jail_of(later) != old_jail
+            assert jail_of(host, later) != old_jail
             assert "recovery is switched off" in home.run(["mosctl", "explain", str(later.pid)]).stdout
             assert (ask(earlier, "go"), is_placed(home, earlier.pid)) == ("1", True)
     host.wait_for(lambda: not old_jail.exists(), "the end of the old jail")

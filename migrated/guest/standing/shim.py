@@ -18,6 +18,7 @@ from pathlib import Path
 from migrated.catch.description import JobOwner
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import GuestLease, LeaseAction
+from migrated.core.reasons.placing import NotPlaced
 from migrated.core.recall import Cause
 from migrated.guest.connections import CONNECT_TIMEOUT_S, until_given_up
 from migrated.guest.covers.kernel_mounts import KernelMounts, proc_covers
@@ -32,7 +33,7 @@ from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
 from migrated.mfs.client.held_requests import HeldRequests
-from migrated.mfs.mount_point import device_at, mounted_for
+from migrated.mfs.mount_point import device_at, mounted_for, recorded_settings
 from migrated.probe.maps import read_status
 from migrated.registry.table import NOT_FOR_COMPILERS, RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite
@@ -76,6 +77,7 @@ class StandingShim:
         self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
         self._kernel = KernelMounts(partial(self._enter_mount, Cause.SYSTEM_CALL))
         self._mfs_device: int | None = None
+        self._mfs_settings = recorded_settings(Path(spec.run_dir))
         self._shared: StandingSite | None = None
         self._kinds: list[JobSides] = []
         self._jail: StandingJail | None = None
@@ -152,8 +154,9 @@ class StandingShim:
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):
                 if self._is_outdated(jail):
-                    raise LinkLost("its jail has an old /mfs")  # home keeps the job, and asks for a new jail
-                self._start(StandingJob(site, message, self._links.open(message.job)))
+                    self._refuse(message)
+                else:
+                    self._start(StandingJob(site, message, self._links.open(message.job)))
             elif isinstance(message, NewDirectoryName):
                 _look_up(b"/proc/%d/root%s" % (jail.init_pid, message.path))
             elif isinstance(message, LeaseGranted):
@@ -171,6 +174,15 @@ class StandingShim:
         self._jobs[job] = task = asyncio.create_task(job.run(), name="job")
         task.add_done_callback(lambda _: self._jobs.pop(job))
 
+    def _refuse(self, order: StartJob) -> None:
+        """Home keeps the job.  If the jail is idle, the link ends, and home asks for a new jail."""
+        if not self._jobs:
+            raise LinkLost("its jail has an old /mfs")
+        why = NotPlaced.START_HOST_FAILED(node=self._spec.node, error="its [mfs] settings have changed")
+        link = self._links.open(order.job)
+        link.post(Failed(str(why), [why.to_wire()]))
+        link.close()
+
     def _tick(self, jail: StandingJail) -> bool:
         """Between two lease renewals.  Returns False if the jail is unusable, and all that it can report is sent."""
         for job, task in self._jobs.items():
@@ -183,7 +195,9 @@ class StandingShim:
         return True
 
     def _is_outdated(self, jail: StandingJail) -> bool:
-        """Whether the jail is idle and its /mfs is dead, as after a restart of the daemon."""
+        """Whether [mfs] has changed, or the jail is idle and its /mfs is dead, as after a restart of the daemon."""
+        if recorded_settings(Path(self._spec.run_dir)) != self._mfs_settings:
+            return True
         return not self._jobs and jail.spec.mfs is not None and device_at(jail.spec.mfs) != self._mfs_device
 
     def _for_each_job(self, act: Callable[[StandingJob], None]) -> None:

@@ -71,6 +71,11 @@ def record_trees(run_dir: Path, trees: Collection[str]) -> None:
     draft.rename(run_dir / _TREES_FILE)
 
 
+def recorded_trees(run_dir: Path) -> list[str]:
+    """What `record_trees` has recorded last. Raises OSError."""
+    return list(json.loads((run_dir / _TREES_FILE).read_text())) if (run_dir / _TREES_FILE).exists() else []
+
+
 class DigestTable:
     """This node's table, of 1 MiB. Open it as root, in the process that uses it. Raises OSError.
 
@@ -80,8 +85,7 @@ class DigestTable:
     def __init__(self, run_dir: Path) -> None:
         (run_dir / "mfs").mkdir(exist_ok=True)
         self._fd = os.open(run_dir / "mfs" / TABLE_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        listed = json.loads((run_dir / _TREES_FILE).read_text()) if (run_dir / _TREES_FILE).exists() else []
-        self.trees = tuple(f"{os.path.normpath(tree)}/" for tree in (_SYSTEM_TREE, *listed))
+        self.trees = tuple(f"{os.path.normpath(tree)}/" for tree in (_SYSTEM_TREE, *recorded_trees(run_dir)))
 
     def digest(self, fd: int, status: os.stat_result) -> bytes:
         """The digest of the open file `fd` in the state `status`; empty if it has changed, or the table stays locked.
