@@ -26,7 +26,7 @@ from migrated.core.syscall_rules import (
     Rule,
     is_intercepted,
 )
-from migrated.core.syscall_table import RECALL, TABLE, entry_for
+from migrated.core.syscall_table import LOOKUPS, RECALL, STATS_OPTION, TABLE, entry_for
 from migrated.core.x86 import PAGE_BYTES
 
 NOTIFY: Final = 0x7FC0_0000
@@ -112,6 +112,8 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     runs: list[tuple[int, _Code]] = []
     for number in range(max(TABLE) + 1):
         code = _compile(entries(number)[1], options)
+        if number in LOOKUPS and STATS_OPTION in options and code != _INTERCEPTED:
+            code = (*_if_equal(_ADDRESS_AT + 4, 0, _INTERCEPTED), *code)
         if not runs or runs[-1][1] != code:
             runs.append((number, code))
     runs.append((max(TABLE) + 1, _compile(RECALL, options)))

@@ -22,6 +22,10 @@ PRIVILEGED_PID: Final = MARKER_PID + 2
 """With getsid(2) of this PID, a guest asks to come home because its new program would gain privileges there."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
+LOCAL_OPTION: Final = "local"
+LOOKUPS: Final = (257, 262, 267, 269, 332, 439)
+"""The calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever they come from
+the first 4 GiB.  Only a program's own code is there, and in Go that makes all system calls."""
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -97,6 +101,8 @@ _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
 """Such a process could not be captured.  The guest shim lets any other thread exit; processes use exit_group(2)."""
 _SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ANYWHERE))
 """A new handler could make intercepted calls fail, unless the process has hooks that repeat them."""
+_NEW_PROGRAM: Final = ByOption(STATS_OPTION, ByOption(LOCAL_OPTION, ANYWHERE))
+"""Tells the guest shim of a program that needs hooks."""
 _SECCOMP: Final = Recall(Cause.SECCOMP)
 _PRCTL: Final = ByArgument(
     0,
@@ -476,7 +482,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     215: ("epoll_wait_old", _NOT_IMPLEMENTED),
     216: ("remap_file_pages", RECALL),
     217: ("getdents64", AT_HOME),
-    218: ("set_tid_address", ByOption(STATS_OPTION, ANYWHERE)),  # tells the guest shim of a new program
+    218: ("set_tid_address", _NEW_PROGRAM),
     219: ("restart_syscall", ANYWHERE),
     220: ("semtimedop", _SYSTEM_V),
     221: ("fadvise64", AT_HOME),

@@ -55,6 +55,7 @@ class GuestState:
         self.affinities: dict[int, list[int]] = {}
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
         self.home_revision = 0
+        self.call_table = table
         self.recalls = GuestRecalls(link.post, table)
         self.tracing: GuestTracing | None = None
         """Set before the body runs, if the tree has run on a processor of another kind."""

@@ -8,6 +8,7 @@ restarted when the jail freezes.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import select
 from functools import partial
@@ -15,8 +16,11 @@ from pathlib import Path
 
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
+from migrated.core.syscall_rules import decide, is_intercepted
+from migrated.core.syscall_table import STATS_OPTION
 from migrated.guest.covers.kernel_mounts import KernelMounts
 from migrated.guest.covers.recall_mount import RecallMount
+from migrated.guest.covers.unhooked_lookups import is_unhooked_lookup, path_of_home
 from migrated.guest.state import GuestState
 from migrated.jail.interface import TreeJail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
@@ -38,6 +42,7 @@ class GuestCalls:
         self._hpc = RecallMount(partial(self.recalls.enter_mount, cause=Cause.HPC_TREE))
         self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
         self._kernel = KernelMounts(partial(self.recalls.enter_mount, cause=Cause.SYSTEM_CALL))
+        self._lookups: set[asyncio.Task[None]] = set()
 
     def listen(self, listener: int, _: TreeJail) -> None:
         """Take ownership of the seccomp listener, and start answering the intercepted calls."""
@@ -82,8 +87,12 @@ class GuestCalls:
         if self._listener >= 0:
             asyncio.get_running_loop().remove_reader(self._listener)
         async with asyncio.timeout(_SETTLE_S):
-            while self.recalls.is_busy or any(one.is_busy for kind in self._guest.kinds for one in kind.emulators):
+            while self._is_busy():
                 await asyncio.sleep(_POLL_S)
+
+    def _is_busy(self) -> bool:
+        emulators = (one for kind in self._guest.kinds for one in kind.emulators)
+        return self.recalls.is_busy or bool(self._lookups) or any(one.is_busy for one in emulators)
 
     async def serve_for(self, seconds: float) -> None:
         """After `settle`: answer calls for a moment more.  A parent in vfork(2) waits for its child's execve(2)."""
@@ -104,10 +113,25 @@ class GuestCalls:
 
     def _on_notification(self) -> None:
         call = next_call(self._listener)
-        if call is not None:
+        if call is not None and is_unhooked_lookup(call):
+            self._lookups.add(task := asyncio.create_task(self._examine_lookup(call), name="lookup"))
+            task.add_done_callback(self._lookups.discard)
+        elif call is not None:
             self._dispatch(call)
         elif any(event & select.POLLHUP for _, event in _poll(self._listener)):
             self.close()
+
+    async def _examine_lookup(self, call: InterceptedCall) -> None:
+        path = await asyncio.to_thread(path_of_home, call)
+        if self._listener < 0:
+            return  # the jail has ended
+        if path:
+            with contextlib.suppress(ProcessGone):
+                self.recalls.hold(self._listener, call, Cause.SYSTEM_CALL, f"use {path}")
+        elif is_intercepted(decide(self._guest.call_table(call.number)[1], call.words, (), [STATS_OPTION])):
+            self._dispatch(call)
+        else:
+            answer(self._listener, call, None)
 
     def _dispatch(self, call: InterceptedCall) -> None:
         tracing = self._guest.tracing

@@ -62,13 +62,14 @@ class InterceptedCall(NamedTuple):
     """A system call in which a thread waits for the listener's answer.
 
     `tid`: the thread's id in the listener's PID namespace.  `number`: that of x86-64, or `syscall_table.FOREIGN`.
-    `words`: the argument registers.
+    `words`: the argument registers.  `address`: that of the instruction after the call.
     """
 
     id: int
     tid: int
     number: int
     words: tuple[int, ...]
+    address: int
 
     def integer(self, which: int) -> int:
         """Argument number `which` as a C int: the kernel uses only the lower half of the register."""
@@ -91,6 +92,7 @@ def filter_program(
     options = {
         syscall_table.STATS_OPTION: stats,
         syscall_table.POLLS_OPTION: polls,
+        syscall_table.LOCAL_OPTION: is_at_home,
     }
     return syscall_filter.compile_filter(
         members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home
@@ -137,9 +139,9 @@ def next_call(listener: int) -> InterceptedCall | None:
         fcntl.ioctl(listener, _RECEIVE, buffer)
     except FileNotFoundError:
         return None
-    number, tid, _, call, architecture, _, *words = _NOTIFICATION.unpack(buffer)
+    number, tid, _, call, architecture, address, *words = _NOTIFICATION.unpack(buffer)
     is_native = architecture == syscall_filter.X86_64
-    return InterceptedCall(number, tid, call if is_native else syscall_table.FOREIGN, tuple(words))
+    return InterceptedCall(number, tid, call if is_native else syscall_table.FOREIGN, tuple(words), address)
 
 
 def still_waits(listener: int, call: InterceptedCall) -> bool:

@@ -26,6 +26,7 @@ UNHOOKED_STAT = bytes.fromhex("b8040000000f05c3")  # mov eax, 4; syscall; ret
 ODD_FILES = """cp /usr/bin/true /run/program; mkdir /read-only; mount -t tmpfs none /read-only
 install -m 666 /dev/null /read-only/file; mknod -m 666 /read-only/zero c 1 5; mount -o remount,ro /read-only
 mkdir /later; mount -t tmpfs none /later"""
+HOLDER = "import os; print('ready', os.ttyname(os.openpty()[1]), sep='\\n', flush=True); input()"
 NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
 
 
@@ -131,11 +132,12 @@ def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
         ("placed", "stat -c %U {terminal}"),
         ("moved", "readlink /proc/{pid}/cwd"),
         ("moved", "ls /dev/pts"),
+        ("placed", "env -C /proc cat {pid}/comm"),
+        ("moved", "env -C /dev/pts stat -c %U ./$(basename {terminal})"),
     ],
 )
 def test_the_other_processes_and_terminals_of_home_exist(home, way, command):
-    holder = "import os; print('ready', os.ttyname(os.openpty()[1]), sep='\\n', flush=True); input()"
-    with start(home, PYTHON, "-c", holder, user="om") as other, shell_away(home, way) as shell:
+    with start(home, PYTHON, "-c", HOLDER, user="om") as other, shell_away(home, way) as shell:
         command = command.format(pid=other.pid, terminal=read_line(other))
         assert ask(shell, command) == at_home(home, command)
 
@@ -323,6 +325,26 @@ def test_a_program_without_hooks_stays_at_home_with_a_handler_that_interrupts(ho
             migrate(home, process, 2)
         assert ask(process, "restart") == "done"
         migrate(home, process, 2)
+
+
+@pytest.mark.parametrize(
+    ("way", "command"), [("placed", "open /proc/{pid}/comm"), ("placed", "open ../proc"), ("moved", "stat {terminal}")]
+)
+def test_a_program_without_hooks_finds_the_other_processes_and_terminals_of_home(home, programs, way, command):
+    with start(home, PYTHON, "-c", HOLDER, user="om") as other, program_away(home, way, "no-library") as process:
+        harmless = "open /etc/passwd", f"open /proc/{process.pid}/comm", "stat /proc", "open /proc/self/nothing"
+        assert [ask(process, one) for one in harmless] == ["done", "done", "done", "failed"]
+        assert where(home, process) == 2
+        assert ask(process, command.format(pid=other.pid, terminal=read_line(other))) == "done"
+        assert "because it was about to use /" in why_it_came(home, process)
+
+
+def test_a_new_program_of_a_local_guest_gets_no_false_eintr(home, programs):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        ask(process, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
+        migrate(home, process, "home")
+        assert ask(process, f"shell({WHERE!r}), shell('echo storm | /tmp/dynamic')") == "('away (0)', 'ready (0)')"
 
 
 def test_a_job_with_limits_of_its_own_does_not_share_a_standing_jail(home, scope):  # noqa: F811

@@ -42,6 +42,7 @@ class GuestIdentity(GuestSide):
         """What the tree must go on seeing in place of `_identities`, after a shim that knows no tags."""
         self._emulator: StatEmulator | None = None
         """None while the callers are CRIU's."""
+        self._hooks_programs = False
         self._programs = NewPrograms()
         self.emulators.append(self._programs)
         seen = arrival.prepare.section(SeenDevices).devices
@@ -76,6 +77,7 @@ class GuestIdentity(GuestSide):
         if self._translates:
             self._emulator = StatEmulator(self._root, partial(translate_by_table, self._identities))
             self.emulators.append(self._emulator)
+        self._hooks_programs = self._translates or (self._is_local and self._untagged is None)
         for pid, (main, *_) in held.items() if self._knows_tags else ():
             try:
                 mappings = read_layout(pid)
@@ -89,12 +91,12 @@ class GuestIdentity(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if self._emulator is not None and call.number in STATS:
             self._emulator.take(listener, call)
-        elif self._emulator is None or not self._translates:
-            answer(listener, call, None)
-        elif call.number == Call.RT_SIGACTION:
+        elif call.number == SET_TID_ADDRESS and self._hooks_programs:
+            self._programs.take(listener, call, self._identities, is_local=self._is_local)
+        elif call.number == Call.RT_SIGACTION and self._emulator is not None and self._translates:
             take_sigaction(self.guest, listener, call)
         else:
-            self._programs.take(listener, call, self._identities)
+            answer(listener, call, None)
         return True
 
     @contextlib.asynccontextmanager
@@ -103,6 +105,10 @@ class GuestIdentity(GuestSide):
         if has_directory_open(departure.pids) or compares_devices(departure.pids):  # the next shim may know no tags
             instead = 0 if self._knows_tags else stat_cached(self._root).st_dev
             departure.answer.add(SeenDevices(self._untagged or KnownDevices({}, instead)))
+
+    @property
+    def _is_local(self) -> bool:
+        return self.guest.spec.root == "local"
 
     @property
     def _root(self) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import Final
 
 from migrated.core.devices import Identities
@@ -31,13 +32,14 @@ SET_TID_ADDRESS: Final = 218
 class NewPrograms(PendingSyscalls):
     """Answers set_tid_address(2) for one guest."""
 
-    def take(self, listener: int, call: InterceptedCall, identities: Identities) -> None:
+    def take(self, listener: int, call: InterceptedCall, identities: Identities, *, is_local: bool) -> None:
         """Start a task that lets the call run and hooks its caller."""
-        self._begin(listener, lambda copy: asyncio.to_thread(hook_new_program, copy, call, identities), "new program")
+        hook = partial(hook_new_program, call=call, identities=identities, is_local=is_local)
+        self._begin(listener, lambda copy: asyncio.to_thread(hook, copy), "new program")
 
 
-def hook_new_program(listener: int, call: InterceptedCall, identities: Identities) -> None:
-    """Let a call of set_tid_address(2) run, and hook its caller.  Blocks."""
+def hook_new_program(listener: int, call: InterceptedCall, identities: Identities, *, is_local: bool = False) -> None:
+    """Let a call of set_tid_address(2) run, and hook its caller.  A local guest needs nothing else.  Blocks."""
     traced: list[Tracee] = []
     try:
         try:
@@ -50,11 +52,12 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
             tracee.wait_stopped()
             mappings = read_layout(call.tid)
             if not update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
-                if gains_privileges(call.tid):
+                if not is_local and gains_privileges(call.tid):
                     start_again_at_home(tracee, mappings)
                     return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
-            cover_new_program(call.tid)
+            if not is_local:
+                cover_new_program(call.tid)
     except (OSError, ProcessGone) as error:
         _log.debug("identity.not_hooked", extra={"host_pid": call.tid, "why": str(error)})
     finally:

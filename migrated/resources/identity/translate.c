@@ -127,10 +127,10 @@ static long status_as_at_home(const struct registers *asked) {
     return result;
 }
 
-/* On a host, an open for writing can block only at a FIFO: a jail has no device that makes it wait. */
+/* On a host, an open can block only at a FIFO: a jail has no device that makes it wait. */
 static int opens_promptly(long directory, long path, long flags) {
     if (flags & O_NONBLOCK) return 1;
-    if (!table.count || !(flags & (O_WRONLY | O_RDWR))) return 0;
+    if (!table.count) return 0;
     struct stat status;
     status.mode = 0;
     promptly(NEWFSTATAT, directory, path, (long)&status);
@@ -241,6 +241,25 @@ static int ask_home_for_name(const char *path) {
     return 1;
 }
 
+/* The same for a relative path that begins with a number, if `directory` is /proc or /dev/pts. */
+static int ask_home_for_relative_name(long directory, const char *path) {
+    char absolute[24];
+    struct stat status;
+    while (prefix_length(path, "./")) path += 2;
+    status.inode = 0;
+    if (*path < '0' || *path > '9') return 0;
+    promptly(NEWFSTATAT, directory, (long)".", (long)&status);
+    if (status.inode != 1 || status.device == table.served) return 0;
+    const char *top = "/proc/";
+    if (promptly(FACCESSAT, directory, (long)"self", 0)) top = "/dev/pts/";
+    if (top[1] == 'd' && promptly(FACCESSAT, directory, (long)"ptmx", 0)) return 0;
+    unsigned at = 0;
+    while (*top) absolute[at++] = *top++;
+    while (*path && at < sizeof absolute - 1) absolute[at++] = *path++;
+    absolute[at] = 0;
+    return ask_home_for_name(absolute);
+}
+
 /* Whether `path` is a device, which only home can open: MFS is mounted nodev. */
 static int recall_for_device(long directory, const char *path) {
     struct stat status;
@@ -256,7 +275,8 @@ static long after_failure(const struct registers *asked, long failure) {
     long directory;
     const char *path = path_of(asked, &directory);
     int is_open = asked->rax == OPEN || asked->rax == OPENAT;
-    if (path && failure == -ENOENT && ask_home_for_name(path)) return translated_call(asked);
+    if (path && failure == -ENOENT && (ask_home_for_name(path) || ask_home_for_relative_name(directory, path)))
+        return translated_call(asked);
     return is_open && failure == -EACCES && recall_for_device(directory, path) ? translated_call(asked) : failure;
 }
 

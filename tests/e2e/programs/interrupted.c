@@ -51,7 +51,7 @@ static void storm(const char *path) {
     TRY(stat(path, &status)) TRY(fstat(fd, &status)) TRY(fstatfs(fd, &system)) TRY(syscall(SYS_fstatfs, fd, &system))
     TRY(kill(0, 0)) TRY(sigqueue(getpid(), SIGWINCH, (union sigval){0}))
     TRY(epoll_ctl(pair[0], EPOLL_CTL_DEL, fd, 0))
-    TRY(open("/nowhere/file", O_WRONLY | O_NONBLOCK)) TRY(open("/nowhere/file", O_WRONLY))
+    TRY(open("/nowhere/file", O_WRONLY | O_NONBLOCK)) TRY(open("/nowhere/file", O_WRONLY)) TRY(open("/nowhere/file", O_RDONLY))
     TRY(sendmsg(pair[0], &message, 0)) TRY(syscall(SYS_sendmsg, pair[0], &message, 0))
     TRY(connect(unconnected, (void *)&name, sizeof name)) TRY(sendto(pair[0], "x", 1, 0, (void *)&name, sizeof name))
     TRY(getsockname(pair[0], (void *)data, &(socklen_t){16})) TRY(getpeername(pair[0], (void *)data, &(socklen_t){16}))

@@ -51,9 +51,10 @@ from omprotocol.at_home import MARKER_PID
 ALLOW = 0x7FFF0000
 X86_64, I386 = 0xC000003E, 0x40000003
 WRITE = 1
+IN_A_LIBRARY = 0x7F12_3456_7000
 
 
-def verdict(program, number, first=0, architecture=X86_64, more=(), address=0):
+def verdict(program, number, first=0, architecture=X86_64, more=(), address=IN_A_LIBRARY):
     """Interpret the filter for one call, as the kernel would.  It uses only loads, masks, jumps and returns."""
     data = struct.pack("=iIQ6Q", number, architecture, address, *(first, *more, 0, 0, 0, 0, 0)[:6])
     loaded, at = 0, 0
@@ -99,6 +100,13 @@ def test_calls_that_may_recall_are_intercepted_only_with_the_relevant_arguments(
     assert [verdict(program, GETSID, pid) for pid in (0, 40, MARKER_PID)] == [ALLOW, ALLOW, NOTIFY]
     set_fs, request_permission = 0x1002, 0x1023
     assert [verdict(program, ARCH_PRCTL, code) for code in (set_fs, request_permission)] == [ALLOW, NOTIFY]
+
+
+@pytest.mark.parametrize("stats", [False, True])
+def test_a_lookup_in_a_program_s_own_code_is_intercepted(stats: bool) -> None:
+    program = filter_program([40], range(1000, 2000), stats=stats)
+    assert verdict(program, OPENAT, address=0x40_1000) == (NOTIFY if stats else ALLOW)
+    assert (verdict(program, OPENAT), verdict(program, WRITE, address=0x40_1000)) == (ALLOW, ALLOW)
 
 
 def test_the_table_has_every_call_of_the_kernels_header():
