@@ -129,11 +129,11 @@ def _check_confinement(pid: int, status: dict[str, str]) -> None:
     if status.get("Seccomp", "0") != "0":
         what = "a seccomp filter"
     elif status["NoNewPrivs"] > _own_status()["NoNewPrivs"]:
-        what = "no_new_privs"  # the only visible sign of Landlock
+        what = "no_new_privs, as in a sandbox"  # the only visible sign of Landlock
     elif os.readlink(f"/proc/{pid}/root") != "/":
         what = "a changed root directory"
     elif _is_in_other_namespaces(pid):
-        what = "namespaces"
+        what = "namespaces of its own, as in a container"
     elif confining_label(pid):
         what = "a security module"
     if what:
@@ -166,14 +166,21 @@ def _descriptors(pid: int, rlimits: dict[int, tuple[int, int]]) -> list[Descript
     for one in descriptors:
         what = ""
         if one.kind not in _KINDS or one.target.startswith(("/proc/", "/sys/", "/memfd:")):
-            what = one.target
+            what = _name_of(one.target)
         elif one.flags & (os.O_PATH | os.O_ASYNC):
-            what = "open with O_PATH or O_ASYNC"
+            what = f"{_name_of(one.target)}, opened with O_PATH or O_ASYNC"
         elif one.kind in ("file", "deleted") and any(descriptor_locks(pid, one.fd)):
-            what = "locked"
+            what = f"locked: {one.target}"
         if what:
             raise StaysHome(NotPlaced.START_DESCRIPTOR(fd=one.fd, what=what))
     return descriptors
+
+
+def _name_of(target: str) -> str:
+    """A path stays as it is.  "socket:[4711]" and "anon_inode:[eventfd]" become the kind of descriptor."""
+    if target.startswith("/"):
+        return target
+    return "of the kind " + target.removeprefix("anon_inode:").partition(":")[0].strip("[]")
 
 
 def _duplicates(pid: int, descriptors: list[Descriptor]) -> dict[int, int]:

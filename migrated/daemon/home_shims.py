@@ -172,8 +172,12 @@ class HomeShims:
         pid, spec = facts.pid, home_spec(self._node, self._terms, facts)
         if self._awaits_recovery(pid):  # it may be a deputy
             await self._wait_for_recovery(pid)
-        if self._awaits_recovery(pid) or pid in self._starting or len(self._away) + len(self._starting) >= MAX_AWAY:
+        if self._awaits_recovery(pid):
+            raise MosixError("busy", f"An interrupted move of process {pid} is still being settled; try again.", 255)
+        if pid in self._starting:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
+        if len(self._away) + len(self._starting) >= MAX_AWAY:
+            raise MosixError("busy", f"Process {pid} stays at home: this node already has {MAX_AWAY} jobs away.", 255)
         self._starting.add(pid)
         unmark(self._work_dir(pid))
         shim = self._shim_of[pid] = _HomeShim()

@@ -138,7 +138,11 @@ class MigrationService:
             report = await Retries(_NEW_SHIM).run(lambda: self._move(self.root_of(pid), to, pass_on, advice))
         except MosixError as error:
             if await has_ended_for(error, pid):
-                raise MosixError("ended", f"Process {pid} has ended.", EXIT_NOT_FOUND) from error
+                text = f"Process {pid} has ended before its move was complete; nothing is left to move."
+                raise MosixError("ended", text, EXIT_NOT_FOUND) from error
+            if error.code == "no-such-process":
+                text = f"Process {pid} was not moved: one of its threads or children ended just then. Try again."
+                raise MosixError("member-ended", text, 255) from error
             raise
         if report is None:
             return {"pid": self.root_of(pid), "origin": to, "target": to, "already": True}

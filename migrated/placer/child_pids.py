@@ -43,7 +43,7 @@ class ChildPids:
             ):
                 self._given.add(slot)
                 return range(slot * _WIDTH, (slot + 1) * _WIDTH)
-        raise StaysHome(NotPlaced.START_TOO_LARGE(what="relatives on other nodes"))
+        raise StaysHome(NotPlaced.START_NO_PIDS())
 
     def give_back(self, pids: range, *, came_home: bool) -> None:
         """The job is over on its host.  If it `came_home`, its children have kept their PIDs."""

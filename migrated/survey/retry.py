@@ -23,7 +23,7 @@ _TRIES = 20
 _SERVER_S = scaled(10.0)
 _PAUSE_S = 0.05
 _END_S, _END_PAUSE_S = 1.0, 0.01
-_PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost")
+_PERHAPS_ENDED = ("link-lost", "dump-failed", "guest-failed", "files-lost", "no-such-process")
 SETTLING_S = scaled(1.0)
 """How long a move waits for a state that may or may not settle."""
 _SETTLE_TRIES, _SETTLE_PAUSE_S = 20, 0.001

@@ -65,6 +65,11 @@ class Turns:
             del self._under_way[pid]
             own.over.set()
 
+    @property
+    def moving(self) -> list[int]:
+        """The PIDs with a move in progress."""
+        return list(self._under_way)
+
     def call_off_waiting(self, pid: int) -> bool:
         """Call off the requests for a named node that wait for their turn.  Returns whether there were any."""
         if (other := self._under_way.get(pid)) is None or not other.wanted:
@@ -75,7 +80,10 @@ class Turns:
 
 async def _wait_behind(other: _Turn, pid: int, rank: Rank) -> None:
     names_node = rank in (Rank.NODE, Rank.AGAIN)
-    if rank is Rank.BALANCER or (names_node and other.rank is Rank.NODE):
+    if rank is Rank.BALANCER:
+        way = "is being brought home" if other.rank is Rank.HOME else "is already being moved"
+        raise MosixError("busy", f"Process {pid} {way}; the balancer looks at it again afterwards.", 255)
+    if names_node and other.rank is Rank.NODE:
         raise MosixError("busy", "Process was already sent elsewhere.", 255)
     token = object()
     if names_node:

@@ -18,28 +18,41 @@ class NotPlaced(Catalog):
     START_PRIVILEGED = "it has privileges: set-user-ID, set-group-ID or capabilities"
     START_CONFINED = "it is confined by {what}"
     START_32_BIT = "it is a 32-bit program"
-    START_TRACED = "it is traced"
+    START_TRACED = "it is traced", "Run it without the debugger or tracer."
     START_THREADS = "it had several threads when it started its program"
     START_HAS_CHILDREN = "it had children before it started its program"
     START_SIGNAL_PENDING = "a signal was pending or had stopped it"
     START_INHERITED_STATE = "it has inherited {what}"
-    START_SCHEDULING = "it has a real-time scheduling policy, or is bound to some processors"
+    START_SCHEDULING = (
+        "it has a real-time scheduling policy, or is bound to some processors",
+        "Start it without chrt and taskset.",
+    )
     START_LIMITED = "its cgroup limits {what}"
     START_LEADS_SESSION = "it leads the session of a terminal"
-    START_DESCRIPTOR = "descriptor {fd} is {what}"
+    START_DESCRIPTOR = (
+        "descriptor {fd} is {what}",
+        "If that was only inherited, add {fd}</dev/null to the command.",
+    )
     START_TOO_LARGE = "it has too many {what}"
 
     # Its program.
     START_BY_DESCRIPTOR = "its program was started by descriptor, or from /proc"
     START_FILE_CHANGED = "its program or directory was removed or replaced"
     START_INTERPRETER = "its program needs binfmt_misc, or a script as its interpreter"
-    START_NATIVE = "it compiles for the processor on which it runs ({argument}), and the processors differ"
-    START_WIDER_HOST = "only node {node} has AVX-512, and it is neither a compiler nor a job of mosrun --portable"
+    START_NATIVE = (
+        "it compiles for the processor on which it runs ({argument}), and the processors differ",
+        "Name the processor instead, as in -march=x86-64-v3.",
+    )
+    START_WIDER_HOST = (
+        "node {node} has AVX-512 and home has not, so it could not come home from there",
+        "Start it with mosrun --portable.",
+    )
 
     # The moment.
-    START_LATE = "it was not caught in time"
+    START_LATE = "its program had begun before it could be stopped for a start on another node"
     START_NO_LINK = "the link to the node was not open yet"
     START_SLOW = "its start on the other node took too long"
+    START_NO_PIDS = "no range of PIDs was free for its children on another node"
     START_ENDED = "it ended before its program could start"
     START_UNREADABLE = "it could not be inspected ({error})"
 

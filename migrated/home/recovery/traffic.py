@@ -73,4 +73,4 @@ def _is_harmless(message: Message) -> bool:
 
 
 def _unknown(message: Message) -> Reason:
-    return WhyLost.VOID_EFFECT(what=type(message).__name__)
+    return WhyLost.VOID_EFFECT(what="an exchange with its home node", message=type(message).__name__)

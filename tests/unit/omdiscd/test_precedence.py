@@ -25,7 +25,7 @@ async def test_a_stronger_request_waits_and_an_equal_one_gives_way() -> None:
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(balancer())
         await has_begun.wait()
-        with pytest.raises(MosixError, match="already sent elsewhere"):
+        with pytest.raises(MosixError, match="Process 7 is already being moved"):
             await somebody(Rank.BALANCER)
         tasks.create_task(somebody(Rank.HOME))
         await asyncio.sleep(0)

@@ -150,7 +150,8 @@ def test_a_script_is_described_by_its_original_call(shell: Path) -> None:
         ("os.waitid(os.P_PID, os.fork() or os._exit(0), os.WEXITED | os.WNOWAIT)", "had children"),
         ("signal.pthread_sigmask(0, [10]); os.kill(os.getpid(), 10)", "pending"),
         ("os.dup2(os.open('/', os.O_RDONLY), 9)", "descriptor 9 is /"),
-        ("os.dup2(os.open('sh', os.O_RDONLY), 9); fcntl.flock(9, fcntl.LOCK_SH)", "descriptor 9 is locked"),
+        ("os.dup2(os.open('sh', os.O_RDONLY), 9); fcntl.flock(9, fcntl.LOCK_SH)", "descriptor 9 is locked: /.*/sh"),
+        ("os.dup2(os.eventfd(0), 9)", "descriptor 9 is of the kind eventfd"),
         ("os.chdir('/proc')", "/proc"),
     ],
 )

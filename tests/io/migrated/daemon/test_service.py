@@ -8,15 +8,17 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
+from migrated.core.errors import ProcessGone
 from migrated.daemon import home_shims
 from migrated.daemon.service import MigrationService
 from migrated.wire import request_socket
+from omprotocol.errors import MosixError
 
 PID = os.getpid()
 
@@ -58,3 +60,17 @@ async def test_an_unreadable_status_is_logged_once_per_shim(
 
     await service._homes._adopt_without_record(PID, "damaged")
     assert not service._homes._unreadable_shims
+
+
+@pytest.mark.parametrize(
+    ("pid", "words"),
+    [(PID, "one of its threads or children ended"), (2**22 + 1, "ended before its move was complete")],
+    ids=["a child", "itself"],
+)
+async def test_a_failed_move_says_which_process_has_ended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pid: int, words: str
+) -> None:
+    service = _service(tmp_path, monkeypatch, {})
+    monkeypatch.setattr(service, "_move", AsyncMock(side_effect=ProcessGone(2**22 + 2)))
+    with pytest.raises(MosixError, match=f"Process {pid} .*{words}"):
+        await service.move(pid, 2, AsyncMock())
