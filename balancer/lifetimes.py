@@ -34,6 +34,7 @@ SCHEDULERS: Final = ("make", "gmake", "ninja", "samu", "xargs", "find", "cargo",
 """These are never learned.  They may be busy without a child for a while, and then start a whole build."""
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
+BRIEF_RUNS: Final = "its runs use only"
 _SLOW: Final = "its runs wait more on another node than at home"
 _PARALLEL: Final = "it runs several busy processes at once"
 _MEASURED_S: Final = 0.2
@@ -194,7 +195,7 @@ def _verdict(runs: list[PlacedRun]) -> str:
         is_crawling = ends["ended"] > 1 and cpu_s < min(CRAWLING * home_cpu_s, home_cpu_s - CRAWLING_LOSS_S)
         return _SLOW if is_crawling and not last.program.is_compiler else ""  # its first runs fill the hosts' caches
     if cpu_s < SHORTEST_S * ends["ended"]:
-        return f"its runs use only {1000 * cpu_s / ends['ended']:.0f} ms of CPU time"
+        return f"{BRIEF_RUNS} {1000 * cpu_s / ends['ended']:.0f} ms of CPU time"
     return _SLOW if cpu_s < SLOWEST * home_cpu_s else ""
 
 

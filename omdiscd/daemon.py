@@ -41,6 +41,7 @@ from omdiscd.core.discovery import Discovery
 from omdiscd.core.member import Member, MemberState, Timings
 from omdiscd.doctor.ports import PortTests
 from omdiscd.doctor.service import Doctor
+from omdiscd.following.service import Following
 from omdiscd.io import logs
 from omdiscd.io.datagrams import DatagramSockets
 from omdiscd.io.interfaces import Interface, present_interfaces
@@ -163,6 +164,7 @@ class Daemon:
         placement.on_start(recorder.note_start)
         self.services.append(timeline := JobTimeline(migration, self.node.boot_id))
         placement.note_stays = timeline.note
+        self.services.append(Following(self.node.number, migration, balancing, placement))
         self.services.append(placed_use := PlacedUse(self.node, migration))
         administration.service.processes.placed_use = placed_use.on_hosts
         serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled

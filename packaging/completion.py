@@ -21,6 +21,7 @@ TARGET = ROOT / "packaging/completions"
 NODES = '$(ls "${OPENMOSIX_HPC:-/run/openmosix/hpc}/nodes" 2>/dev/null)'
 PIDS = '$(ps -o pid= -u "$(id -u)" 2>/dev/null)'
 WRAPPERS = ("nomig", "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay")
+RUN_A_COMMAND = (*WRAPPERS, "mosrun", "mostime")
 WITH_NODE = [name for name, subcommand in SUBCOMMANDS.items() if subcommand.arguments.startswith("[NODE")]
 
 
@@ -98,7 +99,7 @@ def _bash(command: str) -> str:
     elif command == "runon":
         lines.append(f'    [[ $previous == runon ]] && COMPREPLY=($(compgen -W "{NODES}" -- "$current")) && return')
         lines.append('    COMPREPLY=($(compgen -c -- "$current"))')
-    elif command in (*WRAPPERS, "mosrun"):
+    elif command in RUN_A_COMMAND:
         lines.append('    COMPREPLY=($(compgen -c -- "$current"))')
     return "\n".join([*lines, "}", f"complete -F {name} {command}"]) + "\n"
 
@@ -111,7 +112,7 @@ def _zsh(command: str) -> str:
         rest = [f"'1:process:({PIDS})'", f"'2:destination:(home balance {NODES})'"]
     elif command == "runon":
         rest = [f"'1:node:({NODES})'", "'*::command:_normal'"]
-    elif command in (*WRAPPERS, "mosrun"):
+    elif command in RUN_A_COMMAND:
         rest = ["'*::command:_normal'"]
     else:
         rest = ["'*:file:_files'"]
@@ -134,7 +135,7 @@ def _fish(command: str) -> str:
         lines.append(f"complete -c mosctl -n '__fish_seen_subcommand_from {' '.join(WITH_NODE)}' -a '{nodes}'")
     elif command == "migrate":
         lines.append(f"complete -c migrate -a 'home balance {nodes} (__fish_complete_pids)'")
-    elif command in (*WRAPPERS, "mosrun"):
+    elif command in RUN_A_COMMAND:
         lines.append(f"complete -c {command} -x -a '(__fish_complete_subcommand)'")
     return "\n".join(lines) + "\n"
 

@@ -15,6 +15,7 @@ COMMANDS: dict[str, tuple[str, list[str]]] = {
     "mosctl": ("moscmd.mosctl", ["status"]),
     "mosmon": ("moscmd.mosmon", []),
     "mosrun": ("moscmd.mosrun", ["--help"]),
+    "mostime": ("moscmd.mostime", ["true"]),
     "mtop": ("moscmd.mtop", []),
     "omdiscd": ("omdiscd.main", []),
     "omlab": ("omlab.main", []),

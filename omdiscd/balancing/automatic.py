@@ -21,6 +21,7 @@ COMMANDS = frozenset({
     "showmap", "migrate", "mosctl", "mosrun", "mps", "mtop", "mosmon", "setpe", "omlab", "omsim", "openmosixview",
     "openmosixprocs", "openmosixanalyzer", "openmosixhistory", "openmosixmigmon", "openmosixcollector", "nomig",
     "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay", "omsetup", "openmosixmetrics",
+    "mostime",
 })  # fmt: skip
 PART_OF_OPENMOSIX = "it is part of openMosix"
 _SYSTEM_SERVICE = "it is a system service"

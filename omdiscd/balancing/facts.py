@@ -57,6 +57,7 @@ STARTING_WORKER = "it is a pool's worker that is still starting"
 PASS_S = 2.0
 """The CPU time below which a compiler's pass is not moved: the same effort at home places a dozen compilers."""
 PASS_OF_PLACEABLE = "it has used little CPU time, and such programs are started on other nodes instead"
+NOT_SURVEYED = "the balancer has not examined it yet"
 CHILD_OF_GUEST = "it is a descendant of a guest, and moves only together with that guest"
 _HAS_CHILDREN = "it has children, which move one by one"
 IsTooShort = Callable[[ProcessSample, float], bool]
@@ -252,7 +253,7 @@ class ProcessFactsOfHere:
         if known is not None and (now - known[0] < REASONS_FOR_S or not may_ask):
             return known[1], known[2], 0
         if not may_ask:
-            return ("not looked at yet",), "", 0
+            return (NOT_SURVEYED,), "", 0
         try:
             reasons = (
                 (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._migration.cantmove(entry.pid)))

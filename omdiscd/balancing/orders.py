@@ -34,6 +34,7 @@ from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.shim_time import ShimTime
 from omdiscd.cluster.node import ThisNode
+from omdiscd.migration.recalls import RecallOrder
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
@@ -150,6 +151,7 @@ class Orders:
                 # Noted first, so that the balancer does not send it away again as soon as it is back.
                 self._migration.recalls.note(pid, read_facts(pid).start_ticks, command.why, time.monotonic())
                 await self._migration.move(pid, "home", _no_progress, NO_HINTS)
+                self._migration.recalls.on_recall(pid, RecallOrder(command.why, pid))
         except (MosixError, OSError) as error:
             reason = str(error) or type(error).__name__
         log.info("balancer.return", extra={"pid": pid, "why": command.why, "failed": reason})

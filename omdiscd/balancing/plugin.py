@@ -21,6 +21,7 @@ from balancer import node as node_core
 from balancer.decay import DecayRates
 from balancer.events import (
     AnswerLease,
+    AwaySample,
     BalancerEvent,
     ClearStatistics,
     LeaseAsked,
@@ -63,6 +64,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omdiscd.services.administration import Administration
 from omprotocol.errors import MosixError
+from omprotocol.reason import Reason
 from omprotocol.rhythm import PACE, next_beat
 from omprotocol.timeouts import scaled
 
@@ -108,7 +110,7 @@ class Balancing:
         self._count_moves: Callable[[], int] = lambda: 0
         self._starts_programs: Callable[[], bool] = lambda: False
         self._processor_model: int | None = None
-        self._sample_listener: Callable[[Sequence[ProcessSample], float], None] = lambda _samples, _now: None
+        self._sample_listeners: list[Callable[[Sequence[ProcessSample], float], None]] = []
         self._explain_start: Callable[[int], list[str]] = lambda _pid: []
         self._start_decisions: StartDecisions = lambda _may_see: {}
         incarnation = int(time.time()) & 0xFFFFFFFF
@@ -216,8 +218,19 @@ class Balancing:
         self._starts_programs, self._processor_model = accepts, processor_model
 
     def on_sample(self, listener: Callable[[Sequence[ProcessSample], float], None]) -> None:
-        """Set the function that gets the busy processes of each tick, and the time at which they were sampled."""
-        self._sample_listener = listener
+        """Add a function that gets the busy processes of each tick, and the time at which they were sampled."""
+        self._sample_listeners.append(listener)
+
+    def away_samples(self) -> Sequence[AwaySample]:
+        """What the hosts have last reported of this node's moved processes."""
+        return self._away.samples()
+
+    def why_stays(self, pid: int, *, with_survey: bool) -> Reason:
+        """The reason that `explain` gives for a local process now, with its advice; empty if the process is to move."""
+        now = time.monotonic()
+        obstacles, advice = self._facts.obstacles(pid, now) if with_survey else ([], "")
+        why = "; ".join(obstacles) or self._why_off() or self.core.explain(pid, None, now).reason
+        return Reason(why.removeprefix("cannot move: "), advice=advice)
 
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:
         """Set the function that says of a PID whether its program is placed, so that its young children do not move."""
@@ -283,7 +296,8 @@ class Balancing:
         self._lending.observe(core.processes, now)
         if self._lending.is_owner_active and not settings.block:
             self._settings_changed()
-        self._sample_listener(processes, now)
+        for listener in self._sample_listeners:
+            listener(processes, now)
         jobs = [sample.pid for sample in processes if sample.program or sample.home != core.node]
         self._exits.watch([*core.departures.pids(), *(sample.pid for sample in away), *jobs])
 

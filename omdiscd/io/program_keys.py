@@ -8,9 +8,11 @@ import re
 import zlib
 from collections.abc import Iterable
 
+from migrated.linux.procfs import read_proc
 from migrated.probe.status import ProcessVanished, read_facts, stat_fields
 
 _COMMAND_LINE_BYTES = 4096
+_LABEL_CHARACTERS = 40
 _INTERPRETER = re.compile(
     r"(python|pypy|perl|ruby|php|lua|luajit|node|julia|java|dotnet|mono|R|octave(-cli)?|guile|[gm]?awk|(ba|da|z|tcl)?sh)"
     r"[-\d.]*"
@@ -90,6 +92,16 @@ def script_of(name: str, arguments: Iterable[bytes]) -> bytes | None:
     """The script, module or code that the interpreter `name` runs; None for any other program."""
     interpreter = _INTERPRETER.fullmatch(name)
     return _operand(interpreter[1], arguments) if interpreter else None
+
+
+def program_label(pid: int) -> str:
+    """A process's program as its user would call it: its name, and the script of an interpreter.  Raises OSError."""
+    name = read_proc(pid, "comm").removesuffix(b"\n").decode(errors="replace")
+    arguments = arguments_of(pid) if is_interpreter(name) else []
+    script = script_of(name, spawner_arguments(pid, arguments) or arguments)
+    if not script or _CODE.search(script):
+        return name
+    return f"{name} {os.path.basename(script).decode(errors='replace')[-_LABEL_CHARACTERS:]}"
 
 
 def script_checksum(name: str, arguments: Iterable[bytes]) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -60,6 +61,8 @@ class Recalls:
     def __init__(self) -> None:
         self._last: dict[tuple[int, int], _Recall] = {}
         self._programs: dict[str, _Recall] = {}
+        self.on_recall: Callable[[int, RecallOrder], None] = lambda _pid, _order: None
+        """Gets each recall, also that of a process which has ended as soon as it was home."""
 
     def note(self, pid: int, start_ticks: int, why: str | RecallOrder, now: float, program: str = "") -> None:
         """Record that the process was brought home, and why."""

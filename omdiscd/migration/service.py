@@ -101,16 +101,17 @@ class Migration:
         self.holds = Suspensions(node.paths.run_dir, self.service.shims)
 
     def _veto(self, offer: Mapping[str, Any]) -> str | None:
-        if 0 in offered_uids(offer) and offer.get("root") != "local" and not self._accepts_root:
-            return f"Node {self._node.number} takes no processes of root."
+        if offer.get("root") != "local" and (why := self._refusal_of_root(offered_uids(offer))):
+            return f"{why.capitalize()}."
         return self.refusal_of_guests()
+
+    def _refusal_of_root(self, uids: Sequence[object]) -> str:
+        return f"node {self._node.number} takes no processes of root" if 0 in uids and not self._accepts_root else ""
 
     def refusal_of_user(self, uid: int, name: str, home: int) -> str:
         """Why this node takes no process of that user of node `home`, or "".  Blocks on the name service."""
-        if uid == 0 and not self._accepts_root:
-            return f"node {self._node.number} takes no processes of root"
-        if self._facts.profile.accepts_other_accounts:
-            return ""
+        if (why := self._refusal_of_root([uid])) or self._facts.profile.accepts_other_accounts:
+            return why
         return account_conflict(((uid, name),), home, self._node.number)
 
     def refusal_of_guests(self) -> str | None:
@@ -200,6 +201,10 @@ class Migration:
 
     def _away(self) -> list[Away]:
         return [msgspec.structs.replace(one, node=self._node.number_now(one.node)) for one in self.service.away()]
+
+    def moving(self) -> list[int]:
+        """The local processes with a move in progress.  Such a process may already run again, or have ended."""
+        return self._turns.moving
 
     def nmigs(self, pid: int) -> int:
         """How often this local process has moved since it started."""
@@ -364,6 +369,7 @@ class Migration:
 
     def _note_recall(self, root: int, recall: RecallOrder) -> None:
         log.info("process.recalled", extra={"pid": root, "why": recall.why})
+        self.recalls.on_recall(root, recall)
         for pid in {root, recall.pid}:
             with contextlib.suppress(ProcessVanished):
                 self.recalls.note(pid, read_facts(pid).start_ticks, recall, time.monotonic(), program_of(pid))

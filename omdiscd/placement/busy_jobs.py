@@ -17,7 +17,7 @@ SYSTEM_SHARE: Final = 0.3
 """Beyond this part of its CPU time in the kernel, a process probably works with files, which is slow away."""
 CALLS_AT_START, CALLS_PER_CPU_S = 300, 10_000
 """The same for its reads and writes.  Unlike the system time, their count is exact after a few milliseconds."""
-_FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC
+FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC
 _PARENT, _FLAGS, _USER_TIME, _SYSTEM_TIME = 1, 6, 11, 12
 
 
@@ -59,7 +59,7 @@ def busy_job(pid: int, cpu_s: float) -> BusyJob | None:
         is_computing = system_ticks <= 1 or system_ticks <= SYSTEM_SHARE * (user_ticks + system_ticks)
         is_computing &= sum(traffic_of(pid, Traffic()).counters[2:]) <= CALLS_AT_START + CALLS_PER_CPU_S * cpu_s
         program = executable_of(pid)
-        is_run = program.variant or not int(stat[_FLAGS]) & _FORKED_WITHOUT_EXEC
+        is_run = program.variant or not int(stat[_FLAGS]) & FORKED_WITHOUT_EXEC
         if (is_computing or program.is_compiler) and is_run and _fits(program):
             parent = int(stat[_PARENT])
             return BusyJob(os.stat(f"/proc/{pid}").st_uid, program, cpu_s, parent, _parents_program(parent))

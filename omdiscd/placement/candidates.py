@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
+from balancer.candidates import LOCKED
 from balancer.lifetimes import Executable
 from migrated.catch.describe import owner_of
 from migrated.catch.description import JobOwner
@@ -42,6 +43,10 @@ def read_caller(pid: int) -> ExecCaller:
         raise StaysHome(NotPlaced.START_TRACED())
     if status["Threads"] != "1":
         raise StaysHome(NotPlaced.START_THREADS())
+    return _caller(pid, status)
+
+
+def _caller(pid: int, status: dict[str, str]) -> ExecCaller:
     return ExecCaller(pid, int(status["PPid"]), owner_of(status), int(status["NSsid"].split()[0]))
 
 
@@ -68,7 +73,7 @@ def check_before_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> N
     name = os.path.basename(path)
     if (caller.owner.uid, Executable(path)) in wanted.resting:
         raise NotWanted
-    if not wanted.lists.include_programs and _is_exempt(caller, name, {path, name}, wanted.lists):
+    if not wanted.lists.include_programs and _exempt(caller, name, {path, name}, wanted.lists):
         raise NotWanted
 
 
@@ -79,13 +84,21 @@ def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Ex
         raise NotWanted
     if lists.include_programs or lists.exclude_programs:
         command = read_stat_line(caller.pid)[0].decode(errors="replace")
-        if _is_exempt(caller, command, program_names(caller.pid, command), lists):
+        if _exempt(caller, command, program_names(caller.pid, command), lists):
             raise NotWanted
     return program
 
 
-def _is_exempt(caller: ExecCaller, command: str, names: set[str], lists: Selection) -> bool:
+def rule_against(pid: int, rules: CatchRules, lists: Selection) -> str:
+    """The lock or exemption that keeps a running process at home; empty if there is none.  Raises OSError."""
+    if allowed_nodes(pid, rules) == frozenset():
+        return f"{LOCKED}, or its settings allow no other node"
+    command = read_stat_line(pid)[0].decode(errors="replace")
+    return _exempt(_caller(pid, status_fields(pid)), command, program_names(pid, command), lists)
+
+
+def _exempt(caller: ExecCaller, command: str, names: set[str], lists: Selection) -> str:
     _, _, group, session, terminal = read_stat_line(caller.pid)[1][:5]
     ids = caller.parent, int(group), int(session), int(terminal), caller.owner.uid
     seen = Seen(caller.pid, 0, *ids, command, 1, 0.0, 0.0, 0, True, 0.0)
-    return bool(exempt_reason(seen, control_group(caller.pid), names, "", lists))
+    return exempt_reason(seen, control_group(caller.pid), names, "", lists)

@@ -37,11 +37,13 @@ from omdiscd.placement.candidates import (
     check_after_exec,
     check_before_exec,
     read_caller,
+    rule_against,
     runnable_on,
 )
 from omdiscd.placement.exec_thread import ExecOutcome, ExecThread
 from omdiscd.placement.home_load import HomeLoad
 from omdiscd.placement.messages import (
+    CatchFollowed,
     CatchLoads,
     CatchOrder,
     CatchPrograms,
@@ -94,6 +96,7 @@ class Catcher:
         self._starts = Starts(
             self._slots, self._admission, self._home, tasks.create_task, self._daemon.send, self._watch
         )
+        self._starts.followed.rule_against = lambda pid: rule_against(pid, self._rules, self._wanted.lists)
         self._placers = PlacerEnds(run_dir, self._placer_said, self._daemon.send)
         self._wanted, self._rules = CatchPrograms(), CatchRules()
         self._loads: CatchLoads | None = None
@@ -152,6 +155,8 @@ class Catcher:
                 self._orders[message.pid] = message, now + ORDER_S
                 self._mark()
                 self._daemon.send(OrderTaken(message.pid))
+            case CatchFollowed():
+                self._starts.follow(message)
             case LinkOutcome():
                 self._placers.link_settled(message, now)
                 self._admit_soon()

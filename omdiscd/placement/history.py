@@ -41,12 +41,13 @@ class StartHistory:
         if why_failed:
             failed[node] = why_failed.rstrip(".")
 
-    def add(self, event: StartEvent) -> None:
-        """Remember an event.  The catcher knows that there is no link, but not why."""
+    def add(self, event: StartEvent) -> StartEvent:
+        """Remember an event, and return it completed: the catcher knows that there is no link, but not why."""
         if event.code == NotPlaced.START_NO_LINK.code and (failed := self._failed_links.get(event.uid)):
-            event = msgspec.structs.replace(event, why=next(reversed(failed.values())))
+            event = msgspec.structs.replace(event, why=next(reversed(failed.values())), advice="")
         self._events.append(event)
         self._placed += event.what == "placed"
+        return event
 
     def plain(self, may_see: Callable[[int], bool]) -> dict[str, object]:
         """The fields for the result of `balancing.decisions`, with the starts of the users that `may_see` accepts."""

@@ -57,6 +57,13 @@ class CatchOrder(msgspec.Struct, tag=True):
     file: ProgramFile
 
 
+class CatchFollowed(msgspec.Struct, tag=True):
+    """The processes whose descendants are followed for `mostime`.  A report with this `serial` is the answer."""
+
+    commands: frozenset[int] = frozenset()
+    serial: int = 0
+
+
 class LinkOutcome(msgspec.Struct, tag=True):
     """The answer to LinkWanted."""
 
@@ -98,15 +105,35 @@ class StartEvent(msgspec.Struct, array_like=True):
     is_ordered: bool = False
     code: str = ""
     uid: int = -1
+    advice: str = ""
+
+
+class FollowedStay(msgspec.Struct, array_like=True):
+    """The start of a run below the followed processes `commands`, or the end of its stay on a host.
+
+    `stay.program` is a `program_label`.  An end has only `stay`.
+    `why`: the rule that keeps this process at home, if any.
+    """
+
+    stay: JobStay
+    commands: list[int] = []
+    program: Executable = Executable("")
+    why: str = ""
 
 
 class CatchReport(msgspec.Struct, tag=True):
-    """From the catcher: what has happened since its last report."""
+    """From the catcher: what has happened since its last report.
+
+    Unlike `stays`, `followed` is never put off.  `has_gap`: something could not be watched or sent meanwhile.
+    """
 
     events: list[StartEvent] = []
     runs: list[PlacedRun] = []
     stays: list[JobStay] = []
+    followed: list[FollowedStay] = []
+    serial: int = 0
+    has_gap: bool = False
 
 
-ToCatcher = CatchPrograms | CatchLoads | CatchRules | CatchOrder | LinkOutcome | StillOpening
+ToCatcher = CatchPrograms | CatchLoads | CatchRules | CatchOrder | CatchFollowed | LinkOutcome | StillOpening
 FromCatcher = LinkWanted | OrderTaken | CatchReport

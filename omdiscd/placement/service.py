@@ -37,6 +37,7 @@ from omdiscd.placement.catcher_process import CatcherProcess
 from omdiscd.placement.history import StartHistory
 from omdiscd.placement.home_load import COUNTED_MAX
 from omdiscd.placement.messages import (
+    CatchFollowed,
     CatchLoads,
     CatchPrograms,
     CatchReport,
@@ -84,6 +85,9 @@ class PlacementService:
         self._start_listeners: list[Callable[[str, int], None]] = []
         self.note_stays: Callable[[list[JobStay]], None] = lambda _stays: None
         """Gets the stays of the runs of marked programs, when they begin and when they end."""
+        self.note_report: Callable[[CatchReport], None] = lambda _report: None
+        """Gets each report of the catcher."""
+        self._followed = CatchFollowed()
         balancing.start_programs_while(migration.can_start_programs, self._model)
         if not form.place_at_exec:
             return
@@ -116,6 +120,24 @@ class PlacementService:
     def on_start(self, listener: Callable[[str, int], None]) -> None:
         """Call `listener` with the program's path and the host whenever a process has been placed."""
         self._start_listeners.append(listener)
+
+    def follow(self, followed: CatchFollowed) -> bool:
+        """Tell the catcher whose runs to report.  False if there is no catcher to answer."""
+        self._followed = followed
+        return bool(self._form.place_at_exec) and self._catcher.send(followed)
+
+    def takes_children_along(self, uid: int, program: Executable) -> bool:
+        """Whether the program's runs are placed as a whole, or would be on a busy node."""
+        if program.is_compiler or not self._form.place_at_exec:
+            return program.is_compiler
+        return program in self._lifetimes.programs and not self._lifetimes.rest_of(uid, program, time.monotonic())
+
+    def why_not_placed(self, uid: int, program: Executable) -> str:
+        """Why no run of this user's program is started on another node now; empty if nothing is known against it."""
+        if not self._form.place_at_exec:
+            return "place_at_exec is off in openmosix.toml"
+        rest = self._lifetimes.rest_of(uid, program, now := time.monotonic())
+        return self._why_none_is_placed(now) or (rest.why if rest else "")
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """It has no verbs of its own."""
@@ -209,6 +231,8 @@ class PlacementService:
 
     def _tell_all(self) -> None:
         self._told.clear()
+        if self._followed.commands:
+            self._catcher.send(self._followed)
         self._tell()
 
     def _tell(self) -> None:
@@ -249,8 +273,9 @@ class PlacementService:
 
     def _note(self, report: CatchReport) -> None:
         self.note_stays(report.stays)
+        report.events = [self._history.add(event) for event in report.events]
+        self.note_report(report)
         for event in report.events:
-            self._history.add(event)
             if event.what == "placed" and not event.is_ordered:
                 self._note_placement()
             if event.what == "placed":
@@ -309,8 +334,10 @@ class PlacementService:
 
     def _explain(self, pid: int) -> list[str]:
         now = time.monotonic()
-        why_off = self._why_off() or ("" if self._hosts(now) else "no other node accepts them")
-        return self._history.explain(pid, why_off, now)
+        return self._history.explain(pid, self._why_none_is_placed(now), now)
+
+    def _why_none_is_placed(self, now: float) -> str:
+        return self._why_off() or ("" if self._hosts(now) else "no other node accepts programs")
 
 
 def _files_of(paths: set[str]) -> list[ProgramFile]:

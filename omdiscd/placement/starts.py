@@ -25,8 +25,9 @@ from migrated.catch.messages import (
 from migrated.catch.waiting import find_waiting, release_waiting
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
 from migrated.probe.status import state_of
+from omdiscd.placement.followed_runs import FollowedRuns
 from omdiscd.placement.home_load import HomeLoad
-from omdiscd.placement.messages import CatchReport, StartEvent
+from omdiscd.placement.messages import CatchFollowed, CatchReport, FollowedStay, StartEvent
 from omdiscd.placement.placers import PlacerEnd
 from omdiscd.placement.stay_watch import StayWatch
 from omprotocol.reason import NO_REASON, Reason
@@ -81,6 +82,8 @@ class Starts:
     ) -> None:
         self._slots, self._admission, self._home, self._spawn, self._send = slots, admission, home, spawn, send
         self._watch = watch
+        self.followed = FollowedRuns(self._add_followed)
+        watch.on_stay = self.followed.note
         self._attempts: dict[int, ProgramAttempt] = {}
         self._report = CatchReport([], [])
         self._is_report_due = False
@@ -97,6 +100,8 @@ class Starts:
         self._attempts[attempt.pid] = attempt
         self._home.remove(attempt.pid)
         attempt.share_at_home = self._slots.share_at_home
+        if not attempt.is_committed:
+            self.followed.admitted(attempt.pid, attempt.node)
 
     def pass_on(self, attempt: ProgramAttempt, caught: Caught) -> None:
         """Tell the placer of the waiting process, and release it after its deadline if the placer is silent."""
@@ -149,6 +154,7 @@ class Starts:
             self._committed(attempt)
         elif isinstance(message, RanAway):
             self._watch.left_host(attempt.pid, message.cpu_s)
+            self.followed.left_host(attempt.pid, message.cpu_s)
             self._forget(attempt)
             if message.cpu_s is not None:
                 home_cpu_s = (time.monotonic() - attempt.ticket.began) * attempt.share_at_home
@@ -162,6 +168,7 @@ class Starts:
             attempt.timer.cancel()
         self._admission.started(attempt.ticket)
         self._watch.placed(attempt.pid, attempt.node)
+        self.followed.placed(attempt.pid)
         self._add_event(attempt, "placed", NO_REASON)
 
     def _came_home(self, attempt: ProgramAttempt, message: RunsAtHome) -> None:
@@ -188,6 +195,7 @@ class Starts:
         if self._attempts.get(attempt.pid) is attempt:
             del self._attempts[attempt.pid]
             self._watch.left_host(attempt.pid)
+            self.followed.left_host(attempt.pid)
         if attempt.timer is not None:
             attempt.timer.cancel()
         self._admission.end(attempt.ticket, time.monotonic())
@@ -198,12 +206,22 @@ class Starts:
             self._report_soon(is_urgent=run.end == "recalled" or run.cpu_s < CRAWLING * run.home_cpu_s)
 
     def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: Reason) -> None:
-        facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code, attempt.uid
+        facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code, attempt.uid, why.advice
         self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts))
         self._report_soon(is_urgent=attempt.is_ordered)
 
+    def _add_followed(self, news: FollowedStay) -> None:
+        self._report.followed.append(news)
+        self._report_soon(is_urgent=False)
+
+    def follow(self, message: CatchFollowed) -> None:
+        """Take the processes to follow, and send the report now as the answer."""
+        self.followed.commands, self._report.serial = message.commands, message.serial
+        self._flush()
+
     def _report_soon(self, *, is_urgent: bool) -> None:
-        if is_urgent or len(self._report.events) + len(self._report.runs) >= _REPORT_ENTRIES:
+        report = self._report
+        if is_urgent or len(report.events) + len(report.runs) + len(report.followed) >= _REPORT_ENTRIES:
             self._flush()
         elif not self._is_report_due:
             self._is_report_due = True
@@ -216,9 +234,9 @@ class Starts:
 
     def _flush(self) -> None:
         report, self._report, self._is_report_due = self._report, CatchReport([], []), False
-        report.stays = self._watch.take()
-        if report.events or report.runs or report.stays:
-            self._send(report)
+        report.stays, report.has_gap = self._watch.take(), self._watch.has_gap
+        if report.events or report.runs or report.stays or report.followed or report.serial:
+            self._watch.has_gap = not self._send(report)
 
 
 def _may_yet_commit(placer: PlacerEnd, caught: Caught) -> bool:

@@ -40,10 +40,16 @@ class StayWatch:
         self._lasting: dict[int, JobStay] = {}
         self._pidfds: dict[int, int] = {}
         self._untold: dict[tuple[int, float], JobStay] = {}
+        self.on_stay: Callable[[JobStay], None] = lambda _stay: None
+        """Gets each stay at once, when it begins and when it ends."""
+        self.has_gap = False
+        """Set when a job at home is left out because there are too many."""
 
     def starts_here(self, pid: int) -> None:
         """The process is executing a marked file at home.  Its new command line can only be read a moment later."""
-        if len(self._starting) < WATCHED_MAX and pid not in self._pidfds:
+        if len(self._starting) >= WATCHED_MAX or len(self._pidfds) >= WATCHED_MAX:
+            self.has_gap = True
+        elif pid not in self._pidfds:
             self._starting[pid] = time.monotonic()
             self._look_within(_EXEC_S)
 
@@ -105,6 +111,7 @@ class StayWatch:
             self._tell(msgspec.structs.replace(stay, ended=time.monotonic(), cpu_s=cpu_s))
 
     def _tell(self, stay: JobStay) -> None:
+        self.on_stay(stay)
         self._untold[stay.pid, stay.began] = stay
         if len(self._untold) > UNTOLD_MAX:
             del self._untold[next(iter(self._untold))]

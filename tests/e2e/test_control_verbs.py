@@ -1,5 +1,6 @@
 """Every control verb answers with the fields and types that docs/dev/control.md gives."""
 
+import json
 import sys
 from types import UnionType
 from typing import Annotated, Any, get_args, get_origin
@@ -20,6 +21,11 @@ from control_reference import declared_forms, fields_of, is_record
 
 pytestmark = pytest.mark.criu
 FORMS = declared_forms()
+FOLLOW = """
+import json, omprotocol.control
+print(json.dumps({verb: omprotocol.control.request(verb) for verb in ("follow.begin", "follow.end")}))
+"""
+"""These verbs are about their caller, which must therefore run in the node."""
 
 
 def assert_fields(value: Any, kind: Any) -> None:
@@ -46,7 +52,10 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
         form = FORMS[verb]
         assert {name for name, one in form.arguments.items() if one.is_required} <= args.keys() <= form.arguments.keys()
         result = request(verb, args, paths=Paths(run_dir=node.path_of("/run/openmosix")))
-        kind = form.result
+        return check(verb, result)
+
+    def check(verb: str, result: Any) -> Any:
+        kind = FORMS[verb].result
         if isinstance(kind, UnionType):
             (kind,) = (one for one in get_args(kind) if result.keys() <= fields_of(one).keys())
         msgspec.convert(result, kind, str_keys=True)
@@ -83,6 +92,8 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
             (row,) = call(host, "node.ask", node=1, verb="process.table", args={"pid": pid})["rows"]
             call(home, "process.renice", pid=pid, start=row["start"], value=5)
             call(home, "process.signal", pid=pid, start=row["start"], name="SIGKILL")
+        for verb, result in json.loads(home.run([sys.executable, "-c", FOLLOW]).stdout).items():
+            check(verb, result)
         call(home, "admin.decay", interval=2, slow=975, fast=926)
         call(home, "node.find", name=call(home, "node.whois", node=2)["address"])
         for verb in sorted(FORMS.keys() - called, reverse=True):

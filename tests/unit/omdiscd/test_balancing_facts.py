@@ -245,7 +245,7 @@ def test_reasons_are_asked_for_only_now_and_then(bench: SimpleNamespace) -> None
 def test_many_new_processes_are_looked_at_in_turns(bench: SimpleNamespace) -> None:
     bench.sweep[:] = [Seen(pid, 1, 1, pid, 40, 0, 1000, "job", 1, 3.0, 1.5, 1, True, 0.0) for pid in range(100, 130)]
     first = bench.facts.sample(0.0, 1, ())
-    assert sum(sample.vetoes == ("not looked at yet",) for sample in first) == 30 - facts_module.MAX_SURVEYS
+    assert sum(sample.vetoes == (facts_module.NOT_SURVEYED,) for sample in first) == 30 - facts_module.MAX_SURVEYS
     second = bench.facts.sample(1.0, 1, ())
     assert all(sample.vetoes == () for sample in second)
 

@@ -1,0 +1,139 @@
+"""Turns the daemon's tally and the command's total CPU time into the report of `mostime`.
+
+The totals at home and away are the kernel's, and so is the CPU time of each placed run.  All other processes are only
+sampled.  What the totals have beyond the samples is divided among their programs, and marked as an estimate.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any, Final, NamedTuple
+
+PROGRAMS_SHOWN, CAUSES_SHOWN, NODES_SHOWN = 6, 3, 4
+SMALL_SHARE: Final = 0.05
+"""A program with less of the CPU time gets no line of its own, unless it has been away."""
+ESTIMATED_SHARE: Final = 0.1
+NOTICEABLE_S: Final = 0.1
+HOME: Final = "0"
+_Plain = dict[str, Any]
+
+
+class CommandTimes(NamedTuple):
+    """`away_s`: the CPU time on other nodes, as far as it was credited to this process."""
+
+    real_s: float
+    home_s: float
+    away_s: float
+
+
+def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
+    """The data of --json.  `use`: the result of `follow.end`, or why there is none."""
+    programs = [] if isinstance(use, str) else use["programs"]
+    rows = [
+        {key: one[key] for key in ("program", "runs", "runs_away", "may_have_more", "causes")}
+        | {"cpu_s": dict(one["cpu_s"]), "estimated_s": {}}
+        for one in programs
+    ]
+    unseen_s = _divide(times.home_s, programs, rows, is_home=True)
+    unseen_away_s = _divide(times.away_s, programs, rows, is_home=False)
+    away_s = sum(_away_s(row["cpu_s"]) for row in rows) + (unseen_away_s if unseen_away_s >= NOTICEABLE_S else 0.0)
+    notes = []
+    if isinstance(use, str):
+        notes.append(f"Nothing is known of its programs. {use}")
+    else:
+        if unseen_s >= NOTICEABLE_S:
+            notes.append(f"{unseen_s:.1f} s at home were used by processes that ended before the balancer saw them.")
+        if unseen_away_s >= NOTICEABLE_S:
+            notes.append(f"{unseen_away_s:.1f} s on other nodes were used by processes that were not seen.")
+        if times.away_s < NOTICEABLE_S and any(_away_s(one["unmeasured"]) for one in programs):
+            notes.append("The last seconds of CPU time before a process left its host or ended there are missing.")
+        if not use["is_complete"]:
+            notes.append("Some runs are missing or have not ended yet.")
+    rows.sort(key=lambda row: -sum(row["cpu_s"].values()))
+    return {"real_s": times.real_s, "home_cpu_s": times.home_s, "away_cpu_s": away_s, "programs": rows, "notes": notes}
+
+
+def _divide(total_s: float, programs: list[_Plain], rows: list[_Plain], *, is_home: bool) -> float:
+    """Add to `rows` their shares of what was not measured at home, or else away.  Returns what nobody has got."""
+
+    def entries(key: str) -> list[tuple[_Plain, str, float]]:
+        pairs = zip(programs, rows, strict=True)
+        return [(row, node, part) for one, row in pairs for node, part in one[key].items() if (node == HOME) == is_home]
+
+    rest_s = max(0.0, total_s - sum(cpu_s for _, _, cpu_s in entries("cpu_s")))
+    if not (weights := sum(weight for _, _, weight in entries("unmeasured"))):
+        return rest_s
+    for row, node, weight in entries("unmeasured"):
+        row["estimated_s"][node] = share_s = rest_s * weight / weights
+        row["cpu_s"][node] = row["cpu_s"].get(node, 0.0) + share_s
+    return 0.0
+
+
+def _away_s(by_node: dict[str, float]) -> float:
+    return sum(part for node, part in by_node.items() if node != HOME)
+
+
+def lines_of(summary: _Plain) -> list[str]:
+    """The report as text."""
+    cpu_s = summary["home_cpu_s"] + summary["away_cpu_s"]
+    share = f"{100 * summary['away_cpu_s'] / cpu_s:.0f} %" if summary["away_cpu_s"] else "none"
+    lines = [f"mostime: {summary['real_s']:.1f} s real, {cpu_s:.1f} s CPU, {share} of it on other nodes"]
+    rows = summary["programs"]
+    shown = [row for row in rows if row["runs_away"] or sum(row["cpu_s"].values()) >= SMALL_SHARE * cpu_s]
+    shown = shown[:PROGRAMS_SHOWN]
+    figures = [_figures(row) for row in shown]
+    for row, text in zip(shown, figures, strict=True):
+        lines += [f"  {row['program']}: {text}", *_causes(row["causes"])]
+    rest = _sum_of([row for row in rows if row not in shown])
+    if sum(rest["cpu_s"].values()) >= max(NOTICEABLE_S, SMALL_SHARE * cpu_s):
+        figures.append(_figures(rest))
+        lines += [f"  {rest['program']}: {figures[-1]}", *_causes(rest["causes"])]
+    legend = [text for mark, text in _LEGEND.items() if any(mark in one for one in figures)]
+    return lines + [f"  {note}" for note in (*summary["notes"], *(["; ".join(legend)] if legend else []))]
+
+
+_LEGEND: Final = {"+": "+ short runs at home may be uncounted", "~": "~ estimated from samples"}
+
+
+def _sum_of(rows: list[_Plain]) -> _Plain:
+    total: _Plain = {key: sum(row[key] for row in rows) for key in ("runs", "runs_away", "may_have_more")}
+    total |= {"program": _counted(len(rows), "other program"), "cpu_s": Counter(), "estimated_s": Counter()}
+    causes: dict[tuple[str, str], _Plain] = {}
+    for row in rows:
+        total["cpu_s"].update(row["cpu_s"])
+        total["estimated_s"].update(row["estimated_s"])
+        for cause in row["causes"]:
+            causes.setdefault((cause["what"], cause["why"]), cause | {"runs": 0})["runs"] += cause["runs"]
+    return total | {"causes": list(causes.values())}
+
+
+def _figures(row: _Plain) -> str:
+    def seconds(*nodes: str) -> str:
+        cpu_s, estimated_s = (sum(row[key].get(node, 0.0) for node in nodes) for key in ("cpu_s", "estimated_s"))
+        return f"{'~' if estimated_s > max(NOTICEABLE_S, ESTIMATED_SHARE * cpu_s) else ''}{cpu_s:.1f} s"
+
+    hosts = sorted(row["cpu_s"].keys() - {HOME}, key=int)
+    places = [f"{seconds(HOME)} at home"] if HOME in row["cpu_s"] else []
+    if len(hosts) > NODES_SHOWN:
+        places.append(f"{seconds(*hosts)} on {len(hosts)} nodes")
+    else:
+        places += [f"{seconds(node)} on node {node}" for node in hosts]
+    runs = f"{row['runs']}+ runs" if row["may_have_more"] else _counted(row["runs"], "run")
+    return f"{runs}, {row['runs_away'] or 'none'} away" + (f"; {', '.join(places)}" if places else "")
+
+
+def _causes(causes: list[_Plain]) -> list[str]:
+    """Those that a user can act on come first: returns, and causes with advice."""
+    causes = sorted(causes, key=lambda one: (one["what"] == "stayed", not one["advice"], -one["runs"]))
+    lines = []
+    for cause in causes[:CAUSES_SHOWN]:
+        what = "stayed at home" if cause["what"] == "stayed" else cause["what"]
+        lines.append(f"    {cause['runs']} {what}: {cause['why'].rstrip('.')}.")
+        lines += [f"      {cause['advice']}"] if cause["advice"] else []
+    if others := sum(cause["runs"] for cause in causes[CAUSES_SHOWN:]):
+        lines.append(f"    {others} more for other causes, which --json lists.")
+    return lines
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -1,0 +1,1 @@
+"""Follows the descendants of a command for `mostime`."""

@@ -1,0 +1,69 @@
+"""Finds the followed commands above a process, and the run that the process is a part of."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Container
+from typing import Final, NamedTuple
+
+from balancer.lifetimes import Executable
+from migrated.probe.status import ProcessVanished, stat_fields
+from omdiscd.admin.process_facts import MAX_PARENTS
+from omdiscd.core.command_tally import RunMember
+from omdiscd.io.program_keys import program_label
+from omdiscd.placement.busy_jobs import FORKED_WITHOUT_EXEC, executable_of
+
+WORKER_S: Final = 0.2
+"""From this CPU time on, a fork without an exec is a run of its own, such as a pool's worker."""
+_PARENT, _FLAGS, _START_TICKS = 1, 6, 19
+
+
+class FollowedProcess(NamedTuple):
+    """A process below the followed `commands`.  `uid` and `program` are those of the first process of its run.
+
+    `is_young_fork`: it counts for its parent's run for now, but may become a worker.
+    """
+
+    commands: list[int]
+    member: RunMember
+    uid: int
+    program: Executable
+    is_young_fork: bool
+
+
+class Lineage:
+    """Reads each process only once, so make a new one for each moment.
+
+    For `takes_children_along` see `PlacementService`.
+    """
+
+    def __init__(self, commands: Container[int], takes_children_along: Callable[[int, Executable], bool]) -> None:
+        self._commands, self._takes_children_along = commands, takes_children_along
+        self._stats: dict[int, list[str]] = {}
+        self._programs: dict[int, tuple[int, Executable]] = {}
+
+    def find(self, pid: int, cpu_s: float = WORKER_S) -> FollowedProcess | None:
+        """None if the process is below no followed command, or has ended."""
+        with contextlib.suppress(ProcessVanished, OSError):
+            line = [pid]
+            while len(line) <= MAX_PARENTS and (parent := int(self._stat(line[-1])[_PARENT])) > 1:
+                line.append(parent)
+            if commands := [one for one in line[1:] if one in self._commands]:
+                line = line[: line.index(commands[0])]
+                starters = [one for one in line if not int(self._stat(one)[_FLAGS]) & FORKED_WITHOUT_EXEC] or line
+                whole = next((one for one in starters if self._takes_children_along(*self._program(one))), 0)
+                root = whole or (pid if cpu_s >= WORKER_S else starters[0])
+                member = RunMember(pid, int(self._stat(pid)[_START_TICKS]), root, program_label(root))
+                return FollowedProcess(commands, member, *self._program(root), not whole and root != pid)
+        return None
+
+    def _stat(self, pid: int) -> list[str]:
+        if pid not in self._stats:
+            self._stats[pid] = stat_fields(pid)
+        return self._stats[pid]
+
+    def _program(self, pid: int) -> tuple[int, Executable]:
+        if pid not in self._programs:
+            self._programs[pid] = os.stat(f"/proc/{pid}").st_uid, executable_of(pid)
+        return self._programs[pid]

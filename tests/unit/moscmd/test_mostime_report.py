@@ -1,0 +1,47 @@
+"""The report of mostime."""
+
+import msgspec
+
+from moscmd.mostime_report import CommandTimes, lines_of, summary_of
+from omdiscd.core.command_tally import CauseCount, ProgramUse
+
+
+def report(times: CommandTimes, *programs: ProgramUse, is_complete: bool = True) -> list[str]:
+    use = {"is_complete": is_complete, "programs": msgspec.to_builtins(programs, str_keys=True)}
+    return lines_of(summary_of(times, use))
+
+
+def test_what_was_not_measured_is_divided_and_marked() -> None:
+    recall = CauseCount("came home", "it was about to map /a", "Copy it.", 1)
+    assert report(
+        CommandTimes(10.0, 8.0, 12.0),
+        ProgramUse("sim", 2, 1, False, {0: 3.0, 3: 1.0}, {0: 1.0, 3: 2.5}, [CauseCount("stayed", "no", "", 1), recall]),
+        ProgramUse("gcc", 40, 30, True, {0: 1.0, 2: 10.0}, {0: 3.0}),
+        ProgramUse("sed", 1, 0, True, {0: 0.0}),
+    ) == [
+        "mostime: 10.0 s real, 20.0 s CPU, 60 % of it on other nodes",
+        "  gcc: 40+ runs, 30 away; ~4.0 s at home, 10.0 s on node 2",
+        "  sim: 2 runs, 1 away; ~4.0 s at home, ~2.0 s on node 3",
+        "    1 came home: it was about to map /a.",
+        "      Copy it.",
+        "    1 stayed at home: no.",
+        "  + short runs at home may be uncounted; ~ estimated from samples",
+    ]
+
+
+def test_it_says_what_it_could_not_see() -> None:
+    assert report(CommandTimes(1.0, 0.5, 0.0), is_complete=False)[1:] == [
+        "  0.5 s at home were used by processes that ended before the balancer saw them.",
+        "  Some runs are missing or have not ended yet.",
+    ]
+    uncredited = report(CommandTimes(9.0, 0.0, 0.0), ProgramUse("sim", 1, 1, False, {2: 6.0}, {2: 2.5}))
+    assert uncredited[-1] == "  The last seconds of CPU time before a process left its host or ended there are missing."
+
+
+def test_many_programs_and_nodes_take_few_lines() -> None:
+    by_node = dict.fromkeys(range(2, 12), 0.1)
+    lines = report(CommandTimes(9.0, 0.0, 100.0), *(ProgramUse(f"job{n}", 10, 10, False, by_node) for n in range(100)))
+    assert lines[6:] == [
+        "  job5: 10 runs, 10 away; 1.0 s on 10 nodes",
+        "  94 other programs: 940 runs, 940 away; 94.0 s on 10 nodes",
+    ]
