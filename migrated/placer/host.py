@@ -34,6 +34,7 @@ from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.job_files import JobFiles
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
@@ -72,7 +73,14 @@ class StandingHost:
     """One jail on a host.  Make it with `open`, and then call `run` and `close`."""
 
     def __init__(
-        self, spec: PlacerSpec, reservation: Reservation, link: Link, order: StandingOrder, *, for_compilers: bool
+        self,
+        spec: PlacerSpec,
+        reservation: Reservation,
+        link: Link,
+        order: StandingOrder,
+        lookups: LookupJournal,
+        *,
+        for_compilers: bool,
     ) -> None:
         self.for_compilers = for_compilers
         self.is_retired = False
@@ -98,7 +106,7 @@ class StandingHost:
         self._mounts = MountWatch()
         self._has_old_mounts = False
         keep = {*order.for_server, *self.files.for_server, *self.undo.for_server, self._job_files.servers_end.fileno()}
-        self._server = fork_child("files", keep, self._serve_files)
+        self._server = fork_child("files", keep, partial(self._serve_files, lookups))
         order.server_pid = self._server.pid
         self.undo.forked()
         self._job_files.servers_end.close()
@@ -108,7 +116,13 @@ class StandingHost:
 
     @classmethod
     async def open(
-        cls, spec: PlacerSpec, destination: Destination, mapped: MappedForWriting, *, for_compilers: bool
+        cls,
+        spec: PlacerSpec,
+        destination: Destination,
+        mapped: MappedForWriting,
+        lookups: LookupJournal,
+        *,
+        for_compilers: bool,
     ) -> StandingHost:
         """Return when `destination` has built a standing jail.  Raises MosixError, OSError; nothing stays open then."""
         reservation = await reserve_standing(spec, destination)
@@ -117,7 +131,7 @@ class StandingHost:
         try:
             where = destination.address, reservation.ports.control, spec.identity, destination.node
             link = await connect(*where, reservation.hello, order)
-            host = cls(spec, reservation, link, order, for_compilers=for_compilers)
+            host = cls(spec, reservation, link, order, lookups, for_compilers=for_compilers)
         except BaseException:
             if link is not None:
                 link.close()
@@ -294,7 +308,7 @@ class StandingHost:
         self._job_files.close()
         self.undo.close()
 
-    def _serve_files(self) -> int:
+    def _serve_files(self, lookups: LookupJournal) -> int:
         spec, reservation = self._spec, self._reservation
         where = reservation.destination, reservation.ports.files, spec.identity, self._link
         serve(
@@ -309,6 +323,7 @@ class StandingHost:
             inherited=self.files,
             job_files=self._job_files,
             undo=self.undo if spec.recovery.is_on else None,
+            lookups=lookups,
         )
         return 0
 

@@ -35,6 +35,7 @@ from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
 from tests.support.mfs_processes import fork_pump, fork_server
 
@@ -76,6 +77,7 @@ class Lab:
         undo: UndoControl | None = None,
         jobs: JobNumbers | None = None,
         held: HeldRequests | None = None,
+        lookups: LookupJournal | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
@@ -86,7 +88,7 @@ class Lab:
         self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
         self.server_pid = fork_server(
-            at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo
+            at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo, lookups
         )
         at_home.close()
         fuse_fd = open_device()

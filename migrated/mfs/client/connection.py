@@ -1,9 +1,8 @@
 """The client side of an MFS connection: forwards FUSE messages between the kernel and a file server.
 
 Used by the FUSE proxy and by /mfs. It buffers both directions and tracks unanswered requests. Where home has allowed
-it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases, open_leases, write_behind, new_files,
-locked_files and local_close in mfs/protocol, host_copies and compiler_requests). Never waits for home: the caller
-polls the descriptors.
+it, it answers locally (see empty_xattrs, prefetched_replies, dir_leases and write_behind in mfs/protocol, host_copies
+and proxy_modes). Never waits for home: the caller polls the descriptors.
 """
 
 from __future__ import annotations
@@ -16,27 +15,19 @@ import ssl
 import struct
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
-from migrated.mfs.client.compiler_requests import CompilerRequests
 from migrated.mfs.client.host_copies import HostCopies
-from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.protocol.fuse_init import (
-    HAS_COPIES,
-    KNOWS_NO_OPENS,
-    KNOWS_STANDING,
-    REPORTS_OPENS,
-    ask_for_tags,
-    offer_extensions,
-)
+from migrated.mfs.protocol.fuse_init import HAS_COPIES, ask_for_tags, offer_extensions
 from migrated.mfs.protocol.fuse_structs import WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
@@ -47,23 +38,11 @@ from migrated.mfs.protocol.fuse_wire import (
     reply,
 )
 from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_PAGES, number_in
-from migrated.mfs.protocol.local_close import LOCAL_CLOSE, LocalClose
-from migrated.mfs.protocol.locked_files import LockedFiles
-from migrated.mfs.protocol.new_files import NewFiles
-from migrated.mfs.protocol.no_opens import CONTENTS, DROP_PAGES, NO_OPENS
-from migrated.mfs.protocol.open_leases import OPEN_LEASE, OpenLeaseCache, open_report
+from migrated.mfs.protocol.local_close import LOCAL_CLOSE
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Counts
-from migrated.mfs.protocol.write_behind import (
-    CREDIT,
-    DONE,
-    LATE_BYTES,
-    LATE_S,
-    LATE_WRITES,
-    MAX_MERGED_BYTES,
-    WriteBehind,
-)
+from migrated.mfs.protocol.write_behind import CREDIT, DONE, LATE_BYTES, LATE_S, MAX_MERGED_BYTES, WriteBehind
 
 MAX_REQUEST_BYTES: Final = (1 << 20) + (64 << 10)
 """Largest message in either direction: the kernel's largest write plus its headers."""
@@ -107,7 +86,7 @@ class ProxyConnection:
     `order` enables write-behind; a RequestOrder also counts the RELEASEs that others can notice. `slowly` is given the
     messages whose write to /dev/fuse can block. `for_everybody` marks a mount for all users, where LISTXATTR goes to
     home because root sees more names than others. `copies` enables reading equal files from the host's disk.
-    `jobs` is given for a standing connection, and so is `for_compilers`, which is used if home asks for that.
+    `modes` need a RequestOrder. Home chooses one of them by a message whose code is its key.
     """
 
     def __init__(
@@ -119,8 +98,7 @@ class ProxyConnection:
         *,
         for_everybody: bool = False,
         copies: HostCopies | None = None,
-        jobs: JobNumbers | None = None,
-        for_compilers: CompilerRequests | None = None,
+        modes: Mapping[int, ProxyMode] | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -140,13 +118,7 @@ class ProxyConnection:
         self._xattr_opcodes = {Opcode.GETXATTR} if for_everybody else {Opcode.GETXATTR, Opcode.LISTXATTR}
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
-        self._local_close = LocalClose()
-        self._open_leases = OpenLeaseCache()
-        self._copies, self._jobs, self._for_compilers = copies, jobs, for_compilers
-        self._compilers: CompilerRequests | None = None
-        self._new_files: NewFiles | None = None
-        """Set if writes and closes may be late."""
-        self._locked_files = LockedFiles()
+        self._copies, self._modes, self._mode = copies, modes or {}, ProxyMode()
         self._late_until_s = 0.0
         """When the late requests in the send buffer must leave; 0 if it has none."""
         writes = order.writes if isinstance(order, RequestOrder) else order
@@ -166,7 +138,7 @@ class ProxyConnection:
 
     def is_lazy(self) -> bool:
         """Whether there are requests to send that are not urgent, and may wait for LAZY_S or more."""
-        return self._lazy_bytes > 0 or self._dir_leases.has_unused() or self._open_leases.has_unused()
+        return self._lazy_bytes > 0 or self._dir_leases.has_unused() or self._mode.has_unused()
 
     def late_s(self) -> float | None:
         """Seconds for which the late requests may still wait before `send`; None if there are none."""
@@ -203,41 +175,34 @@ class ProxyConnection:
         """Answer or queue the request of `count` bytes in `room()`. Returns whether another is likely to follow."""
         request = self._out[self._out_end : self._out_end + count]
         _, opcode, unique, node_id = _REQUEST.unpack_from(request)
-        now, write_behind = time.monotonic(), self._write_behind
+        now, write_behind, mode = time.monotonic(), self._write_behind, self._mode
         self.requests += 1
         self.more_soon = False
-        if opcode in _ENDS_COPY:
-            self._forget_contents(node_id)
-        if self._compilers is not None and self._answers_compiler(self._compilers, request, now):
-            return True
+        if opcode in _ENDS_COPY and self._copies is not None:
+            self._copies.forget(node_id)
         if answer := self._local_reply(opcode, unique, node_id, request, now):
-            if opcode == Opcode.OPEN and self._jobs is not None:
-                self._queue_late(open_report(node_id, self._jobs.job_of(request)), now)
+            pages, report = mode.answered(opcode, node_id, request, now)
+            if pages:
+                self._store(pages)
+            if report:
+                self._queue_late(report, now)
             self._write(answer)
             return True
         if self.silent_s() is None:
             self._received_at = now
-        if self._compilers is not None:
-            self._compilers.forward(opcode, unique, node_id, request)
-        elif self._jobs is not None:
-            self._jobs.number(opcode, request)
+        mode.complete(opcode, unique, node_id, request)
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
             self._queue_acknowledged(write_behind, node_id, request, now)
             return False
-        if self._new_files is not None:
-            self._new_files.forwarded(opcode, unique, node_id, request)
-            self._locked_files.forwarded(opcode, unique, node_id, request)
+        mode.forwarded(opcode, unique, node_id, request)
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
-            copies = 0 if self._copies is None else HAS_COPIES
-            no_opens = 0 if self._for_compilers is None else KNOWS_NO_OPENS
-            offer_extensions(request[HEADER_BYTES:], KNOWS_STANDING | REPORTS_OPENS | copies | no_opens)
-        elif opcode == Opcode.FORGET:
-            self._open_leases.end(node_id)
-        elif opcode == Opcode.OPEN and self._open_leases.has_unused():
+            modes = sum(one.extensions for one in self._modes.values())
+            offer_extensions(request[HEADER_BYTES:], modes | (0 if self._copies is None else HAS_COPIES))
+        elif opcode == Opcode.OPEN and mode.has_unused():
             # How home opens a file depends on its other handles, so the releases go first.
-            both = self._open_leases.give_back() + request
+            both = mode.give_back() + request
             count = len(both)
             self.room()[:count] = both
         self._out_end += count
@@ -245,51 +210,29 @@ class ProxyConnection:
             write_behind.sent()
         if opcode in _RELEASES:
             self._write(reply(unique))
-            if self._releases is not None and self._local_close.is_noticed(request):
+            if self._releases is not None and self._mode.closes.is_noticed(request):
                 self._releases.begins(1)
                 self._unconfirmed.add(unique)
-                if not self._local_close.may_be_locked(request):
+                if not self._mode.closes.may_be_locked(request):
                     self._delay(count, now)
                 return True
             _REQUEST.pack_into(request, 0, count, opcode, NO_ANSWER, node_id)
-            may_wait = self._local_close.may_wait(request)
+            may_wait = self._mode.closes.may_wait(request)
         elif opcode in UNANSWERED:
             may_wait = opcode == Opcode.FORGET and node_id not in self._forgets_wanted
         else:
             if opcode in _LOCKS:
-                self._local_close.locks(node_id)
+                self._mode.closes.locks(node_id)
             self._pending.add(unique)
             return len(self._pending) > 1
         if may_wait and self._lazy_bytes < _LAZY_BYTES:
             self._lazy_bytes += count
-            if self._new_files is not None:
+            if mode.may_be_late:
                 self._late_until_s = self._late_until_s or now + LATE_S
         return True
 
-    def _answers_compiler(self, compilers: CompilerRequests, request: memoryview, now: float) -> bool:
-        """Home is told when the kernel gets contents that came with a lookup.  That overwrites the request."""
-        _, opcode, unique, node_id = _REQUEST.unpack_from(request)
-        answer = self._xattrs.answer(opcode, unique, node_id, request, now) if opcode == Opcode.GETXATTR else b""
-        if pages := answer and compilers.take_pages(node_id, request, now):
-            self._store(pages)
-        if answer := answer or compilers.answer(opcode, unique, node_id, request, now):
-            if pages or opcode == Opcode.READ:
-                self._queue_late(open_report(node_id, 0), now)
-            self._write(answer)
-        return bool(answer)
-
-    def _forget_contents(self, node_id: int) -> None:
-        if self._copies is not None:
-            self._copies.forget(node_id)
-        if self._compilers is not None:
-            self._compilers.forget(node_id)
-
     def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
-        if self._compilers is None:
-            self._local_close.acknowledged(write)
-        if self._new_files:
-            self._new_files.acknowledged(node_id, write)
-        self._locked_files.acknowledged(node_id, write)
+        self._mode.acknowledged(node_id, write)
         start = self._out_end
         self._out_end = write_behind.append(self._out, start, start + len(write))
         if not self._delay(self._out_end - start, now):
@@ -305,7 +248,7 @@ class ProxyConnection:
     def _delay(self, count: int, now: float) -> bool:
         """Let the `count` bytes that were queued last be late, if that is allowed. Returns whether it is."""
         queued = self._out_end - self._out_start
-        if self._new_files is None or queued - count > self._lazy_bytes or queued >= LATE_BYTES:
+        if not self._mode.may_be_late or queued - count > self._lazy_bytes or queued >= LATE_BYTES:
             return False
         self._lazy_bytes, self._late_until_s = queued, self._late_until_s or now + LATE_S
         return True
@@ -322,10 +265,9 @@ class ProxyConnection:
         if self._write_behind:
             self._write_behind.sent()
         self._late_until_s = 0.0
-        if self._new_files:
-            self._new_files.sent(time.monotonic())
-        if self.has_room() and (self._dir_leases or self._open_leases.has_unused()):
-            unused = self._open_leases.give_back() + self._dir_leases.give_back(time.monotonic())
+        self._mode.sent(time.monotonic())
+        if self.has_room() and (self._dir_leases or self._mode.has_unused()):
+            unused = self._mode.give_back() + self._dir_leases.give_back(time.monotonic())
             self.room()[: len(unused)] = unused
             self._out_end += len(unused)
         try:
@@ -374,27 +316,20 @@ class ProxyConnection:
             return self._xattrs.answer(opcode, unique, node_id, request, now)
         if opcode == Opcode.IOCTL:  # MFS has no ioctls, and Python calls isatty() on every file
             return error_reply(unique, errno.ENOTTY)
-        if opcode == Opcode.FLUSH and self._compilers is None:
-            return reply(unique) if self._local_close.answers(request) else b""
-        if opcode == Opcode.OPEN and (answer := self._open_leases.answer(unique, node_id, request)):
+        if answer := self._mode.answer(opcode, unique, node_id, request, now):
             return answer
-        if opcode == Opcode.RELEASE and self._open_leases.released(request):
-            return b"" if self._local_close.is_noticed(request) else reply(unique)
         if opcode == Opcode.READ and self._copies and (answer := self._copies.answer(unique, node_id, request)):
             return answer
-        if node_id in self._locked_files and (answer := self._reply_under_lock(opcode, unique, node_id, request)):
-            return answer
-        if self._new_files and (answer := self._new_files.answer(opcode, unique, node_id, request, now)):
+        if opcode == Opcode.WRITE and self._mode.is_locked(node_id) and (answer := self._amend(unique, request)):
             return answer
         if self._prefetched and (answer := self._prefetched.answer(opcode, unique, node_id, request, now)):
             return answer
         return self._dir_leases.answer(opcode, unique, node_id, request, now) if self._dir_leases else b""
 
-    def _reply_under_lock(self, opcode: int, unique: int, node_id: int, request: memoryview) -> bytes:
-        """GCC also goes back to fill in the length of each record, which would keep its writes from being merged."""
-        if opcode == Opcode.WRITE and self._write_behind and self._write_behind.amends(self._out, request):
-            return reply(unique, WRITE_OUT.pack(WRITE_IN.unpack(request, HEADER_BYTES).size))
-        return self._locked_files.answer(unique, node_id, request) if opcode == Opcode.GETATTR else b""
+    def _amend(self, unique: int, write: memoryview) -> bytes:
+        """GCC goes back to fill in the length of each record, which would keep its writes from being merged."""
+        is_amended = self._write_behind is not None and self._write_behind.amends(self._out, write)
+        return reply(unique, WRITE_OUT.pack(WRITE_IN.unpack(write, HEADER_BYTES).size)) if is_amended else b""
 
     def _deliver(self) -> None:
         inbox, end = self._inbox, self._in_end
@@ -419,6 +354,7 @@ class ProxyConnection:
 
     def _notify(self, code: int, message: memoryview) -> None:
         """Handle an unsolicited message. Invalidating names or pages can block; invalidating attributes cannot."""
+        self._mode.notified(code, message, self._received_at)
         if code in (Notify.INVAL_ENTRY, ECHO):
             self._write_blocking(message)
         elif code == STALE_PAGES:
@@ -434,7 +370,7 @@ class ProxyConnection:
         elif code == CREDIT and self._write_behind:
             self._write_behind.record(message, time.monotonic())
         elif code == LOCAL_CLOSE:
-            self._local_close.is_allowed = True
+            self._mode.closes.is_allowed = True
         elif code == PREFETCH:
             self._prefetched.record(message, time.monotonic())
         elif code == DIR_LEASE:
@@ -443,16 +379,10 @@ class ProxyConnection:
             self._dir_leases.amended(message, is_absent=code == ABSENCE)
         elif code == CACHE_MISSING:
             self._dir_leases.allow_caching(message)
-        elif code == OPEN_LEASE:
-            self._open_leases.record(message)
         elif code == CONTENT and self._copies is not None:
             self._copies.record(message)
-        elif code == NO_OPENS:
-            self._compilers = self._for_compilers
-        elif code in (CONTENTS, DROP_PAGES) and self._compilers is not None:
-            self._compilers.notified(code, message)
-        elif code == LATE_WRITES and self._releases is not None and self._write_behind:  # they need a RequestOrder
-            self._new_files = NewFiles()
+        elif code in self._modes and self._write_behind:
+            self._modes[code].closes, self._mode = self._mode.closes, self._modes[code]
             self._write_behind.credit_lifetime_s = LATE_S  # or a slow writer would wait for home at each write
         elif code == Notify.INVAL_INODE and len(message) == _INVAL_INODE.size:
             self._invalidate(message)
@@ -466,12 +396,7 @@ class ProxyConnection:
         self._xattrs.forget(node_id)
         self._prefetched.forget(node_id)
         self._dir_leases.forget(node_id)
-        self._open_leases.end(node_id)
-        if self._new_files:
-            self._new_files.forget(node_id)
-        self._locked_files.forget(node_id)
-        if self._compilers is not None:
-            self._compilers.forget(node_id)
+        self._mode.invalidated(node_id)
         if offset >= 0:
             if self._copies is not None:
                 self._copies.forget(node_id)
@@ -491,11 +416,7 @@ class ProxyConnection:
             return
         self.replies += 1
         self._pending.remove(unique)
-        if self._new_files:
-            self._new_files.replied(unique, message, self._received_at)
-        if self._locked_files:
-            self._locked_files.replied(unique, _REPLY.unpack_from(message)[1], message)
-        if self._compilers is not None and self._compilers.takes_reply(unique, message, self._received_at):
+        if self._mode.takes_reply(unique, message, self._received_at):
             return
         if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
             self._dropping_pages = False

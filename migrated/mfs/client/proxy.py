@@ -15,14 +15,16 @@ from typing import Final, NoReturn
 
 from migrated.linux.resumable_stream import pending
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
-from migrated.mfs.client.compiler_requests import CompilerRequests
+from migrated.mfs.client.compiler_mode import CompilerMode
 from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReason, Stream
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.client.proxy_modes import ProxyMode, StandingMode
+from migrated.mfs.protocol.no_opens import NO_OPENS
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.write_behind import SOON_S
+from migrated.mfs.protocol.write_behind import LATE_WRITES, SOON_S
 from omprotocol.timeouts import scaled
 
 STALL_S: Final = scaled(30.0)
@@ -77,11 +79,11 @@ def run_proxy(
         stream.settimeout(0)
         notifier = BlockingNotifier(fuse_fd)
         dropper = BlockingNotifier(fuse_fd)  # its replies must not queue behind a name whose directory they lock
-        compilers = None if jobs is None or held is None else CompilerRequests(jobs, held, dropper)
-        connection = ProxyConnection(
-            fuse_fd, stream, order, notifier.tell, copies=copies, jobs=jobs, for_compilers=compilers
-        )
         flushes = order if isinstance(order, RequestOrder) else None
+        modes: dict[int, ProxyMode] = {} if flushes is None else {LATE_WRITES: StandingMode(jobs)}
+        if modes and jobs is not None and held is not None:
+            modes[NO_OPENS] = CompilerMode(jobs, held, dropper)
+        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes)
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held)
         except Ended as end:

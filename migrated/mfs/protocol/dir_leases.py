@@ -18,17 +18,16 @@ from typing import Final, NamedTuple
 from migrated.core.deleted_suffix import DELETED
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import BATCH_FORGET_IN, FORGET_ONE
 from migrated.mfs.protocol.fuse_wire import (
     ENTRY_BYTES,
+    FORGETS_MAX,
     HEADER_BYTES,
-    NO_ANSWER,
     REPLY_HEADER_BYTES,
     error_reply,
+    forget_once,
     notification,
     pack_entry,
     reply,
-    request,
 )
 
 DIR_LEASE: Final = NO_XATTRS << 5
@@ -44,7 +43,6 @@ _NODE_ID: Final = struct.Struct("=Q")
 _USER: Final = struct.Struct("=24xII")
 _NAME_MAX: Final = 255
 _DELETED_SUFFIX: Final = DELETED.encode()
-_FORGET_BATCH: Final = 2048
 
 User = tuple[int, int]
 """User and group id of a request."""
@@ -188,9 +186,8 @@ class DirLeaseCache:
             self._end(oldest)
         if not self._unused:
             return b""
-        some, self._unused = self._unused[:_FORGET_BATCH], self._unused[_FORGET_BATCH:]
-        body = BATCH_FORGET_IN.pack(len(some)) + b"".join(FORGET_ONE.pack(node_id, 1) for node_id in some)
-        return request(Opcode.BATCH_FORGET, NO_ANSWER, 0, body)
+        some, self._unused = self._unused[:FORGETS_MAX], self._unused[FORGETS_MAX:]
+        return forget_once(some)
 
     def _end(self, directory: int) -> None:
         if (known := self._leases.pop(directory, None)) is not None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from os import O_TRUNC
 from typing import Final
 
@@ -38,6 +38,8 @@ HEADER_BYTES: Final = HEADER.size
 REPLY_HEADER_BYTES: Final = REPLY_HEADER.size
 NO_ANSWER: Final = 0
 """Replaces the id of a request that the proxy has already answered. Real ids are never 0."""
+FORGETS_MAX: Final = 2048
+"""A BATCH_FORGET for this many nodes is under 64 KiB."""
 ENTRY_BYTES: Final = ENTRY_HEAD.size + ATTR.size
 pack_entry: Final = struct.Struct("=QQQQII" + _ATTR).pack
 """EntryHead and Attr in one call: the 6 + 16 fields in order."""
@@ -119,6 +121,12 @@ def invalidate_name(directory: int, name: bytes, *, expire_only: bool = True) ->
     return notification(Notify.INVAL_ENTRY, _NAME.pack(directory, len(name), flags) + name + b"\0")
 
 
+def invalidated_name(message: Buffer) -> tuple[int, bytes]:
+    """The directory and the name in a result of `invalidate_name`."""
+    body = bytes(message[REPLY_HEADER_BYTES:])
+    return _NAME.unpack_from(body)[0], body[_NAME.size : -1]
+
+
 def store_pages(node_id: int, contents: bytes) -> bytes:
     """Build the notification that puts the whole contents of a file into the kernel's page cache."""
     return notification(Notify.STORE, struct.pack("=QQI4x", node_id, 0, len(contents)) + contents)
@@ -165,6 +173,12 @@ def forgets(body: Buffer) -> Iterator[ForgetOne]:
     count = BATCH_FORGET_IN.unpack(body).value
     for index in range(count):
         yield FORGET_ONE.unpack(body, BATCH_FORGET_IN.size + index * FORGET_ONE.size)
+
+
+def forget_once(node_ids: Sequence[int]) -> bytes:
+    """Build the BATCH_FORGET request that drops one lookup of each node.  Empty if there are none."""
+    body = BATCH_FORGET_IN.pack(len(node_ids)) + b"".join(FORGET_ONE.pack(node_id, 1) for node_id in node_ids)
+    return request(Opcode.BATCH_FORGET, NO_ANSWER, 0, body) if node_ids else b""
 
 
 def dirent(ino: int, off: int, kind: int, name: bytes) -> bytes:

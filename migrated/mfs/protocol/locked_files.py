@@ -11,7 +11,7 @@ from typing import Final
 
 from migrated.core.file_locks import TO_THE_END, WRITE
 from migrated.mfs.protocol.fuse_constants import GETATTR_FH, LK_FLOCK, Opcode
-from migrated.mfs.protocol.fuse_structs import ATTR, ATTR_HEAD, GETATTR_IN, LOCK_IN, WRITE_IN, Attr
+from migrated.mfs.protocol.fuse_structs import ATTR, ATTR_HEAD, GETATTR_IN, LOCK_IN, REPLY_HEADER, WRITE_IN, Attr
 from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, REPLY_HEADER_BYTES, reply
 
 _ENDS_LOCK: Final = frozenset({Opcode.SETLK, Opcode.SETLKW, Opcode.FLUSH, Opcode.RELEASE, Opcode.FORGET})
@@ -50,9 +50,9 @@ class LockedFiles:
         elif opcode not in (Opcode.READ, Opcode.GETXATTR):
             self.forget(node_id)
 
-    def replied(self, unique: int, error: int, message: memoryview) -> None:
+    def replied(self, unique: int, message: memoryview) -> None:
         """Take note of a lock, or of the attributes of a locked file."""
-        if (node_id := _take(self._locking, unique)) is not None and not error:
+        if (node_id := _take(self._locking, unique)) is not None and not REPLY_HEADER.unpack(message).error:
             self._attributes[node_id] = None
         elif (node_id := _take(self._asking, unique)) is not None and len(message) >= _ATTRIBUTES_AT + ATTR.size:
             self._attributes[node_id] = ATTR.unpack(message, _ATTRIBUTES_AT)

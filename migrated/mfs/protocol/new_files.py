@@ -7,6 +7,7 @@ goes to home, which alone knows the times. `now` is in monotonic seconds.
 
 from __future__ import annotations
 
+import math
 import os
 from typing import Final, NamedTuple
 
@@ -17,6 +18,7 @@ from migrated.mfs.protocol.fuse_structs import (
     CREATE_IN,
     ENTRY_HEAD,
     GETATTR_IN,
+    OPEN_OUT,
     READ_IN,
     WRITE_IN,
     Attr,
@@ -32,10 +34,13 @@ class _Copy(NamedTuple):
     attributes: Attr
     contents: bytearray
     until_s: float
+    handle: int
 
 
 class NewFiles:
     """The copies of one connection. The methods take whole messages."""
+
+    _kept_s = _KEPT_S
 
     def __init__(self) -> None:
         self._creating: set[int] = set()
@@ -59,11 +64,14 @@ class NewFiles:
         if unique not in self._creating:
             return
         self._creating.remove(unique)
-        if len(message) >= REPLY_HEADER_BYTES + ENTRY_BYTES and len(self._copies) < MAX_FILES:
+        if len(self._copies) >= MAX_FILES:
+            self.forget(next(iter(self._copies)))
+        if len(message) >= REPLY_HEADER_BYTES + ENTRY_BYTES + OPEN_OUT.size:
+            handle = OPEN_OUT.unpack(message, REPLY_HEADER_BYTES + ENTRY_BYTES).fh
             attributes = ATTR.unpack(message, REPLY_HEADER_BYTES + ENTRY_HEAD.size)
             head = ENTRY_HEAD.unpack(message, REPLY_HEADER_BYTES)
             if not attributes.size and head.attr_valid:  # home reports no change of a file that may not be cached
-                self._copies[head.nodeid] = _Copy(attributes, bytearray(), now + _KEPT_S)
+                self._copies[head.nodeid] = _Copy(attributes, bytearray(), now + self._kept_s, handle)
 
     def acknowledged(self, node_id: int, write: memoryview) -> None:
         """Apply a write-behind write."""
@@ -95,3 +103,15 @@ class NewFiles:
     def forget(self, node_id: int) -> None:
         """Drop the copy of this file, if it has one."""
         self._copies.pop(node_id, None)
+
+
+class CompilerOutputs(NewFiles):
+    """A compiler reads no file that others write meanwhile.  So a copy lasts, but serves only its creator's handle."""
+
+    _kept_s = math.inf
+
+    def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
+        if (copy := self._copies.get(node_id)) is None or opcode not in (Opcode.GETATTR, Opcode.READ):
+            return b""
+        args = (READ_IN if opcode == Opcode.READ else GETATTR_IN).unpack(request, HEADER_BYTES)
+        return super().answer(opcode, unique, node_id, request, now) if args.fh == copy.handle else b""

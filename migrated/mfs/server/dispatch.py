@@ -134,10 +134,11 @@ class ServedConnection:
             self._add_messages(bytearray(done(session.write_behind_done)))
         replies = self._view[: self._used]
         self._used = 0
+        pushed = b"" if self._compilers is None else self._compilers.pushes.after_replies()
         if self._has_revealed:
             self._amend_dir_leases()
         messages = self._dir_lease_messages()
-        return memoryview(messages + replies) if messages else replies
+        return memoryview(messages + replies + pushed) if messages or pushed else replies
 
     def _amend_dir_leases(self) -> None:
         """Apply all pending inotify events to the directory leases."""
@@ -262,6 +263,7 @@ class ServedConnection:
         if late:
             self._amend_dir_leases()
             late += watch.take() if watch is not None else b""
+            late += self._compilers.pushes.after_invalidations(late) if self._compilers is not None else b""
         return self._dir_lease_messages() + late
 
     def _carry_out(self, header: Header, body: memoryview) -> bool:

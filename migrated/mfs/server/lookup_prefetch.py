@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from migrated.core.fuse_root import INNER_ROOT
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
+from migrated.mfs.protocol.no_opens import CONTENTS, about_node
 from migrated.mfs.protocol.prefetched_replies import (
     ATTRIBUTES,
     END_OF_DIRECTORY,
@@ -94,4 +95,8 @@ def prefetch_end(session: ServerSession, node_id: int, handle: int, offset: int)
 def prefetch_target(session: ServerSession, link: Inode) -> None:
     """Prefetch the target of a symbolic link, which never changes."""
     with contextlib.suppress(OSError):  # the kernel's own request will get the error
-        session.ahead += prefetch_message(link.id, LINK_TARGET, 0, session.read_link(link.id), TOUCHED_S)
+        target = session.read_link(link.id)
+        if session.has_no_opens:
+            session.ahead += about_node(CONTENTS, link.id, target)
+        else:
+            session.ahead += prefetch_message(link.id, LINK_TARGET, 0, target, TOUCHED_S)

@@ -40,6 +40,7 @@ from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
 from migrated.mfs.server.standing.job_files import JobFiles, serve_releases
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
@@ -78,6 +79,7 @@ def serve(
     undo: UndoControl | None = None,
     job_files: JobFiles | None = None,
     closed_files: socket.socket | None = None,
+    lookups: LookupJournal | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -93,6 +95,7 @@ def serve(
     * `undo` lets the shim take back the guest's changes (see undo/recorder).
     * `job_files` lets the placer close the files of one job (see standing/job_files).
     * `closed_files` is told when the guest has closed a file that it had open for writing on arrival.
+    * `lookups` lets a compiler jail get the names that others have looked up (see standing/pushes).
     * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
       invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
     """
@@ -113,7 +116,7 @@ def serve(
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     session = ServerSession(root_fd, options, flush=flush_matters, asker=asker, locks=locks)
     session.common = {file.key: file for file in common}
-    session.closed_files = closed_files
+    session.closed_files, session.lookups = closed_files, lookups
     session.add_kernel_files(kernel_files)
     if grants is not None:
         session.nodes.grants = grants

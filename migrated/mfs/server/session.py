@@ -40,6 +40,7 @@ from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.standing.leases import LONG_LEASE_S, Leases, StandingLeases
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.opens import StandingOpens
 from migrated.mfs.server.write_credits import Credits
 
@@ -111,6 +112,7 @@ class ServerSession:
         if options.is_standing and self.watch is None:
             raise OSError(errno.EMFILE, "a standing file server needs inotify; raise fs.inotify.max_user_instances")
         self.offers: ContentOffers | None = None
+        self.lookups: LookupJournal | None = None
         kept_s = period_s / 2
         self.walk = TreeWalk(self.nodes, kept_s)
         keeper = None

@@ -125,6 +125,10 @@ class CompilerCaching:
         if not self._is_stable(directory, status):
             directory.pages = _NOT_DROPPED, 0.0
 
+    def has_pages(self, node_id: int) -> bool:
+        """Whether the kernel may cache contents or a listing, so that it must really get the attributes it is sent."""
+        return node_id in self._cached
+
     def changes(self, node: Inode) -> None:
         """A job is about to change the file or its names, so it is not stable any more."""
         if node.kind == stat.S_IFREG and node.pages[0] > 0:

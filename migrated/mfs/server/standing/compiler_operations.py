@@ -27,7 +27,15 @@ from migrated.mfs.protocol.fuse_structs import (
     Header,
     WireError,
 )
-from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, changed_names, changes_something, forgets, name_at, pack_entry
+from migrated.mfs.protocol.fuse_wire import (
+    ENTRY_BYTES,
+    MAKES_OR_REMOVES_NAMES,
+    changed_names,
+    changes_something,
+    forgets,
+    name_at,
+    pack_entry,
+)
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.no_opens import HANDLE, NEEDS_HOME, writing_handle
 from migrated.mfs.protocol.open_leases import is_open_report
@@ -36,6 +44,7 @@ from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_caching import CompilerCaching
 from migrated.mfs.server.standing.compiler_handles import CompilerHandles
+from migrated.mfs.server.standing.pushes import Pushes
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
 _NEVER_AGAIN: Final = (Opcode.OPENDIR, Opcode.FLUSH, Opcode.COPY_FILE_RANGE)
@@ -68,6 +77,10 @@ class CompilerOperations:
             Opcode.WRITE: self._write,
             Opcode.BATCH_FORGET: self._batch_forget,
         }
+        look_up, describe = self.operations[Opcode.LOOKUP], self.operations[Opcode.GETATTR]
+        self.pushes = Pushes(session, session.standing_leases, self._caching, look_up, describe)
+        self.operations[Opcode.LOOKUP] = partial(self._lookup, look_up)
+        self.operations[Opcode.GETATTR] = partial(self._getattr, describe)
 
     def prepare(self, header: Header, body: memoryview) -> Header:
         """Call this before an undo log sees the request, whose body it may change.  Returns the header to go on with.
@@ -123,7 +136,19 @@ class CompilerOperations:
                 self._caching.forget(one.nodeid)
         return b""
 
+    def _lookup(self, operation: FuseOperation, session: ServerSession, header: Header, body: memoryview) -> bytes:
+        entry = operation(session, header, body)
+        self.pushes.looked_up(header.nodeid, name_at(body)[0], entry)
+        return entry
+
+    def _getattr(self, operation: FuseOperation, session: ServerSession, header: Header, body: memoryview) -> bytes:
+        if (node := session.nodes.known(header.nodeid)) is not None and node.kind == stat.S_IFDIR:
+            self.pushes.described(node.id)
+        return operation(session, header, body)
+
     def _before_change(self, header: Header, body: memoryview) -> None:
+        if header.opcode in MAKES_OR_REMOVES_NAMES:
+            self.pushes.changes(header.nodeid)
         changed = LINK_IN.unpack(body).value if header.opcode == Opcode.LINK else header.nodeid
         target = RENAME_IN.unpack(body).value if header.opcode in _RENAMES else header.nodeid
         named = map(self._node_at, (header.nodeid, target), changed_names(header.opcode, body))
