@@ -69,7 +69,7 @@ class InterceptedCall(NamedTuple):
     tid: int
     number: int
     words: tuple[int, ...]
-    address: int
+    address: int = 0
 
     def integer(self, which: int) -> int:
         """Argument number `which` as a C int: the kernel uses only the lower half of the register."""
