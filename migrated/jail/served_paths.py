@@ -18,7 +18,7 @@ _HOMES: Final = "it is carried to home by MFS or a relay"
 _NODE: Final = "it describes the processors, memory or kernel of the node on which the process runs"
 _OURS: Final = "it belongs to openMosix"
 _NO_POLICY: Final = "it is empty, and a process with a security label is refused; libselinux looks there at every start"
-_READ_AT_HOME: Final = "each open for reading fetches the file from home"
+_READ_AT_HOME: Final = "each read from its start fetches the file from home"
 
 _TABLE: Final = {
     "/dev": {

@@ -164,6 +164,8 @@ def test_a_process_comes_home_with_a_file_that_was_read_from_there(home):
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)
         ask(process, "(files := [open('/proc/' + one) for one in ('sys/fs/nr_open', 'self/cgroup', 'mounts')])")
+        reread = "os.pread(fd := os.open('/proc/sys/kernel/random/uuid', 0), 99, 0) != os.pread(fd, 99, 0)"
+        assert (ask(process, reread), where(home, process)) == ("True", 2)
         assert ask(process, "len(os.listdir('/proc/sys')) > 1") == "True"
         assert "because it was about to use /proc/sys" in why_it_came(home, process)
         assert ask(process, "[one.read() == open(one.name).read() for one in files]") == "[True, True, True]"
@@ -328,7 +330,13 @@ def test_a_program_without_hooks_stays_at_home_with_a_handler_that_interrupts(ho
 
 
 @pytest.mark.parametrize(
-    ("way", "command"), [("placed", "open /proc/{pid}/comm"), ("placed", "open ../proc"), ("moved", "stat {terminal}")]
+    ("way", "command"),
+    [
+        ("placed", "open /proc/{pid}/comm"),
+        ("placed", "open ../proc"),
+        ("placed", "open /proc/self/net/dev"),
+        ("moved", "stat {terminal}"),
+    ],
 )
 def test_a_program_without_hooks_finds_the_other_processes_and_terminals_of_home(home, programs, way, command):
     with start(home, PYTHON, "-c", HOLDER, user="om") as other, program_away(home, way, "no-library") as process:

@@ -23,7 +23,7 @@ _WRITING: Final = os.O_ACCMODE | os.O_TRUNC
 
 @dataclass(frozen=True)
 class PathQuestion:
-    """A held lookup of `path`, or with `is_read` a held open.  Calling it ends the request with an errno.
+    """A held lookup of `path`, or with `is_read` a held open or read.  Calling it ends the request with an errno.
 
     `answer` ends it with the file's mode and contents.
     """
@@ -64,9 +64,12 @@ class HomePaths(RecallMount):
             self._ask(head, path, partial(self._opened, head.unique), is_read=True)
         elif head.opcode == Opcode.READ:
             args = fuse_structs.READ_IN.unpack(body)
-            self._reply(head.unique, self._contents[args.fh][args.offset : args.offset + args.size])
+            if args.offset and args.fh in self._contents:
+                self._reply(head.unique, self._contents[args.fh][args.offset : args.offset + args.size])
+            else:  # the kernel too makes the text anew for each read from the start
+                self._ask(head, path, partial(self._read, head.unique, args.fh, args.offset, args.size), is_read=True)
         elif head.opcode == Opcode.RELEASE:
-            del self._contents[int.from_bytes(body[:8], "little")]
+            self._contents.pop(int.from_bytes(body[:8], "little"), None)
             self._reply(head.unique)
         elif head.opcode == Opcode.ACCESS and not flags & ~(mode & ~os.W_OK if is_fetched(_at_home(path)) else 0):
             self._reply(head.unique)
@@ -99,9 +102,12 @@ class HomePaths(RecallMount):
             self._nodes.append((path, mode))
         self._reply(unique, self._entry(path))
 
-    def _opened(self, unique: int, _: int, content: bytes) -> None:
-        self._contents[handle := next(self._handles)] = content
-        self._reply(unique, fuse_structs.OPEN_OUT.pack(handle, OpenReply.DIRECT_IO, 0))
+    def _opened(self, unique: int, _: int, __: bytes) -> None:
+        self._reply(unique, fuse_structs.OPEN_OUT.pack(next(self._handles), OpenReply.DIRECT_IO, 0))
+
+    def _read(self, unique: int, handle: int, offset: int, size: int, _: int, content: bytes) -> None:
+        self._contents[handle] = content
+        self._reply(unique, content[offset : offset + size])
 
 
 def _at_home(path: Path) -> str:

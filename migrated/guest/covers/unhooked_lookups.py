@@ -11,9 +11,12 @@ import re
 from typing import Final
 
 from migrated.core.syscall_table import LOOKUPS
+from migrated.jail.process_files import cover_process_files
+from migrated.jail.served_paths import PROCESS_FILES
 from migrated.linux.seccomp_notify import OPENAT, InterceptedCall
 
 _NUMBERED: Final = re.compile(r"/(proc|dev/pts)(/\d+(?=/|$)|$)")
+_OWN_FILES: Final = tuple(f"/proc/self/{name}" for name in PROCESS_FILES)
 _AT_FDCWD, _PATH_BYTES = -100, 4096
 
 
@@ -30,6 +33,8 @@ def path_of_home(call: InterceptedCall) -> str:
         if path and not path.startswith("/"):
             start = "cwd" if call.integer(0) == _AT_FDCWD else f"fd/{call.integer(0)}"
             path = os.path.join(os.readlink(f"/proc/{call.tid}/{start}"), path)
+        if path.startswith(_OWN_FILES):
+            cover_process_files(call.tid)  # no hook has done that at the program's start
     except (OSError, OverflowError):
         return ""  # the kernel reports the error
     if (found := _NUMBERED.match(os.path.normpath(path))) is None:
