@@ -2,26 +2,37 @@
 
 A case is a list of steps, of which the last is true for a process that stays, and false for one that has moved after
 the first.  A step is an expression for the process, or after "$" a command at home.  An optional step before all
-others, after "parent", is an expression for its parent, which stays at home.
+others, after "parent", is an expression for its parent, which stays at home.  A case that must hold a helper or repeat
+a race is a function instead.
 """
 
+import contextlib
+import mmap
+import os
 import re
 import shlex
 import shutil
+import signal
+import socket
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.e2e.conftest import PROGRAMS, PYTHON, ask, start
-from tests.support.clusters import own_cluster, stay
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, read_line, start
+from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
+from tests.support.fault_lab import held
+from tests.support.placed_lab import PLACING, is_placed, processes_named, send_signal, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.slow]
 IMPORTS = "import ctypes, fcntl, os, resource, select, socket, struct, sys, termios, time"
+PRELUDE = f"{IMPORTS}; until = lambda name: [time.sleep(0.1) for _ in iter(lambda: os.path.exists(name), True)]"
 PARENT = f"""{IMPORTS}
 def share(fd): os.dup2(fd if isinstance(fd, int) else fd.fileno(), 9)
-path = f'/tmp/{{os.getpid()}}'
+path, libc = f'/tmp/{{os.getpid()}}', ctypes.CDLL(None)
 kept = eval(sys.argv[1])
 if not (child := os.fork()):
-    os.execv(sys.executable, [sys.executable, '/tmp/recalled.py'])
+    os.execvp((command := [*sys.argv[2:], sys.executable, '/tmp/recalled.py'])[0], command)
 os.close(0)
 while not os.waitpid(child, os.WNOHANG)[0]:
     time.sleep(0.1)
@@ -46,14 +57,17 @@ def python(expression):
 CHILD = "(child := os.fork()) or (libc.prctl(1, 9), signal.pause())"
 TAKE_TERMINAL = "os.getsid(0) == os.getpid() or os.setsid(), fcntl.ioctl(ends[1], termios.TIOCSCTTY, 0)"
 UNREAD = "fcntl.ioctl(9, termios.FIONREAD, bytes(4))[0]"
+LONG_PATH = "os.makedirs(long := '/tmp/' + ('d' * 200 + '/') * 11, exist_ok=True), os.open(long, 0)"
+"""It rules out a restore in place."""
+SEMAPHORE = "libc.sem_open(path[4:].encode(), os.O_CREAT, 0o600, 0)"
 CASES = {
-    "other-process": ["0", "os.access('SERVER', 0, dir_fd=os.open('/proc', 0))"],
+    "processors": ["(cpus := os.sched_getaffinity(0))", "os.sched_getaffinity(0) == cpus"],
+    "other-process": ["0", "os.access('/tmp/../proc/SERVER', 0)"],
     "parent": [
         "(name := open('/proc/PARENT/status').readline().split())",
         "open('/proc/PARENT/status').readline().split() == name",
     ],
     "thread-mounts": ["0", "open('/proc/thread-self/mounts').read() == open('/proc/mounts').read()"],
-    "sysctl-reread": ["0", "os.pread(fd := os.open('/proc/sys/kernel/random/uuid', 0), 99, 0) != os.pread(fd, 99, 0)"],
     "kernel-file-name": [
         "(fd := os.open(name := '/sys/kernel/uevent_seqnum', 0))",
         "os.readlink(f'/proc/self/fd/{fd}') == name",
@@ -77,6 +91,14 @@ CASES = {
         "(child := os.fork()) or os._exit(0), os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)",
         "os.waitid(os.P_PID, child, os.WEXITED).si_uid == os.getuid()",
     ],
+    "vfork-pid": ["0", "shell('/tmp/vfork_pid') == '(0)'"],
+    "kill-all": ["0", "libc.kill(-1, 0) == 0"],
+    "all-processors": [
+        "0",
+        "os.sched_setaffinity(0, cpus := {min(os.sched_getaffinity(0))})",
+        "$ migrate PID home",
+        "os.sched_getaffinity(0) == cpus",
+    ],
     "continued-report": [
         f"{CHILD}, os.kill(child, signal.SIGSTOP), os.waitpid(child, os.WUNTRACED), os.kill(child, signal.SIGCONT)",
         "os.waitpid(child, os.WCONTINUED | os.WNOHANG)[0] == child",
@@ -95,7 +117,6 @@ CASES = {
         "open(name).read() == info",
     ],
     "noexec-library": ["0", "'cannot be preloaded' in shell('LD_PRELOAD=/run/libm.so.6 /bin/true')"],
-    "execute-only": ["0", "$ install -m 711 /bin/true /tmp/PARENT", "shell(path) == '(0)'"],
     "far-access-time": [
         "os.mkdir(name := '/dev/shm/PID'), os.utime(name, (1 << 40, 0))",
         "os.stat(name).st_atime == 1 << 40",
@@ -128,6 +149,16 @@ CASES = {
         "os.mkdir(path), os.chdir(path), os.rmdir(path)",
         "os.readlink('/proc/self/cwd') == path + ' (deleted)'",
     ],
+    "placed-access-time": [
+        "parent os.mkdir(path), os.utime(path, (1000, 1000)), time.sleep(1.5)",
+        "os.stat(path)",
+        "$ ls /tmp/PARENT",
+        "os.stat(path).st_atime > 1000",
+    ],
+    "javac-counters": [
+        "0",
+        "'PerfDisableSharedMem = false' in shell('javac -J-XX:+PrintFlagsFinal -version')",
+    ],
     "selinux-label": ["0", "libc.getxattr(b'/tmp', b'security.selinux', 0, 0) and ctypes.get_errno() == errno.ENODATA"],
     "directory-read": [
         "0",
@@ -150,6 +181,12 @@ CASES = {
         "parent os.mkfifo(path), os.open(path, os.O_NONBLOCK)",
         "0",
         "libc.open(path.encode(), os.O_WRONLY | os.O_NONBLOCK | os.O_CREAT, 0) > 0",
+    ],
+    "jobserver-token": [
+        "parent os.mkfifo(path), os.write(os.open(path, os.O_RDWR), b'+'), "
+        "os.putenv('MAKEFLAGS', '-j2 --jobserver-auth=fifo:' + path)",
+        "(fd := os.open(path, os.O_RDWR | os.O_NONBLOCK))",
+        "any(time.sleep(0.1) or libc.read(fd, ctypes.create_string_buffer(1), 1) == 1 for _ in range(20))",
     ],
     "terminal-modes": ["parent share(os.openpty()[1])", "0", "not termios.tcgetattr(9)[3] & 0o200000"],
     "typed-ahead": [
@@ -208,6 +245,24 @@ CASES = {
         "(poll := select.epoll()).register(os.eventfd(1), select.EPOLLIN | select.EPOLLET), poll.poll(0)",
         "not poll.poll(0)",
     ],
+    "reserved-unit": [
+        f"parent {SEMAPHORE}",
+        f"setattr(libc.sem_open, 'restype', ctypes.c_long), (unit := ctypes.c_long({SEMAPHORE}))",
+        "print(flush=True) or libc.sem_wait(unit)",
+        "$ sleep 2; kill -STOP PID; until grep -q '^State:.T' /proc/PID/status; do sleep 0.1; done",
+        python(
+            "not setattr((libc := ctypes.CDLL(None)).sem_open, 'restype', ctypes.c_long) and "
+            f"(unit := {SEMAPHORE}) and not libc.sem_post(ctypes.c_long(unit)) and "
+            "all(time.sleep(0.01) or ctypes.c_int.from_address(unit).value for _ in range(200))"
+        ),
+    ],
+    "same-bytes": [
+        f"parent {SEMAPHORE}, share((ends := os.pipe())[0]), os.write(ends[1], b'data')",
+        SEMAPHORE,
+        "select.select([9], [], [])",
+        python("os.read(copy(PARENT, 9), 4)"),
+        f"{UNREAD} == 0",
+    ],
     "system-v-at-home": [
         "(number := libc.semget(0, 1, 0o600)), libc.semop(number, struct.pack('3h', 0, 1, 0), 1)",
         "number",
@@ -219,43 +274,291 @@ CASES = {
         "$ migrate PID home",
         "os.stat('/proc').st_dev == device",
     ],
+    "own-filter": [
+        "(allow := ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0x7FFF0000))), libc.prctl(38, 1, 0, 0, 0)",
+        f"{LONG_PATH}, os.system('(until [ -e /tmp/PARENT ]; do sleep 0.2; done; rmdir /tmp/PARENT) &')",
+        "checked(libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow)), 0, 0))",  # the orphan bars a recall
+        "os.mkdir(path), [time.sleep(0.1) for _ in iter(lambda: os.path.exists(path), False)]",
+        "$ for try in 1 2 3; do migrate PID home && break; done",
+        "libc.kill(SERVER, 0) == 0",
+    ],
 }
 
 
+AS_ROOT = {"kill-all"}
+PLACED = {"placed-access-time", "javac-counters", "jobserver-token"}
+"""These start on the host instead of moving."""
+NOT_AWAY_AT_THE_END = {
+    "vfork-pid",
+    "all-processors",
+    "lost-time",
+    "killed-children",
+    "lost-input",
+    "passed-descriptor",
+    "spanning-mremap",
+}
+
+
+class Trial:
+    """One run of a case.  Unless it `is_away`, the process stays at home and has no helpers."""
+
+    def __init__(self, lab, parent, server, *, is_away):
+        (self.home, self.host), self.parent, self.is_away = lab.nodes.values(), parent, is_away
+        self.pid = ask(parent, f"exec({PRELUDE!r}, globals()) or (path := '/tmp/{parent.pid}') and os.getpid()")
+        self.names = {"PID": self.pid, "PARENT": str(parent.pid), "SERVER": str(server)}
+        self.path = self.home.path_of(f"/tmp/{parent.pid}")
+
+    def step(self, template):
+        step = re.sub(r"\b(PID|PARENT|SERVER|ANSWER)\b", lambda found: self.names[found[0]], template)
+        if step.startswith("$"):
+            self.names["ANSWER"] = str(not self.home.run(["sh", "-c", step[1:]], check=False).returncode)
+        else:
+            self.names["ANSWER"] = ask(self.parent, step)
+        return self.names["ANSWER"]
+
+    def is_on_host(self):
+        return self.home.path_of(f"/run/openmosix/away/{self.pid}").exists() or is_placed(self.home, self.pid)
+
+    def move(self, to="2"):
+        if self.is_away and not is_placed(self.home, self.pid):
+            self.home.run(["migrate", self.pid, to])
+
+    def kill(self):
+        """Kill the process, and wait for its host.  It stays a zombie, so that its parent stays too."""
+        self.step("$ kill -STOP PARENT; kill -9 PID")
+        self.home.wait_for(lambda: ") Z " in self.home.path_of(f"/proc/{self.pid}/stat").read_text(), "its death")
+
+    def until_no_guest(self):
+        self.host.wait_for(lambda: not processes_named(self.host, "om-guest"), "the end of the guest shim")
+
+    @contextlib.contextmanager
+    def stopped(self, node, helper):
+        pids = processes_named(node, helper)
+        assert pids or not self.is_away
+        for pid in pids:
+            send_signal(node, pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for pid in pids:
+                send_signal(node, pid, signal.SIGCONT)
+
+    def without(self, node, helper, expression):
+        """Prepare to evaluate `expression` while a helper is stopped.  Files tell of its start and its end."""
+        self.step(f"print(flush=True) or (until(path), {expression}, os.mkdir(path + '/done'))[1]")
+        self.path.with_suffix(".new").mkdir()
+        self.path.with_suffix(".new").chmod(0o777)
+        return self.stopped(node, helper)
+
+    def let_go(self):
+        self.path.with_suffix(".new").rename(self.path)
+
+    def until_done(self):
+        self.home.wait_for((self.path / "done").exists, "the end of the step")
+
+    def always(self, attempt):
+        """Whether a race never shows: in a few attempts at home, and in as many as it takes away."""
+        return all(attempt(number) for number in range(1000 if self.is_away else 5))
+
+
+def case(name, of_parent="0"):
+    """For a case that is a function.  It moves the process itself, and returns what a last step would."""
+
+    def add(function):
+        CASES[name] = [f"parent {of_parent}", function]
+        return function
+
+    return add
+
+
+@case("lost-time")
+def lost_time(trial):
+    trial.move()
+    trial.step("all(iter(lambda: time.process_time() < 1, False))")
+    trial.kill()
+    return trial.step("$ awk '{ exit $14 + $15 < 90 }' /proc/PID/stat")
+
+
+@case("killed-children")
+def killed_children(trial):
+    trial.move()
+    child = (
+        "os.fork() or (libc.flock(os.open(path + '/lock', os.O_CREAT), 2), os.mkdir(path + '/done'), signal.pause())"
+    )
+    with trial.without(trial.home, "om-home", f"({child}, signal.pause())"):
+        trial.let_go()
+        trial.until_done()
+        trial.kill()
+    trial.until_no_guest()
+    return trial.step("$ ! flock -w 3 /tmp/PARENT/lock true && fuser -k /tmp/PARENT/lock")
+
+
+@case("inline-eintr")
+def inline_eintr(trial):
+    """The code is: mov eax, 4; syscall; ret.  That is stat(2)."""
+    trial.step("(code := mmap.mmap(-1, 8, mmap.MAP_PRIVATE, 7)).write(bytes.fromhex('b8040000000f05c3'))")
+    trial.step("(call := ctypes.CFUNCTYPE(ctypes.c_int)(ctypes.addressof(ctypes.c_char.from_buffer(code))))")
+    trial.move()
+    interrupted = "(tick_soon(), call(b'/', ctypes.create_string_buffer(144)), signal.setitimer(0, 0))[1]"
+    with trial.without(trial.host, "om-guest", f"{interrupted} != -errno.EINTR"):
+        trial.let_go()
+        trial.until_done()
+    return read_line(trial.parent)
+
+
+@case("spanning-mremap")
+def spanning_mremap(trial):
+    start, half = int(trial.step("libc.mmap(0, 128 << 20, 3, 0x22, -1, 0)")), 64 << 20
+    first, second = (f"ctypes.c_long({start + at})" for at in (0, half))
+    trial.step(f"ctypes.memset({start}, 1, {half}), libc.munmap({second}, {half})")
+    remap = f"libc.mmap({second}, 4096, 3, 0x32, -1, 0) and libc.mremap({first}, {half + 4096}, {half + 8192}, 1) != -1"
+    if not trial.is_away:
+        return trial.step(remap)
+    with ThreadPoolExecutor(1) as thread, held(trial.home, "home-round") as reached:
+        thread.submit(trial.move)
+        reached()
+        return trial.step(remap)
+
+
+@case("late-change")
+def late_change(trial):
+    """No watch on the file's directory reports a change through a link in another."""
+    trial.path.mkdir()
+    (link := trial.path.with_suffix(".link")).touch()
+    os.link(link, trial.path / "file")
+    trial.move()
+
+    def is_seen(number):
+        os.truncate(link, number)
+        return trial.step("os.stat(path + '/file').st_size") == str(number)
+
+    return trial.always(is_seen)
+
+
+@case("library-store")
+def library_store(trial):
+    with trial.home.path_of(name := f"/dev/shm/{trial.pid}.so").open("w+b") as file:
+        file.truncate(4096)
+        trial.move()
+        trial.step(f"(fd := os.open({name!r}, 0))")
+        with mmap.mmap(file.fileno(), 0) as memory:
+
+            def is_seen(number):
+                memory[0] = memory[0] ^ 1
+                return trial.step("os.pread(fd, 1, 0)[0]") == str(memory[0])
+
+            return trial.always(is_seen)
+
+
+@case("divided-line")
+def divided_line(trial):
+    trial.path.touch()
+    trial.path.chmod(0o666)
+    trial.move()
+    trial.step("os.open(path, os.O_RDONLY), (fd := os.open(path, os.O_WRONLY | os.O_APPEND))")
+
+    def are_whole(number):
+        os.truncate(trial.path, 0)
+        with ThreadPoolExecutor(1) as thread, trial.path.open("ab", buffering=0) as file:
+            writing = thread.submit(trial.step, "[os.write(fd, b'a' * 3000 + b'\\n') for _ in range(50)][0]")
+            while not writing.done():
+                file.write(b"\n")
+        return set(trial.path.read_bytes().split()) == {b"a" * 3000}
+
+    return trial.always(are_whole)
+
+
+@case("last-write", "os.mkfifo(path)")
+def last_write(trial):
+    with open(os.open(trial.path, os.O_RDONLY | os.O_NONBLOCK)):
+        trial.step("(fd := os.open(path, os.O_WRONLY))")
+        trial.move()
+    return trial.step("os.write(fd, b'a')") == "EPIPE"
+
+
+@case("lost-input", f"share((ends := os.openpty())[1]), {TAKE_TERMINAL}, os.write(ends[0], b'a\\n')")
+def lost_input(trial):
+    trial.move()
+    trial.step("select.select([9], [], [])")
+    trial.kill()
+    trial.until_no_guest()
+    return trial.step(python("select.select([copy(PARENT, 9)], [], [], 0)[0]"))
+
+
+@case("empty-packet")
+def empty_packet(trial):
+    trial.step("(ends := socket.socketpair(type=socket.SOCK_SEQPACKET)), ends[0].send(b''), ends[0].send(b'a')")
+    if trial.is_away:
+        with ThreadPoolExecutor(1) as thread, held(trial.host, "guest-gate") as reached:
+            failing = thread.submit(trial.home.run, ["migrate", trial.pid, "2"], check=False)
+            send_signal(trial.host, reached(), signal.SIGKILL)
+        assert failing.result().returncode
+    trial.move()
+    return trial.step("ends[1].recv(1) == b''")
+
+
+@case("passed-descriptor", "share((ends := os.pipe())[1])")
+def passed_descriptor(trial):
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(trial.path))
+        listener.listen()
+        trial.path.chmod(0o777)
+        trial.move()
+        trial.step(LONG_PATH)
+        trial.move("home")
+        trial.step("(s := socket.socket(socket.AF_UNIX)).connect(path), socket.send_fds(s, [b'!'], [9])")
+        with listener.accept()[0] as connection:
+            (fd,) = socket.recv_fds(connection, 1, 1)[1]
+    trial.kill()
+    trial.home.wait_for(lambda: not processes_named(trial.home, "om-guest"), "the end of the guest shim")
+    with open(fd, "wb", buffering=0) as passed, contextlib.suppress(BrokenPipeError):
+        return passed.write(b"a") == 1
+    return False
+
+
 @pytest.fixture(scope="module")
-def home(run_label):
-    with own_cluster(2, f"{run_label}-differences") as cluster:
+def lab(run_label):
+    """The host has one of home's two processors."""
+    first, second = (sorted(os.sched_getaffinity(0)) * 2)[:2]
+    cores = [f"{first},{second}", str(first)]
+    with own_cluster(2, f"{run_label}-differences", start_daemon=False, cores=cores, real_time=True) as cluster:
+        configure(home := cluster.nodes[1], PLACING)
+        start_daemons(*cluster.nodes.values())
+        wait_for_map(cluster)
         stay(*cluster.nodes.values())
-        shutil.copy(PROGRAMS / "recalled.py", cluster.nodes[1].path_of("/tmp"))
-        shutil.copy("/usr/lib/x86_64-linux-gnu/libm.so.6", cluster.nodes[1].path_of("/run"))
-        yield cluster.nodes[1]
+        shutil.copy(PROGRAMS / "recalled.py", home.path_of("/tmp"))
+        shutil.copy("/usr/lib/x86_64-linux-gnu/libm.so.6", home.path_of("/run"))
+        subprocess.run(["gcc", "-o", home.path_of("/tmp/vfork_pid"), PROGRAMS / "vfork_pid.c"], check=True)
+        yield cluster
 
 
 @pytest.fixture(scope="module")
-def server(home):
-    with start(home, PYTHON, "-c", SERVER, user="om") as process:
+def server(lab):
+    with start(lab.nodes[1], PYTHON, "-c", SERVER, user="om") as process:
         yield process.pid
 
 
-def last_answer(home, server, steps, *, is_moved):
+def last_answer(lab, server, name, *, is_away):
+    home, steps = lab.nodes[1], CASES[name]
     of_parent = steps[0].removeprefix("parent ") if steps[0].startswith("parent ") else ""
-    with start(home, PYTHON, "-c", PARENT, of_parent or "0", user="om") as parent:
-        pid = ask(parent, f"exec({IMPORTS!r}, globals()) or (path := '/tmp/{parent.pid}') and os.getpid()")
-        names = {"PID": pid, "PARENT": str(parent.pid), "SERVER": str(server)}
-        for number, template in enumerate(steps[bool(of_parent) :]):
-            step = re.sub(r"\b(PID|PARENT|SERVER|ANSWER)\b", lambda found: names[found[0]], template)
-            if step.startswith("$"):
-                names["ANSWER"] = str(not home.run(["sh", "-c", step[1:]], check=False).returncode)
-            else:
-                names["ANSWER"] = ask(parent, step)
-            if is_moved and not number:
-                home.run(["migrate", pid, "2"])
-        assert home.path_of(f"/run/openmosix/away/{pid}").exists() == is_moved
-        home.run(["kill", "-9", pid])
+    if launcher := ["mosrun", "-2"] * (is_away and name in PLACED):
+        wait_until_placing(home)
+    user = None if name in AS_ROOT else "om"
+    with start(home, PYTHON, "-c", PARENT, of_parent or "0", *launcher, user=user) as parent:
+        trial = Trial(lab, parent, server, is_away=is_away)
+        try:
+            assert is_placed(home, trial.pid) == bool(launcher)
+            for number, step in enumerate(steps[bool(of_parent) :]):
+                answer = str(step(trial)) if callable(step) else trial.step(step)
+                if not number and not callable(step):
+                    trial.move()
+            assert name in NOT_AWAY_AT_THE_END or trial.is_on_host() == is_away
+        finally:
+            trial.step("$ kill -9 PID; kill -CONT PARENT")
         assert parent.wait(60) == 0
-        return names["ANSWER"]
+        return answer
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_difference_shows(home, server, name):
-    assert [last_answer(home, server, CASES[name], is_moved=moved) for moved in (False, True)] == ["True", "False"]
+def test_the_difference_shows(lab, server, name):
+    assert [last_answer(lab, server, name, is_away=away) for away in (False, True)] == ["True", "False"]
