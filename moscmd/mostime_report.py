@@ -37,7 +37,10 @@ def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
     unseen_s = _divide(times.home_s, programs, rows, is_home=True)
     unseen_away_s = _divide(times.away_s, programs, rows, is_home=False)
     away_s = sum(_away_s(row["cpu_s"]) for row in rows) + (unseen_away_s if unseen_away_s >= NOTICEABLE_S else 0.0)
+    home_s = max(times.home_s, sum(row["cpu_s"].get(HOME, 0.0) for row in rows))
     notes = []
+    if home_s - times.home_s >= NOTICEABLE_S:
+        notes.append("The command has not waited for all its processes, so some CPU time may be missing.")
     if isinstance(use, str):
         notes.append(f"Nothing is known of its programs. {use}")
     else:
@@ -50,7 +53,7 @@ def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
         if not use["is_complete"]:
             notes.append("Some runs are missing or have not ended yet.")
     rows.sort(key=lambda row: -sum(row["cpu_s"].values()))
-    return {"real_s": times.real_s, "home_cpu_s": times.home_s, "away_cpu_s": away_s, "programs": rows, "notes": notes}
+    return {"real_s": times.real_s, "home_cpu_s": home_s, "away_cpu_s": away_s, "programs": rows, "notes": notes}
 
 
 def _divide(total_s: float, programs: list[_Plain], rows: list[_Plain], *, is_home: bool) -> float:

@@ -45,3 +45,9 @@ def test_many_programs_and_nodes_take_few_lines() -> None:
         "  job5: 10 runs, 10 away; 1.0 s on 10 nodes",
         "  94 other programs: 940 runs, 940 away; 94.0 s on 10 nodes",
     ]
+
+
+def test_processes_that_nobody_has_waited_for_count_as_far_as_they_were_seen() -> None:
+    first, _, note = report(CommandTimes(9.0, 0.0, 0.0), ProgramUse("sim", 4, 0, False, {0: 8.0}, {0: 4.0}))
+    assert first == "mostime: 9.0 s real, 8.0 s CPU, none of it on other nodes"
+    assert "has not waited for all its processes" in note
