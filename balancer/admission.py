@@ -111,9 +111,8 @@ class Admission:
             ticket, links = queue.tickets[0]
             # The jobs of a queue give up on a link one by one, or home would get them all.
             waits_since = ticket.since if self.is_running(ticket.build) else max(ticket.since, queue.admitted_at)
-            may_await_link = (
-                ticket.build is not None or ticket.ordered_node != HOME
-            ) and now < waits_since + link_wait_s
+            may_wait = ticket.build is not None or ticket.ordered_node != HOME
+            may_await_link = may_wait and now < waits_since + link_wait_s
             if (node := self._choose(ticket, links, now, may_await_link=may_await_link)) is None:
                 keys.remove(key)
                 continue
