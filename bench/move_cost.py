@@ -1,6 +1,6 @@
 """What one move of a small busy process costs each node, beside CRIU's dump and restore by hand.
 
-    python -m bench.move_cost [--rounds N] [--only NAME]
+    python -m bench.move_cost [--rounds N] [--only NAME] [--counts]
 
 The jobs are awk in a loop and gcc's cc1 on a long file.  Each is the grandchild of a session leader, as under make or
 xargs.  "ours" sends the request that `migrate` sends, and then ends the job with SIGTERM; the measurement lasts until
@@ -9,6 +9,9 @@ the last helper has exited.  The job belongs to an ordinary user and writes to a
 
 CPU time is that of a node's cgroup, without the job's own.  Memory is the peak increase in that cgroup, on the host
 without the job's own.  The methods alternate, and the figures are medians.  Needs root, gcc and cgroup version 2.
+
+--counts shows instead what each helper adds to a move: CPU time, wake-ups, system calls and page faults.  It needs
+perf, which raises the times.  The rows of the job, its shells and omlab-init are no part of the move.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
+from bench.counts.kernel_events import COLUMNS, counted
 from bench.daemon_overhead import process_tree, wait_for_map
 from migrated.criu.locate import find_criu
 from migrated.linux.procfs import innermost_id, status_fields
@@ -63,7 +67,7 @@ class NodeMeter:
 
     def __init__(self, node: Node) -> None:
         self._groups = [group / f"node{node.number}" for group in cgroups.lab_groups(node.lab)]
-        self.unified = next(group for group in self._groups if (group / "cgroup.controllers").exists())
+        self.unified = unified_group(node)
         peak = self._file("memory.max_usage_in_bytes", "memory.peak")
         self._peak = peak.open("r+b", buffering=0)  # in version 2 a reset holds for this descriptor only
         self._peak.write(b"0")
@@ -78,6 +82,12 @@ class NodeMeter:
 
     def _file(self, *names: str) -> Path:
         return next(group / name for name in names for group in self._groups if (group / name).exists())
+
+
+def unified_group(node: Node) -> Path:
+    """The version 2 cgroup of a node."""
+    groups = (group / f"node{node.number}" for group in cgroups.lab_groups(node.lab))
+    return next(group for group in groups if (group / "cgroup.controllers").exists())
 
 
 def group_cpu_ms(group: Path) -> float:
@@ -172,6 +182,24 @@ def measure(cluster: Cluster, chosen: dict[str, list[str]], rounds: int) -> dict
     return {key: found[1:] for key, found in costs.items()}
 
 
+def print_counts(cluster: Cluster, argv: list[str], rounds: int) -> None:
+    """Print the means of a move by process name.  An extra first move fills the caches and is not counted."""
+    home, host = cluster.nodes[1], cluster.nodes[2]
+
+    def move() -> None:
+        with started(home, argv, FIRST_PID, is_plain=False) as job:
+            ours(home, host, job)
+
+    move()
+    with counted(unified_group(home)) as at_home, counted(unified_group(host)) as at_host:
+        for _ in range(rounds):
+            move()
+    for side, table in (("at home", at_home), ("on the host", at_host)):
+        print(f"\n| {Path(argv[0]).name}, {side} | {' | '.join(COLUMNS.values())} |\n{'|---' * (1 + len(COLUMNS))}|")
+        for name, events in sorted(table.items(), key=lambda row: -row[1]["cpu-clock"]):
+            print(f"| {name} | {' | '.join(f'{events[event] / rounds:.0f}' for event in COLUMNS)} |")
+
+
 def prepare(cluster: Cluster) -> None:
     """Turn the balancer off, install the source file, and wait until the nodes have finished starting."""
     for node in cluster.nodes.values():
@@ -186,7 +214,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.move_cost", description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=15, help="1 to 50 (default: 15)")
     parser.add_argument("--only", choices=("awk", "cc1"), help="one job only")
+    parser.add_argument("--counts", action="store_true", help="count by helper, with perf")
     options = parser.parse_args()
+    if options.counts and not shutil.which("perf"):
+        parser.error("--counts needs perf: apt-get install linux-perf")
     if not 1 <= options.rounds <= 50:
         parser.error("--rounds must be from 1 to 50")
     if os.geteuid() != 0 or not shutil.which("gcc") or all(one.version != 2 for one in cgroups.hierarchies()):
@@ -194,6 +225,10 @@ def main() -> int:
     chosen = {name: argv for name, argv in jobs().items() if options.only in (None, name)}
     with Cluster(2) as cluster:
         prepare(cluster)
+        if options.counts:
+            for argv in chosen.values():
+                print_counts(cluster, argv, options.rounds)
+            return 0
         costs = measure(cluster, chosen, options.rounds)
     print("| job | method | CPU at home, ms | CPU at the host, ms | memory at home, MB | memory at the host, MB |")
     print("|---" * 6 + "|")
