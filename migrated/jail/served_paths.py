@@ -47,6 +47,8 @@ SERVED: Final = {
     for top, reasons in _TABLE.items()
 }
 """The paths that the host serves itself."""
+_TOPS: Final = tuple(f"{top}/" for top in SERVED)
+_SERVED_PREFIXES: Final = tuple(f"{top}/{path}/" for top, paths in SERVED.items() for path in paths)
 _FETCHED: Final = tuple(f"{top}/{path}/" for top in _TABLE for path in _TABLE[top].get(_READ_AT_HOME, "").split())
 PROCESS_FILES: Final = tuple(dict.fromkeys(path.split("/")[3] for path in _FETCHED if path.startswith("/proc/self/")))
 """The entries of /proc/PID that would describe the jail.  They are covered by the stand-ins for those of /proc/self."""
@@ -62,7 +64,4 @@ def needs_home(path: str) -> bool:
     """Whether a host lacks this absolute path, which has no symbolic links, or has another file there."""
     if found := _OF_A_PROCESS.match(path):
         return f"{path}/".startswith("/net/", found.end())
-    top, _, rest = path[1:].partition("/")
-    if f"/{top}" not in SERVED:
-        return False
-    return path == "/dev/pts" or not any(f"{rest}/".startswith(f"{served}/") for served in SERVED[f"/{top}"])
+    return path == "/dev/pts" or (f"{path}/".startswith(_TOPS) and not f"{path}/".startswith(_SERVED_PREFIXES))

@@ -143,7 +143,7 @@ def read_locked(pid: int) -> list[tuple[int, int]]:
 def read_flagged(pid: int, flags: Container[str]) -> list[tuple[str, int, int]]:
     """(flag, start, end) for each of the given VmFlags that a mapping has.  The kernel walks all page tables."""
     found, start, end = [], 0, 0
-    for line in read_text(pid, "smaps").split("\n"):
+    for line in _SMAPS_LINES.findall("\n" + read_text(pid, "smaps")):
         if (range_ := _RANGE.match(line)) is not None:
             start, end = int(range_[1], 16), int(range_[2], 16)
         elif line.startswith("VmFlags:"):
@@ -200,6 +200,9 @@ def without(mappings: list[Mapping], *ranges: tuple[int, int]) -> list[Mapping]:
     for low, high in ranges:
         kept = []
         for m in mappings:
+            if m.end <= low or high <= m.start:
+                kept.append(m)
+                continue
             for start, end in ((m.start, min(m.end, low)), (max(m.start, high), m.end)):
                 if start < end:
                     offset = m.offset + start - m.start if m.is_file else m.offset
