@@ -54,6 +54,9 @@ YOUNG_S = 2.0
 IMPORTS_S = 1.0
 """The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
 STARTING_WORKER = "it is a pool's worker that is still starting"
+IMPORTING = "it is still importing modules, which is slow on another node"
+IMPORTING_S, IMPORTING_READS = 2.0, 20
+"""A Python process is taken to import if it has used less CPU time, and made so many reads since its last sample."""
 PASS_S = 2.0
 """The CPU time below which a compiler's pass is not moved: the same effort at home places a dozen compilers."""
 PASS_OF_PLACEABLE = "it has used little CPU time, and such programs are started on other nodes instead"
@@ -164,6 +167,8 @@ class ProcessFactsOfHere:
                 sample.vetoes = (TOO_SHORT,)
             elif entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
                 sample.vetoes = (STARTING_WORKER,)
+            elif sample.program and _is_importing(entry, names):
+                sample.vetoes = (IMPORTING,)
             elif sample.program and entry.cpu_s < PASS_S and any(map(self.is_placeable, (entry.parent, entry.pid))):
                 sample.vetoes = (PASS_OF_PLACEABLE,)
             elif guest is None and not exempt:
@@ -263,6 +268,11 @@ class ProcessFactsOfHere:
         server = desktop.server_of(entry.pid)
         self._reasons[key] = (now, reasons, server)
         return reasons, server, 1
+
+
+def _is_importing(entry: Seen, names: set[str]) -> bool:
+    is_reading = entry.cpu_s < IMPORTING_S and entry.traffic.last_reads >= IMPORTING_READS
+    return is_reading and any(name.startswith("python") for name in names)
 
 
 def _program(pid: int) -> Hashable | None:

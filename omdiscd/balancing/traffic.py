@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 _SOURCES: Final = ("/zero", "/random", "/urandom")
 _OUTPUT: Final = 1
+_READS: Final = 2
 _DESCRIPTORS_CHECKED: Final = 8
 # Generous estimates of the kernel's CPU time for a read or write, a page fault, and a byte copied or cleared.
 _CALL_S: Final = 2e-6
@@ -26,13 +27,15 @@ _BYTE_S: Final = 1e-9
 class Traffic(NamedTuple):
     """`calls` and `size_bytes` since the first sample; `counters` are the kernel's rchar, wchar, syscr and syscw.
 
-    `waits` is its count of voluntary context switches, None while it has no socket.
+    `waits` is its count of voluntary context switches, None while it has no socket.  `last_reads`: the reads
+    since the sample before, or since its start.
     """
 
     calls: int = 0
     size_bytes: int = 0
     counters: tuple[int, ...] = ()
     waits: int | None = None
+    last_reads: int = 0
 
 
 def traffic_of(pid: int, before: Traffic) -> Traffic:
@@ -42,9 +45,9 @@ def traffic_of(pid: int, before: Traffic) -> Traffic:
             counters = tuple(map(int, file.read(256).split()[1:8:2]))
     except OSError:
         return before
-    calls, size_bytes, known, waits_before = before
+    calls, size_bytes, known, waits_before, _ = before
     if not known:  # the first sample is all that most processes get, and it yields no rate
-        return Traffic(calls, size_bytes, counters)
+        return Traffic(calls, size_bytes, counters, last_reads=counters[_READS])
     opened = [_device(pid, fd) for fd in range(_DESCRIPTORS_CHECKED)]
     waits = _waits(pid) if any(name.startswith("socket:") for name in opened) else None
     if known != counters:
@@ -55,7 +58,7 @@ def traffic_of(pid: int, before: Traffic) -> Traffic:
             calls, size_bytes = calls + writes, size_bytes + written_bytes
     if waits is not None and waits_before is not None:
         calls = max(calls, before.calls + waits - waits_before)
-    return Traffic(calls, size_bytes, counters, waits)
+    return Traffic(calls, size_bytes, counters, waits, counters[_READS] - known[_READS])
 
 
 def uncounted_s(system_s: float, traffic: Traffic, faults: int, rss_bytes: int) -> float:

@@ -19,7 +19,7 @@ from balancer.events import ProcessSample
 from balancer.runs import TOO_SHORT
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
-from omdiscd.balancing.facts import NOT_SURVEYED, PASS_OF_PLACEABLE, STARTING_WORKER
+from omdiscd.balancing.facts import IMPORTING, NOT_SURVEYED, PASS_OF_PLACEABLE, STARTING_WORKER
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Caller, Registry
@@ -45,7 +45,7 @@ EXPLANATION_VALID_S: Final = 3.0
 LAST_REPORTS_S: Final = scaled(3.0)
 """How long the end of a command waits for the reports of its last runs."""
 _POLL_S: Final = 0.01
-_OF_YOUNG_PROCESSES: Final = {(TOO_SHORT,), (PASS_OF_PLACEABLE,), (STARTING_WORKER,), (NOT_SURVEYED,)}
+_OF_YOUNG_PROCESSES: Final = {(TOO_SHORT,), (PASS_OF_PLACEABLE,), (STARTING_WORKER,), (IMPORTING,), (NOT_SURVEYED,)}
 _NO_BETTER_NODE: Final = "no other node was known to have more room than home"
 _NOT_LEARNED: Final = "it was too short for a move, and not yet known as a program to start on other nodes"
 _SENT_HOME: Final = {

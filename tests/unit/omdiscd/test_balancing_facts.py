@@ -119,6 +119,7 @@ def test_what_would_travel_home_is_counted(tmp_path: Path, source: str, sink: st
                 traffic = traffic_of(job.pid, traffic)
                 job.send_signal(signal.SIGCONT)
     assert (traffic.calls, traffic.size_bytes) == (50 * ways, 5000 * ways)
+    assert traffic.last_reads == 50
 
 
 def test_a_burst_is_new_processes_that_want_to_run(tmp_path: Path) -> None:
@@ -223,6 +224,17 @@ def test_a_guest_keeps_the_lock_and_the_decay_it_has_at_home(bench: SimpleNamesp
 def test_a_deputy_is_no_load(bench: SimpleNamespace) -> None:
     bench.migration.away_list = [ProcessAway(50, 2)]
     assert bench.facts.sample(0.0, 1, (2, 3)) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "cpu_s", "reads", "stays"),
+    [("python3", 0.3, 80, True), ("python3", 0.3, 2, False), ("python3", 3.0, 80, False), ("xz", 0.3, 80, False)],
+)
+def test_python_stays_while_it_imports(bench, monkeypatch, name: str, cpu_s: float, reads: int, stays: bool) -> None:
+    monkeypatch.setattr(facts_module, "program_names", lambda pid, command: {name})
+    bench.sweep[:] = [dataclasses.replace(JOB, cpu_s=cpu_s, traffic=Traffic(last_reads=reads))]
+    (sample,) = bench.facts.sample(0.0, 1, (2, 3))
+    assert sample.vetoes == ((facts_module.IMPORTING,) if stays else ())
 
 
 def test_a_lock_is_obeyed(bench: SimpleNamespace) -> None:
