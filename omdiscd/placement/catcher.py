@@ -238,7 +238,8 @@ class Catcher:
             if isinstance(error, StaysHome):
                 self._starts.stays(attempt, error.reason)
             return
-        self._home.remove(caller.parent, pid)
+        self._home.remove(pid)
+        self._home.remove_ancestors(pid)
         self._stopped[ticket] = _StoppedExec(caller, attempt, thread)
 
     def _allowed(self, pid: int, path: str) -> frozenset[int] | None:

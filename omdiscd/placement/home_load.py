@@ -16,6 +16,8 @@ from balancer.slots import Slots
 from migrated.linux.procfs import status_field
 
 COUNTED_MAX: Final = 512
+_WAITING_ANCESTORS: Final = 3
+"""So many ancestors of a new program are taken to wait for it, as collect2, gcc and a script wait for ld."""
 
 
 class _Counted(NamedTuple):
@@ -60,16 +62,20 @@ class HomeLoad:
             self._drop(pid)
         self._sum()
 
+    def remove_ancestors(self, pid: int) -> None:
+        """Stop counting the processes that wait for a new program.  The next sample shows any that does not."""
+        self._drop_ancestors(pid)
+        self._sum()
+
     def update(self) -> None:
-        """Take off the processes that have ended or are not ours, and the parents of new ones, which usually wait."""
+        """Take off the processes that have ended or are not ours, and the ancestors of new ones."""
         for pidfd, _ in self._exits.poll(0, COUNTED_MAX) if self._counted else ():
             self._drop(self._by_pidfd[pidfd])
         started, self._started = self._started, {}
         for pid, since in started.items():
             if self.is_ours(pid):
-                with contextlib.suppress(OSError):  # it has ended
-                    self._drop(int(status_field(pid, "PPid")))  # reading its `stat` would wait for its exec
-                    self._put(pid, 1.0, since)
+                self._drop_ancestors(pid)
+                self._put(pid, 1.0, since)
         self._sum()
 
     def replace(self, busy: Mapping[int, float], sampled_at: float) -> None:
@@ -97,6 +103,11 @@ class HomeLoad:
         if (known := self._counted.pop(pid, None)) is not None:
             del self._by_pidfd[known.pidfd]
             os.close(known.pidfd)
+
+    def _drop_ancestors(self, pid: int) -> None:
+        with contextlib.suppress(OSError):  # one has ended, or has no parent
+            for _ in range(_WAITING_ANCESTORS if self._counted or self._started else 0):
+                self._drop(pid := int(status_field(pid, "PPid")))  # reading its `stat` would wait for its exec
 
     def _sum(self) -> None:
         self._slots.home_load = len(self._started) + sum(one.load for one in self._counted.values())

@@ -1,0 +1,20 @@
+"""The catcher's count of the processes that run at home, with real processes."""
+
+import os
+import subprocess
+
+from balancer.slots import Slots
+from omdiscd.placement.home_load import HomeLoad
+
+
+def test_a_chain_of_programs_that_wait_for_each_other_counts_once() -> None:
+    slots = Slots()
+    home = HomeLoad(slots)
+    shell = ["sh", "-c", '"$@"; exit', "sh"]
+    argv = [*shell, *shell, "sh", "-c", "echo $$; read line"]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as driver:
+        home.replace({os.getpid(): 1.0}, 0.0)
+        home.add(driver.pid, 1.0)
+        home.add(int(driver.stdout.readline()), 2.0)
+        home.update()
+        assert slots.home_load == 1
