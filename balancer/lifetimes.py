@@ -14,6 +14,7 @@ a compiler rests, its child, such as cc1, can be learned; otherwise the child co
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final, Literal, TypeVar
@@ -32,6 +33,8 @@ CRAWLING, CRAWLING_LOSS_S = 0.2, 0.5
 COMPILERS: Final = ("cc", "c++", "gcc", "g++", "gfortran", "clang", "clang++", "rustc")
 SCHEDULERS: Final = ("make", "gmake", "ninja", "samu", "xargs", "find", "cargo", "go", "cmake", "ctest")
 """These are never learned.  They may be busy without a child for a while, and then start a whole build."""
+_LINKER: Final = re.compile(r"(.*-)?ld(\.\w+)?")
+"""Nor are these: serving a linker's small reads and writes costs home more than running it."""
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
 BRIEF_RUNS: Final = "its runs use only"
@@ -54,6 +57,12 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
         words = self.path.rpartition("/")[2].split("-")
         has_version = len(words) > 1 and words[-1].replace(".", "").isdigit()
         return words[-2 if has_version else -1] in COMPILERS
+
+    @property
+    def can_be_learned(self) -> bool:
+        """False for a scheduler or a linker."""
+        name = self.path.rpartition("/")[2]
+        return name not in SCHEDULERS and not _LINKER.fullmatch(name)
 
     @property
     def learned_as(self) -> Executable:
@@ -99,7 +108,8 @@ class Lifetimes:
         self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
         self._delivered = 1.0
         for program in known:
-            self._use(program)
+            if program.can_be_learned:
+                self._use(program)
 
     @property
     def programs(self) -> list[Executable]:
@@ -130,7 +140,7 @@ class Lifetimes:
         new = []
         for (uid, program), times in used.items():
             is_worth_it = program.is_compiler or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)
-            is_allowed = program.path.rpartition("/")[2] not in SCHEDULERS and not self.rest_of(uid, program, now)
+            is_allowed = program.can_be_learned and not self.rest_of(uid, program, now)
             if is_worth_it and is_allowed and program.learned_as not in self._programs:
                 self._use(program.learned_as)
                 new.append(program.learned_as)

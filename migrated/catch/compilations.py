@@ -15,6 +15,10 @@ _DRIVER: Final = re.compile(r"(.*-)?(cc|c\+\+|gcc|g\+\+|gfortran)(-[\d.]+)?")
 _WITHOUT_LINKING: Final = frozenset({b"-c", b"-S", b"-E"})
 _NEEDING_MORE: Final = (b"--coverage", b"-coverage", b"-ftest-coverage", b"-fmodule", b"-fplugin", b"-wrapper", b"@")
 """The beginnings of arguments with which a compiler locks or maps files, or may do anything."""
+_LINKED: Final = re.compile(rb"[^-].*\.(o|obj|a|so[.\d]*)|@.*")
+_TRANSLATED: Final = re.compile(
+    rb"-[cSE]|-x.*|-flto.*|[^-].*\.(c|cc|cpp|cxx|c\+\+|ii?|mm?|s|f\d*|for|rs)", re.IGNORECASE
+)
 
 
 def is_gcc(program: str) -> bool:
@@ -27,6 +31,14 @@ def is_compilation(program: str, arguments: Sequence[bytes]) -> bool:
     if not is_gcc(program) or _WITHOUT_LINKING.isdisjoint(arguments):
         return False
     return not any(argument.startswith(_NEEDING_MORE) for argument in arguments)
+
+
+def only_links(arguments: Sequence[bytes]) -> bool:
+    """Whether a compiler with these arguments links object files, and translates nothing.
+
+    GNU ld alternates small reads and writes of its output.  Serving those costs home more than running it.
+    """
+    return any(map(_LINKED.fullmatch, arguments)) and not any(map(_TRANSLATED.fullmatch, arguments))
 
 
 def runs_compilation(pid: int) -> bool:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from balancer.candidates import LOCKED
 from balancer.lifetimes import Executable
+from migrated.catch.compilations import only_links
 from migrated.catch.describe import owner_of
 from migrated.catch.description import JobOwner
 from migrated.core.reasons.placing import NotPlaced, StaysHome
@@ -15,7 +16,7 @@ from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.programs import control_group
 from omdiscd.balancing.sampler import Seen
-from omdiscd.io.program_keys import program_names
+from omdiscd.io.program_keys import arguments_of, program_names
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
 from omprotocol.portable import is_portable_process
@@ -78,7 +79,7 @@ def check_before_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> N
 
 
 def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Executable:
-    """The program that the stopped process has started.  Raises NotWanted, OSError."""
+    """The program that the stopped process has started.  Raises NotWanted, StaysHome, OSError."""
     program, lists = executable_of(caller.pid, path), wanted.lists
     if program.learned_as not in wanted.programs or (caller.owner.uid, program) in wanted.resting:
         raise NotWanted
@@ -86,6 +87,8 @@ def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Ex
         command = read_stat_line(caller.pid)[0].decode(errors="replace")
         if _exempt(caller, command, program_names(caller.pid, command), lists):
             raise NotWanted
+    if program.is_compiler and only_links(arguments_of(caller.pid)):
+        raise StaysHome(NotPlaced.START_ONLY_LINKS())
     return program
 
 

@@ -40,6 +40,7 @@ _OF_THE_HOST: Final = frozenset({NotPlaced.START_HOST_FULL.code, NotPlaced.START
 _OF_THE_MOMENT: Final = _OF_THE_HOST | {
     *(why.code for why in (NotPlaced.START_LATE, NotPlaced.START_SLOW, NotPlaced.START_NO_LINK)),
     *(why.code for why in (NotPlaced.START_ENDED, NotPlaced.START_SIGNAL_PENDING)),
+    NotPlaced.START_ONLY_LINKS.code,  # the compiler's other runs must not rest for it
 }
 
 

@@ -39,6 +39,7 @@ class NotPlaced(Catalog):
     START_BY_DESCRIPTOR = "its program was started by descriptor, or from /proc"
     START_FILE_CHANGED = "its program or directory was removed or replaced"
     START_INTERPRETER = "its program needs binfmt_misc, or a script as its interpreter"
+    START_ONLY_LINKS = "it only links, and serving a linker's reads and writes costs home more than running it"
     START_NATIVE = (
         "it compiles for the processor on which it runs ({argument}), and the processors differ",
         "Name the processor instead, as in -march=x86-64-v3.",

@@ -32,6 +32,13 @@ def test_make_is_never_learned() -> None:
     assert Lifetimes().observe(runs_of(Executable("/usr/bin/make"), 10, 11), 0) == []
 
 
+@pytest.mark.parametrize("name", ["ld", "x86_64-linux-gnu-ld.bfd", "ld.lld"])
+def test_a_linker_is_neither_learned_nor_remembered(name: str) -> None:
+    lifetimes = Lifetimes([linker := Executable(f"/usr/bin/{name}")])
+    lifetimes.observe(runs_of(linker, 10, 11), 0)
+    assert lifetimes.programs == []
+
+
 def test_a_program_starts_at_home_for_as_long_as_it_has_several_busy_children() -> None:
     known, unknown = Lifetimes([SCRIPT]), Lifetimes()
     for lifetimes in known, unknown:

@@ -156,6 +156,17 @@ def test_the_rules_of_an_ancestor_apply(rig: Rig) -> None:
     assert rig.placed() == AT_HOME
 
 
+def test_a_compiler_that_only_links_runs_at_home(one_processor: None, rig: Rig) -> None:
+    def status(*arguments: str) -> int:
+        rig.load(2)
+        return subprocess.call([gcc, *arguments], cwd="/", stdin=subprocess.DEVNULL, **AS_USER)
+
+    rig.learn(gcc := Path(shutil.copy("/bin/true", rig.directory / "gcc")))
+    rig.link()
+    assert any(status("a.c", "b.o") == int(PLACED) for _ in range(10))  # the catcher may lose the race with a few
+    assert status("a.o", "b.o") == 0
+
+
 def test_a_process_of_another_pid_namespace_passes(rig: Rig) -> None:
     rig.link()
     user = ["setpriv", "--reuid=1000", "--regid=1000", "--clear-groups"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from migrated.catch.compilations import is_compilation
+from migrated.catch.compilations import is_compilation, only_links
 from migrated.core.devices import real_inode, unique_inode
 
 
@@ -23,6 +23,24 @@ from migrated.core.devices import real_inode, unique_inode
 )
 def test_only_gcc_runs_that_translate_are_compilations(command: str, expected: bool) -> None:
     assert is_compilation(command.split()[0], command.encode().split()) is expected
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("-O2 a.cc.o b.cc.o -o a lib/libgtest.a", True),
+        ("-shared -o b.so @objects.rsp", True),
+        ("-c a.c -o a.o", False),
+        ("-c @options", False),
+        ("a.cpp b.o -o a", False),
+        ("-x c - b.o", False),
+        ("-flto=auto a.o b.o", False),
+        ("--crate-type cdylib lib.rs -o a.so", False),
+        ("-dumpversion", False),
+    ],
+)
+def test_a_run_only_links_if_it_translates_nothing(arguments: str, expected: bool) -> None:
+    assert only_links(arguments.encode().split()) is expected
 
 
 @pytest.mark.parametrize("inode", [2, (1 << 40) - 1])
