@@ -31,6 +31,7 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 
 from bench.counts.kernel_events import COLUMNS, counted
+from bench.counts.meter import helpers_of
 from bench.daemon_overhead import process_tree, wait_for_map
 from migrated.criu.locate import find_criu
 from migrated.linux.procfs import innermost_id, status_fields
@@ -207,6 +208,7 @@ def prepare(cluster: Cluster) -> None:
         node.path_of(SOURCE).write_text("".join(map(_FUNCTION.format, range(3000))))
     for node in cluster.nodes.values():
         wait_for_map(node, len(cluster.nodes))
+        node.wait_for(lambda node=node: any(one.name == "catcher" for one in helpers_of(node).values()), "the catcher")
 
 
 def main() -> int:
