@@ -50,8 +50,9 @@ class ForkBodyMaker(BodyMaker):
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         arrival.prepare.jail["tty_index"] = self._order.tty_index
         sides = [side for create in self._kinds for side in create(self._guest, arrival)]
-        if self._order.forks:
-            sides.append(ForkCount(self._guest, arrival, self._order.forks))
+        if not self._order.may_fork:
+            allowed = self._order.forks or len(range(*self._order.children)) - 1  # a placeholder parent may take one
+            sides.append(ForkCount(self._guest, arrival, allowed, may_fork=bool(self._order.forks)))
         if self._shared is not None and uses_default_directory(self._order.program):
             self.temporaries = JobTemporaries(self._guest, arrival, self._shared, self._order.job)
             sides.append(self.temporaries)

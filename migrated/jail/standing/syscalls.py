@@ -107,7 +107,7 @@ _FORK: Final = _precaution("start a child process")
 _CHANGED_IF_CHILDLESS: Final[dict[str, Rule]] = {
     "fork": _FORK,
     "vfork": _FORK,
-    "clone": _narrowed(_CHANGED["clone"], ByArgument(0, {(0,): _FORK}, ANYWHERE, mask=_CLONE_THREAD)),
+    "clone": _narrowed(_CHANGED["clone"], ByArgument(0, {(0,): _FORK}, EMULATED, mask=_CLONE_THREAD)),
 }
 _SHARED_FILE: Final = ByArgument(2, {(_PROT_READ,): ANYWHERE}, _recall("map a file shared"))
 _CHANGED_FOR_COMPILERS: Final[dict[str, Rule]] = {
@@ -125,7 +125,7 @@ def placed_entry_for(number: int) -> tuple[str, Rule]:
 
 
 def childless_entry_for(number: int) -> tuple[str, Rule]:
-    """Like `placed_entry_for`, for a job that is recalled before it forks."""
+    """Like `placed_entry_for`, for a job whose forks and threads are counted (guest/standing/fork_count.py)."""
     name, rule = placed_entry_for(number)
     return name, _CHANGED_IF_CHILDLESS.get(name, rule)
 

@@ -30,8 +30,16 @@ async def test_it_comes_home_before_a_child_would_get_a_pid_that_is_not_kept_for
         await until(lambda: list(map(type, within.reports)) == [WasPlaced, RanAway])
         beyond = await rig.place(f"{forks(128)}; {WHERE}; read line; echo $i", is_learned=True)
         assert await beyond.line() == b"0\n"
-        assert await why_recalled(beyond) == "it was about to start more than 127 child processes"
+        assert await why_recalled(beyond) == "it was about to start more than 127 child processes or threads"
         assert await beyond.finish(b"\n") == (0, b"128\n")
+
+
+async def test_threads_count_like_children() -> None:
+    program = "from threading import Thread\nfor _ in range(128): (one := Thread()).start(); one.join()\nprint(input())"
+    async with placer_rig() as rig:
+        job = await rig.place(f"exec /usr/bin/python3 -IS -c '{program}'", is_learned=True)
+        assert await why_recalled(job) == "it was about to start more than 127 child processes or threads"
+        assert await job.finish(b"at home\n") == (0, b"at home\n")
 
 
 async def test_it_comes_home_with_its_busy_children() -> None:

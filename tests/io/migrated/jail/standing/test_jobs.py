@@ -17,7 +17,7 @@ import pytest
 
 from migrated.catch.description import FileVersion, JobOwner
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import Recall, decide
+from migrated.core.syscall_rules import Recall, Works, decide
 from migrated.deputy.core_dump import writes_core_to_cwd
 from migrated.jail.interface import TreeJail
 from migrated.jail.messages import (
@@ -353,7 +353,7 @@ def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
     ]
 
 
-def test_a_job_that_may_not_fork_is_intercepted_at_each_child_but_at_no_thread(standing: Standing) -> None:
+def test_a_job_that_may_not_fork_is_intercepted_at_each_child_and_thread(standing: Standing) -> None:
     source = (
         "import os, threading\n"
         "thread = threading.Thread(target=print, args=['thread']); thread.start(); thread.join()\n"
@@ -364,7 +364,7 @@ def test_a_job_that_may_not_fork_is_intercepted_at_each_child_but_at_no_thread(s
     assert job.output() == "thread\n"
     calls = [call for call in job.calls if childless_entry_for(call.number)[0] != "exit"]  # the thread's end
     verdicts = [decide(childless_entry_for(call.number)[1], call.words, ()) for call in calls]
-    assert verdicts == [Recall(Cause.PRECAUTION, "start a child process")] * 2
+    assert verdicts == [Works.EMULATED, *[Recall(Cause.PRECAUTION, "start a child process")] * 2]
 
 
 @pytest.mark.parametrize("flags", [0x1000_0000, 0x1000_1000, 0x1001_0000])
