@@ -7,11 +7,12 @@ Source: get_mm_proctitle in fs/proc/base.c.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 from typing import Final
 
 from migrated.linux.libc import libc
-from migrated.linux.procfs import read_stat_line
+from migrated.linux.procfs import read_stat_line, status_fields
 
 PREFIX: Final = "om-"
 NAMES: Final = frozenset(
@@ -48,3 +49,11 @@ def set_title(role: str, subject: str | None = None) -> None:
     text = f"{PREFIX}{role} {_Title.subject}".rstrip().encode()[: max(0, room - 2)]
     # When the last byte is not NUL, the kernel shows the text up to the first NUL and no padding.
     ctypes.memmove(_Title.start, (text + b"\0").ljust(room), room)
+
+
+def is_helper(tid: int, *roles: str) -> bool:
+    """Whether this is a thread of a helper with one of these roles.  Any user can take the name, so it must be root."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        status = status_fields(tid)
+        return status["Name"] in {PREFIX + role for role in roles} and status["Uid"].split()[0] == "0"
+    return False

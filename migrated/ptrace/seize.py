@@ -14,7 +14,7 @@ from threading import get_native_id
 from typing import Protocol
 
 from migrated.core.errors import ProcessGone
-from migrated.linux.process_title import PREFIX
+from migrated.linux.process_title import is_helper
 from migrated.probe.maps import read_stat, read_status, read_threads
 from migrated.ptrace.tracee import Tracee, let_lender_catch_up
 from omprotocol.timeouts import scaled
@@ -24,7 +24,6 @@ _LATE_STOP_S = scaled(2.0)
 _OTHER_SHIM_S = scaled(3.0)
 """How long to wait for a thread that another shim traces, as it does while it hands over a lock."""
 _PAUSE_S = 0.002
-_SHIMS = (f"{PREFIX}home", f"{PREFIX}guest")
 
 
 class Freezable(Protocol):
@@ -132,10 +131,7 @@ def has_foreign_tracer(pid: int) -> bool:
 
 def is_other_shim(tid: int) -> bool:
     """Whether this is a thread of a shim, and not the calling thread."""
-    with contextlib.suppress(ProcessGone):
-        status = read_status(tid)
-        return status["Name"] in _SHIMS and status["Uid"].split()[0] == "0" and tid != get_native_id()
-    return False
+    return is_helper(tid, "home", "guest") and tid != get_native_id()
 
 
 def _abort_seize(tracees: list[Tracee], freezer: Freezable | None) -> None:

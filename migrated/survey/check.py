@@ -10,16 +10,14 @@ from __future__ import annotations
 import contextlib
 import os
 
-from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
-from migrated.linux.process_title import PREFIX
+from migrated.linux.process_title import is_helper
 from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
 from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
 from migrated.probe.job_limits import limit_reasons
-from migrated.probe.maps import read_status
 from migrated.probe.relatives import PROXY_CHILD_NAME, sharing_reasons, tree_reasons
 from migrated.probe.reserved_memory import reserved_reason
 from migrated.probe.status import (
@@ -121,19 +119,12 @@ def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> l
     ]
 
 
-def _is_catcher_or_placer(tid: int) -> bool:
-    with contextlib.suppress(ProcessGone):
-        status = read_status(tid)
-        return status["Name"] in (f"{PREFIX}catcher", f"{PREFIX}placer") and status["Uid"].split()[0] == "0"
-    return False
-
-
 def _class_reasons(facts: ProcessStatus) -> list[Reason]:
     reasons = []
     if facts.tracer_pid and facts.comm == PROXY_CHILD_NAME:
         return [Why.PROXY_CHILD(parent=facts.ppid)]
     if facts.tracer_pid:
-        is_ours = _is_catcher_or_placer(facts.tracer_pid)
+        is_ours = is_helper(facts.tracer_pid, "catcher", "placer")
         reasons.append(Why.BEING_PLACED() if is_ours else Why.TRACED(tracer=facts.tracer_pid))
     if facts.policy in _REALTIME_POLICIES:
         reasons.append(Why.REAL_TIME(pid=facts.pid))

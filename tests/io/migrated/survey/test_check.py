@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from migrated.core.reasons.staying import Why
 from migrated.linux.netlink import messages
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.probe.status import children
@@ -285,3 +286,11 @@ threading.Thread(target=again).start()
     with program(churn, at_end="over = True") as pid:
         for _ in range(1000):
             assert children(pid) == []
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("name", "why"), [("om-placer", Why.BEING_PLACED), ("strace", Why.TRACED)])
+def test_a_process_that_the_placer_holds_is_told_from_one_in_a_debugger(name: str, why: Why) -> None:
+    seize = "import ctypes; libc = ctypes.CDLL(None); libc.prctl(15, b'{}'); assert not libc.ptrace(0x4206, {}, 0, 0)"
+    with program("") as pid, program(seize.format(name, pid)):
+        assert why.is_among(survey(pid).reasons)
