@@ -11,7 +11,7 @@ from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.interface import TreeJail
 from migrated.probe.relatives import waits_in_vfork
-from migrated.probe.status import children_or_empty, descendants, read_comm
+from migrated.probe.status import ProcessVanished, children_or_empty, descendants, read_comm
 from migrated.probe.timed_waits import Wait, read_waits, write_time_left
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.ptrace.vforks import undo_vforks
@@ -122,7 +122,11 @@ def _why_not_now(tree_pids: list[int], body: int, *, with_orphans: bool) -> str:
         return Why.CHILD_IN_VFORK()
     if with_orphans:
         return ""
-    left = set(tree_pids) - {body, *descendants(body)}
+    try:
+        left = set(tree_pids) - {body, *descendants(body)}
+    except ProcessVanished:  # the root has just ended
+        if not (left := set(tree_pids) - {body}):
+            return Why.ALL_ENDED()
     names = set()
     for pid in left:
         with contextlib.suppress(OSError):  # it has ended
