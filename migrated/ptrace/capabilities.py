@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import struct
+from collections.abc import Iterator
 
 import msgspec
 
@@ -25,6 +26,8 @@ _CAP_SETPCAP = 1 << 8
 _VERSION = 0x20080522
 _LOW = 0xFFFF_FFFF
 _UNCHANGED = WORD  # -1: leave this ID unchanged
+_CallWithData = tuple[Call, *tuple[int | bytes, ...]]
+"""A system call and its arguments. Bytes are passed by their address."""
 
 
 class ThreadCredentials(msgspec.Struct, array_like=True, frozen=True):
@@ -44,7 +47,12 @@ class ThreadCredentials(msgspec.Struct, array_like=True, frozen=True):
 
 def read_thread_credentials(tracee: Tracee) -> ThreadCredentials:
     """Read the credentials of a thread that is prepared for injected calls. Raises ProcessGone."""
-    status = read_status(tracee.tid)
+    return credentials_of(tracee.tid, tracee.call(Call.PRCTL, _PR_GET_SECUREBITS))
+
+
+def credentials_of(tid: int, securebits: int) -> ThreadCredentials:
+    """The credentials of a thread that has these `securebits`, which /proc does not show. Raises ProcessGone."""
+    status = read_status(tid)
     return ThreadCredentials(
         uids=tuple(map(int, status["Uid"].split())),
         gids=tuple(map(int, status["Gid"].split())),
@@ -54,7 +62,7 @@ def read_thread_credentials(tracee: Tracee) -> ThreadCredentials:
         effective=int(status["CapEff"], 16),
         bounding=int(status["CapBnd"], 16),
         ambient=int(status.get("CapAmb", "0"), 16),
-        securebits=tracee.call(Call.PRCTL, _PR_GET_SECUREBITS),
+        securebits=securebits,
         no_new_privs=int(status.get("NoNewPrivs", "0")),
     )
 
@@ -70,39 +78,51 @@ def set_thread_credentials(tracee: Tracee, wanted: ThreadCredentials, scratch: i
         wanted = msgspec.structs.replace(wanted, bounding=present.bounding)
     if present == wanted:
         return
-    held = present.permitted
-    if 0 in present.uids[:3]:
-        tracee.call(Call.SETRESUID, _UNCHANGED, 0, _UNCHANGED)
-    _set_capabilities(tracee, scratch, held, held, present.inheritable)
-    for number in range(64):
-        if (present.bounding & ~wanted.bounding) >> number & 1:
-            tracee.call(Call.PRCTL, _PR_CAPBSET_DROP, number)
-    if wanted.groups != present.groups:
-        tracee.write(scratch, struct.pack(f"{len(wanted.groups)}I", *wanted.groups))
-        tracee.call(Call.SETGROUPS, len(wanted.groups), scratch)
-    tracee.call(Call.SETRESGID, *wanted.gids[:3])
-    tracee.call(Call.SETFSGID, wanted.gids[3])
-    if held:  # or changing the UIDs would clear the capabilities
-        tracee.call(Call.PRCTL, _PR_SET_KEEPCAPS, 1)
-    tracee.call(Call.SETRESUID, *wanted.uids[:3])
-    tracee.call(Call.SETFSUID, wanted.uids[3])
-    _set_capabilities(tracee, scratch, held, held, present.inheritable)
-    if held & _CAP_SETPCAP:
-        tracee.call(Call.PRCTL, _PR_SET_SECUREBITS, wanted.securebits)
-    elif held:
-        tracee.call(Call.PRCTL, _PR_SET_KEEPCAPS, int(bool(wanted.securebits & _KEEP_CAPS)))
-    _set_capabilities(tracee, scratch, wanted.effective, wanted.permitted, wanted.inheritable)
-    tracee.call(Call.PRCTL, _PR_CAP_AMBIENT, _AMBIENT_CLEAR_ALL)
-    for number in range(64):
-        if wanted.ambient >> number & 1:
-            tracee.call(Call.PRCTL, _PR_CAP_AMBIENT, _AMBIENT_RAISE, number)
-    if wanted.no_new_privs:
-        tracee.call(Call.PRCTL, _PR_SET_NO_NEW_PRIVS, 1)
+    for number, *arguments in credential_calls(present, wanted):
+        words, free = [], scratch
+        for argument in arguments:
+            if isinstance(argument, bytes):
+                tracee.write(free, argument)
+                words.append(free)
+                free += len(argument)
+            else:
+                words.append(argument)
+        tracee.call(number, *words)
     if (reached := read_thread_credentials(tracee)) != wanted:
         raise OSError(errno.EPERM, f"thread {tracee.tid} would have other rights: {reached} instead of {wanted}")
 
 
-def _set_capabilities(tracee: Tracee, scratch: int, effective: int, permitted: int, inheritable: int) -> None:
+def credential_calls(present: ThreadCredentials, wanted: ThreadCredentials) -> Iterator[_CallWithData]:
+    """The system calls by which a thread gets from `present` to `wanted`."""
+    held = present.permitted
+    if 0 in present.uids[:3]:
+        yield Call.SETRESUID, _UNCHANGED, 0, _UNCHANGED
+    yield _capset(held, held, present.inheritable)
+    for number in range(64):
+        if (present.bounding & ~wanted.bounding) >> number & 1:
+            yield Call.PRCTL, _PR_CAPBSET_DROP, number
+    if wanted.groups != present.groups:
+        yield Call.SETGROUPS, len(wanted.groups), struct.pack(f"{len(wanted.groups)}I", *wanted.groups)
+    yield Call.SETRESGID, *wanted.gids[:3]
+    yield Call.SETFSGID, wanted.gids[3]
+    if held:  # or changing the UIDs would clear the capabilities
+        yield Call.PRCTL, _PR_SET_KEEPCAPS, 1
+    yield Call.SETRESUID, *wanted.uids[:3]
+    yield Call.SETFSUID, wanted.uids[3]
+    yield _capset(held, held, present.inheritable)
+    if held & _CAP_SETPCAP:
+        yield Call.PRCTL, _PR_SET_SECUREBITS, wanted.securebits
+    elif held:
+        yield Call.PRCTL, _PR_SET_KEEPCAPS, int(bool(wanted.securebits & _KEEP_CAPS))
+    yield _capset(wanted.effective, wanted.permitted, wanted.inheritable)
+    yield Call.PRCTL, _PR_CAP_AMBIENT, _AMBIENT_CLEAR_ALL
+    for number in range(64):
+        if wanted.ambient >> number & 1:
+            yield Call.PRCTL, _PR_CAP_AMBIENT, _AMBIENT_RAISE, number
+    if wanted.no_new_privs:
+        yield Call.PRCTL, _PR_SET_NO_NEW_PRIVS, 1
+
+
+def _capset(effective: int, permitted: int, inheritable: int) -> _CallWithData:
     halves = [value >> shift & _LOW for shift in (0, 32) for value in (effective, permitted, inheritable)]
-    tracee.write(scratch, struct.pack("Ii6I", _VERSION, 0, *halves))
-    tracee.call(Call.CAPSET, scratch, scratch + 8)
+    return Call.CAPSET, struct.pack("Ii", _VERSION, 0), struct.pack("6I", *halves)

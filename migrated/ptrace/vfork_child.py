@@ -20,15 +20,13 @@ from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import own_id, read_status
 from migrated.probe.paths import read_own_links
 from migrated.probe.status import children, read_facts
+from migrated.ptrace.capabilities import credential_calls, credentials_of, read_thread_credentials
 from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_limits, read_open_files
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.vfork_code import Replayed
 
-_SAME_STATUS: Final = (
-    *("Uid", "Gid", "Groups", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"),
-    *("NoNewPrivs", "Seccomp_filters", "Cpus_allowed"),
-)
+_SAME_STATUS: Final = ("Seccomp_filters", "Cpus_allowed")
 _SAME_LINKS: Final = ("root", "ns/user", "ns/mnt", "ns/net", "ns/uts", "ns/ipc", "ns/pid")
 _REOPENED_KINDS: Final = ("file", "directory", "device", "tty")
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
@@ -50,7 +48,8 @@ def calls_to_repeat(parent_tid: int, child: Tracee) -> list[Replayed]:
     is_equal = all(inherited.get(name) == own.get(name) for name in _SAME_STATUS)
     if not is_equal or not all(_has_same(link, parent_tid, pid) for link in _SAME_LINKS) or children(pid):
         raise CannotRepeat
-    calls = [*_descriptors(parent_tid, pid), *_directory(parent_tid, pid), *_group(parent_tid, pid)]
+    calls = [*_credentials(parent_tid, child), *_descriptors(parent_tid, pid)]
+    calls += [*_directory(parent_tid, pid), *_group(parent_tid, pid)]
     calls.append((Call.UMASK, int(own["Umask"], 8)))
     limits = read_limits(pid).items() - read_limits(parent_tid).items()
     calls += [(Call.PRLIMIT64, 0, number, struct.pack("=2Q", *limit), 0) for number, limit in limits]
@@ -65,6 +64,13 @@ def calls_to_repeat(parent_tid: int, child: Tracee) -> list[Replayed]:
 
 def _has_same(link: str, parent_tid: int, pid: int) -> bool:
     return os.path.samefile(f"/proc/{parent_tid}/{link}", f"/proc/{pid}/{link}")
+
+
+def _credentials(parent_tid: int, child: Tracee) -> Iterator[Replayed]:
+    """They come first, so that no path is opened with more rights than the child has."""
+    own = read_thread_credentials(child)
+    if own != (inherited := credentials_of(parent_tid, own.securebits)):
+        yield from credential_calls(inherited, own)
 
 
 def _asked_of(child: Tracee, signals: list[int]) -> Iterator[Replayed]:

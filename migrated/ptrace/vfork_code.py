@@ -9,6 +9,7 @@ from __future__ import annotations
 import signal
 import struct
 from collections.abc import Sequence
+from itertools import chain, repeat
 from typing import Final, NamedTuple
 
 from migrated.core.x86 import WORD, Call, Registers
@@ -18,11 +19,11 @@ from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
 Argument = int | bytes | None
 """A number, data to be passed by its address, or None for the result of the previous call."""
 Replayed = tuple[Call, *tuple[Argument, ...]]
-"""A system call and up to four arguments."""
+"""A system call and up to five arguments.  The others are 0."""
 
 _REGISTERS: Final = ("rax", "rcx", "rdx", "rbx", "rsp", "rbp", "rsi", "rdi", *(f"r{number}" for number in range(8, 16)))
 """In the order of their numbers in an instruction."""
-_ARGUMENTS: Final = ("rdi", "rsi", "rdx", "r10")
+_ARGUMENTS: Final = ("rdi", "rsi", "rdx", "r10", "r8")
 _FXSAVE_BYTES, _FXSAVE_ALIGNMENT = 512, 16
 _TEST_RESULT, _IF_ZERO, _IF_NEGATIVE = bytes.fromhex("4885c0"), b"\x0f\x84", b"\x0f\x88"
 _KEEP_RESULT: Final = bytes.fromhex("488d642480 50")  # lea rsp, [rsp-128]; push rax
@@ -113,7 +114,7 @@ class _Code:
             self.text += struct.pack("=BBQ", 0x48 | high, 0xB8 | low, value & WORD)
 
     def call(self, call: Replayed) -> None:
-        for register, argument in zip(_ARGUMENTS, call[1:], strict=False):
+        for register, argument in zip(_ARGUMENTS, chain(call[1:], repeat(0)), strict=False):
             self.load(register, self.data(argument) if isinstance(argument, bytes) else argument)
         self.load("rax", call[0])
         self.text += SYSCALL_INSTRUCTION

@@ -10,12 +10,13 @@ from tests.e2e.test_recall import why_it_came
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
-@pytest.mark.parametrize("case", ["file_actions", "failure", "threads", "unnoticed"])
+@pytest.mark.parametrize("case", ["file_actions", "failure", "threads", "unnoticed", "credentials"])
 def test_the_result_is_that_at_home(home, case):
-    with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user="om")) as unmoved:
+    user = "root" if case == "credentials" else "om"
+    with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user=user)) as unmoved:
         expected = ask(unmoved, case)
     assert expected
-    with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user="om")) as process:
+    with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user=user)) as process:
         migrate(home, process, 2)
-        assert ask(process, case) == expected, home.path_of("/tmp/stderr-om").read_text() + home.log()
+        assert ask(process, case) == expected, home.path_of(f"/tmp/stderr-{user}").read_text() + home.log()
         assert "because it was about to use /sys" in why_it_came(home, process)

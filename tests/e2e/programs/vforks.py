@@ -54,6 +54,16 @@ def threads() -> str:
     return str(results)
 
 
+def credentials() -> str:
+    """For root.  The child goes back to the real ids before it needs home."""
+    os.setresgid(1234, 0, 0), os.setresuid(1234, 0, 0)
+    reader, writer = os.pipe()
+    actions = [(os.POSIX_SPAWN_DUP2, writer, 1), (os.POSIX_SPAWN_OPEN, 0, AT_HOME, os.O_RDONLY, 0)]
+    command = ["grep", "-E", "^([UG]id|Cap(Prm|Eff))", "/proc/self/status"]
+    os.waitpid(os.posix_spawn("/bin/grep", command, {}, file_actions=actions, resetids=True), 0)
+    return str(os.read(reader, 999).split())
+
+
 def unnoticed() -> str:
     """The parent hears of no other child than the one whose PID it is given."""
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
