@@ -184,6 +184,7 @@ def planned_return(home: HomeState, back: Return, *, with_new_children: bool) ->
     if home.deputy is not None and home.deputy.pid != home.pid:  # a successor
         new_children.ancestors[home.deputy.pid] = home.pid
     restore: TreeRestore | None = None
+    back.is_last_way = not _has_other_way(home, back)
     with contextlib.closing(KindContexts()) as returning:
         try:
             sides = returning.enter(kind.returning(back) for kind in home.kinds)
@@ -217,8 +218,7 @@ def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[i
     """The children forked on the host.  Raises NotInPlace if the tree is known not to be restorable in place."""
     born = forked_on_host(home, back)
     reasons = [*back.reasons, *register_reasons(back.states)]
-    is_still_needed_home = home.is_recalled and back.source.is_local
-    has_other_way = home.can_be_local_guest and not _has_orphans(home, back) and not is_still_needed_home
+    has_other_way = _has_other_way(home, back)
     if born and not are_allowed and has_other_way:
         reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
     if back.states[0].forked.would_multiply and has_other_way:
@@ -226,6 +226,11 @@ def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[i
     if reasons:
         raise NotInPlace(home.pid, reasons)
     return born
+
+
+def _has_other_way(home: HomeState, back: Return) -> bool:
+    is_still_needed_home = home.is_recalled and back.source.is_local
+    return home.can_be_local_guest and not _has_orphans(home, back) and not is_still_needed_home
 
 
 def _has_orphans(home: HomeState, back: Return) -> bool:

@@ -24,6 +24,7 @@ from migrated.linux.cached_stat import size_and_mtime, stat_cached
 from migrated.probe.maps import Mapping, read_stat
 from migrated.probe.status import read_auxv
 from migrated.ptrace.process_state import BodyState, Program
+from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
 from omprotocol.reason import Reason
 
@@ -112,12 +113,10 @@ def become_program(
 
 def _set_mm_map(main: Tracee, deputy: Deputy, state: BodyState, exe: int | None) -> None:
     program, scratch = state.program, deputy.stack
-    path = os.fsencode(program.path) + b"\0"
-    if max(len(path), _MAP.size + len(program.vector)) > _SCRATCH_BYTES:
-        raise OSError(errno.ENAMETOOLONG, f"{program.path[:80]}...: path too long")
+    if _MAP.size + len(program.vector) > _SCRATCH_BYTES:
+        raise OSError(errno.E2BIG, "its auxiliary vector is too long")
     if exe is None:
-        main.write(scratch, path)
-        file = main.call(Call.OPEN, scratch, os.O_RDONLY | os.O_CLOEXEC, 0)
+        file = call_with_path(main, scratch, Call.OPEN, program.path, os.O_RDONLY | os.O_CLOEXEC, 0)
     else:
         file = inject_descriptor(main, deputy.pid, deputy, exe)
     try:

@@ -8,7 +8,6 @@ half-restored process. `begin` and all later calls must come from the same threa
 from __future__ import annotations
 
 import contextlib
-import errno
 import fcntl
 import os
 import signal
@@ -33,7 +32,6 @@ from migrated.deputy.create import Deputy, become_deputy
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
 from migrated.deputy.lock_competitors import competitors_stopped
-from migrated.deputy.outbox import OUTBOX_OFFSET
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
@@ -48,7 +46,6 @@ from migrated.inplace.replace_exe import (
 )
 from migrated.inplace.restore_event_fds import create_like, join_sets, leave_sets, set_like
 from migrated.inplace.restore_state import (
-    is_too_long,
     restore_credentials,
     restore_process_state,
     restore_thread_state,
@@ -69,6 +66,7 @@ from migrated.ptrace.guard_regions import set_guards
 from migrated.ptrace.madvise import restore_mlocks
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.ptrace.restart_registers import resumable
+from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
@@ -144,7 +142,6 @@ class InPlaceRestore:
         self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
         reasons = list(self._descriptors.reasons)
         reasons += self._plan_locks(home, self._descriptors)
-        reasons += [WhyNotBack.LONG_PATH(fd=one.fd) for one in self._descriptors.opens if is_too_long(one.link)]
         self._room = DescriptorRoom(self.pid, deputy, {one.fd for one in home}, {one.fd for one in state.files})
         reasons += [WhyNotBack.DEPUTY_DESCRIPTOR(fd=fd) for fd in self._room.in_the_way]
         is_lost = state.cwd.endswith(DELETED) and state.cwd not in self._mapped
@@ -434,11 +431,9 @@ class InPlaceRestore:
                 writes = step.is_shared and (step.protection & _PROT_WRITE or self._state.wishes.may_write(step.start))
                 if step.path in self._mapped:
                     fd = inject_descriptor(main, self.pid, self._deputy, self._mapped[step.path])
-                elif len(os.fsencode(step.path)) >= OUTBOX_OFFSET:
-                    raise OSError(errno.ENAMETOOLONG, f"{step.path[:80]}...: path too long")
                 else:
-                    main.write(self._deputy.stack, os.fsencode(step.path) + b"\0")
-                    fd = main.call(Call.OPEN, self._deputy.stack, os.O_RDWR if writes else os.O_RDONLY, 0)
+                    access = os.O_RDWR if writes else os.O_RDONLY
+                    fd = call_with_path(main, self._deputy.stack, Call.OPEN, step.path, access, 0)
                 main.call(Call.MMAP, step.start, size, step.protection, self._map_flags(step), fd, step.offset)
                 main.call(Call.CLOSE, fd)
 

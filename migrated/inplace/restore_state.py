@@ -22,13 +22,13 @@ from migrated.ptrace.fd_state import CREATION_FLAGS, read_limits
 from migrated.ptrace.madvise import restore_memory_settings
 from migrated.ptrace.posix_timers import restore_timers
 from migrated.ptrace.process_state import BodyState, OpenFile, ThreadState
+from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.timerfd_state import set_timer_descriptor
 from migrated.ptrace.tracee import InjectedCallFailed, Rseq, Tracee
 
 _PR_SET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 1, 3, 4, 15, 36
 _SS_ONSTACK = 1
 _O_CLOEXEC = 0o2000000
-_PATH_BYTES_MAX = 2047
 _UNCATCHABLE = frozenset({9, 19})
 _REFUSED = frozenset({errno.EACCES, errno.EPERM})
 
@@ -83,8 +83,7 @@ def restore_process_state(
         main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
     # If the directory was renamed or deleted at home, the original process is still in it.
     if os.readlink(f"/proc/{main.tid}/cwd") != state.cwd and os.path.isdir(f"/proc/{main.tid}/root{state.cwd}"):
-        main.write(scratch, _path(state.cwd))
-        main.call(Call.CHDIR, scratch)
+        call_with_path(main, scratch, Call.CHDIR, state.cwd)
     main.call(Call.UMASK, state.umask)
     _actions(main, state, scratch)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
@@ -161,8 +160,7 @@ def _as_next_descriptor(main: Tracee, number: int, scratch: int) -> Iterator[Non
 
 
 def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:
-    main.write(scratch, _path(entry.link))
-    fd = main.call(Call.OPEN, scratch, entry.flags & ~CREATION_FLAGS, 0)
+    fd = call_with_path(main, scratch, Call.OPEN, entry.link, entry.flags & ~CREATION_FLAGS, 0)
     if entry.is_served and os.stat(f"/proc/{main.tid}/fd/{fd}").st_ino != entry.inode:
         main.call(Call.CLOSE, fd)
         raise OSError(errno.ESTALE, f"{entry.link} has just been replaced")
@@ -171,17 +169,6 @@ def _open(main: Tracee, entry: OpenFile, scratch: int) -> None:
         main.call(Call.CLOSE, fd)
     if entry.kind in SEEKABLE_KINDS and entry.offset:
         main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
-
-
-def is_too_long(path: str) -> bool:
-    """Whether the path does not fit into the scratch memory."""
-    return len(os.fsencode(path)) > _PATH_BYTES_MAX
-
-
-def _path(path: str) -> bytes:
-    if is_too_long(path):
-        raise OSError(errno.ENAMETOOLONG, f"{path[:80]}...: path too long")
-    return os.fsencode(path) + b"\0"
 
 
 def _actions(main: Tracee, state: BodyState, scratch: int) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Iterator
 
 from migrated.core.syscall_rules import SCRATCH_MARK
@@ -22,3 +23,14 @@ def scratch_in(tracee: Tracee, size_bytes: int = PAGE_BYTES) -> Iterator[int]:
         yield address
     finally:
         tracee.call(Call.MUNMAP, address, size_bytes)
+
+
+def call_with_path(tracee: Tracee, scratch: int, number: Call, path: str, *arguments: int) -> int:
+    """Inject a call whose first argument is `path`.  Raises OSError, ProcessGone.
+
+    `scratch`: half a page for the path.  A longer one gets a mapping of its own.
+    """
+    raw = os.fsencode(path) + b"\0"
+    with scratch_in(tracee, len(raw)) if len(raw) > PAGE_BYTES // 2 else contextlib.nullcontext(scratch) as address:
+        tracee.write(address, raw)
+        return tracee.call(number, address, *arguments)

@@ -38,6 +38,7 @@ STATES = {
     "lasting_orphan": [],
     "interfaces": ["moved"],
     "removed_on_overlay": ["moved"],
+    "long_paths": ["moved"],
 }
 """The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
@@ -52,10 +53,10 @@ def overlay(lab: Cluster) -> Iterator[None]:
     lab.nodes[1].run(["umount", "--lazy", "/tmp/overlay"])
 
 
-def outcome(home: Node, state: str, way: str) -> tuple[list[str], int]:
+def outcome(home: Node, state: str, way: str, *more: str) -> tuple[list[str], int]:
     """The sorted output of `obstacles.py`, and its status."""
     home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
-    argv = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles.py", state]
+    argv = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles.py", state, *more]
     with contextlib.closing(home.popen(argv, user=USER, stdin=PIPE, stdout=PIPE, directory="/tmp")) as process:
         assert process.stdin is not None
         assert read_line(process) == "ready"
@@ -66,13 +67,21 @@ def outcome(home: Node, state: str, way: str) -> tuple[list[str], int]:
         return sorted(iter(lambda: read_line(process), "")), process.wait()
 
 
-@pytest.mark.parametrize(("state", "way"), CASES)
+@pytest.mark.parametrize(("state", "way"), [*CASES, ("tcp_to_itself", "moved")])
 def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -> None:
     logged = len(home.log())
     expected = outcome(home, state, "at home")
     assert "home" in expected[0]
     assert outcome(home, state, way) == expected, home.log()[logged:]
     assert "recall_failed" not in home.log()[logged:]
+
+
+def test_a_tcp_connection_with_full_buffers_comes_home(home: Node) -> None:
+    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
+    with start(home, PYTHON, "-IS", "/tmp/obstacles.py", "tcp_peer", user=USER) as peer:
+        port = ask(peer, "")
+        assert outcome(home, "tcp_unread", "moved", port) == (["True", "True True", "home"], 0), home.log()
+        peer.send_signal(signal.SIGKILL)
 
 
 def test_the_children_of_a_root_that_is_killed_at_home_come_home(home: Node) -> None:

@@ -116,9 +116,9 @@ def test_nothing_is_left_of_children_forked_away_that_cannot_come_home(home: Nod
     then = f"{child} & until grep -q sleep /proc/$!/comm; do sleep 0.02; done"
     with _child_with_children_away(home, then) as shell:
         refused = home.run(["migrate", str(shell.pid), "2"], user="om", check=False)
-        assert re.search(r"unmovable: a child of it is away.*descriptor 7 is longer than 2 kB", refused.stderr), (
-            refused.stderr
-        )
+        assert re.search(
+            r"unmovable: a child of it is away.*may no longer enter its working directory", refused.stderr
+        ), refused.stderr
         assert home.run(["pgrep", "-c", "-s", str(shell.pid), "-x", "sh"]).stdout.strip() == "2"
         assert shell.stdin is not None
         shell.stdin.close()

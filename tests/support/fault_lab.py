@@ -22,8 +22,8 @@ from omlab.process import PIPE, NodeProcess
 from tests.support.clusters import start_daemons, stay, wait_for_map
 
 PYTHON = "/usr/bin/python3"
-BAR_RESTORE_IN_PLACE = "long=$(printf %0200d/ $(seq 11)); mkdir -p $long; exec 7< $long"
-"""Shell commands that open a directory whose path is longer than a deputy can open."""
+BAR_RESTORE_IN_PLACE = "mkdir barred; cd barred; chmod 600 ."
+"""Shell commands that enter a directory which the deputy of an ordinary user cannot enter."""
 PROGRAM = Path(__file__).parents[1] / "e2e" / "programs" / "sequence.py"
 LEASE_S, GRACE_S = 2.0, 4.0
 _HOOKS = "/run/openmosix/fault-points"

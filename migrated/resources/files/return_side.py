@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 
-from migrated.ptrace.process_state import OpenFile
+from migrated.core.reasons.returning import WhyNotBack
+from migrated.linux.credentials import acting_as
+from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.final_offsets import merged_offset
 from migrated.resources.files.kernel_files import KernelFiles, is_alias
@@ -12,6 +15,7 @@ from migrated.resources.files.messages import MemoryFiles
 from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
 from migrated.resources.files.shared_memory_return import NewSharedMemory
+from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 
@@ -33,6 +37,7 @@ class ReturningFiles(ReturnSide):
         memfds = self.back.captured.section(MemoryFiles).own_memory
         self._nameless = DeletedFiles(self._deputy, self.home.user, self._server, self.back.states, memfds)
         for process in tree:
+            self._check_directory(process.state)
             process.injected |= self._shared.logs_to_inject(process.files)
             self._keep_home_offsets(process)
             process.injected |= self._kernel.to_inject(process.files)
@@ -56,6 +61,13 @@ class ReturningFiles(ReturnSide):
         self._memory.close()
         if self._nameless is not None:
             self._nameless.close()
+
+    def _check_directory(self, state: BodyState) -> None:
+        """Raise NotInPlace now, since a chdir(2) that fails in the deputy would cost the recovery point."""
+        if os.readlink(f"/proc/{state.pid}/cwd") != state.cwd and os.path.isdir(state.cwd):
+            with acting_as(self.home.user):
+                if not os.access(state.cwd, os.X_OK, effective_ids=True):
+                    raise NotInPlace(self.home.pid, [WhyNotBack.BARRED_DIRECTORY(path=state.cwd)])
 
     def _keep_home_offsets(self, process: ProcessReturn) -> None:
         """For an offset shared with processes at home, keep home's value unless the body has moved it."""

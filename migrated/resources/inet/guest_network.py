@@ -22,6 +22,7 @@ from migrated.resources.inet.addresses import Addresses, BoundSocket
 from migrated.resources.inet.messages import (
     CheckPort,
     ChoosePort,
+    ConnectionEnd,
     Frame,
     NotAccepted,
     PortReply,
@@ -31,6 +32,7 @@ from migrated.resources.inet.messages import (
 )
 from migrated.resources.inet.namespaces import BodyNetwork, configure_body_network
 from migrated.resources.inet.proxy_namespace import normalize_address
+from migrated.resources.inet.replacement.connection_ends import connection_ends
 from migrated.resources.inet.shortcuts import DIRECTIONS_MAX, Direction, Shortcuts
 from migrated.resources.inet.unread import take_datagrams, take_unaccepted
 from migrated.wire.message_link import MessageLink
@@ -190,6 +192,11 @@ class GuestNetwork:
     def diag_socket(self) -> socket.socket | None:
         """A sock_diag(7) socket in the body's network namespace; None if the body uses this node's network."""
         return self._network.diag if self._network is not None else None
+
+    def connection_ends(self, pids: Iterable[int]) -> dict[str, ConnectionEnd]:
+        """The stopped body's ends of TCP connections that home can replace.  Raises OSError."""
+        listed = self._sockets(connections=True) if self._inside else []
+        return connection_ends(pids, self._inside, listed)
 
     def count_unaccepted(self) -> int:
         """How many connections the (stopped) body has not accepted."""

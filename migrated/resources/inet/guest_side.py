@@ -19,6 +19,7 @@ from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.home_interfaces import IOCTL, SOCKET, answer_for_home
 from migrated.resources.inet.messages import (
+    ConnectionEnds,
     Frame,
     IdleSockets,
     InternalConnections,
@@ -128,6 +129,8 @@ class GuestInet(GuestSide):
                     options.options[link] = read_options(sock)
         if self._uncarried(departure.pids):
             idle.sockets.clear()  # it then remains a local guest
+        else:
+            departure.answer.add(ConnectionEnds(self._network.connection_ends(departure.pids)))
         departure.answer.add(idle)
         departure.answer.add(options)
 

@@ -35,8 +35,9 @@ from migrated.resources.inet.addresses import BoundSocket, UnacceptedConnection
 from migrated.resources.inet.bound_ports import BoundPorts
 from migrated.resources.inet.closed_connections import ClosedConnections
 from migrated.resources.inet.inherited import InheritedSocket
-from migrated.resources.inet.messages import Frame, SocketInputReady, SocketInputWanted
+from migrated.resources.inet.messages import ConnectionEnd, Frame, SocketInputReady, SocketInputWanted
 from migrated.resources.inet.proxy_namespace import ProxyNamespace, normalize_address
+from migrated.resources.inet.replacement.tcp_queues import SendQueue
 from migrated.resources.inet.splice import SplicedConnection, ends_of
 from migrated.resources.inet.unread import discard_unread_after_close
 from migrated.resources.inet.user_sockets import is_in_use, start_connect
@@ -74,7 +75,7 @@ class HomeNetwork:
         self._connecting: dict[tuple[Address, Address], socket.socket] = {}
         self._listeners: dict[Address, _ProxyListener] = {}
         self._streams: set[SplicedConnection] = set()
-        self._undelivered: set[SplicedConnection] = set()
+        self._undelivered: dict[SplicedConnection, SendQueue] = {}
         """Those whose input had not all reached the host at the last `settled`.  Only this proxy has that data."""
         self._incoming = IncomingConnections(
             self._ensure_namespace, self._arrived, lambda place: self._ports.accept_again(place)
@@ -204,7 +205,7 @@ class HomeNetwork:
             async with asyncio.timeout(_SETTLING_S):
                 while not (self._incoming.are_settled and all(stream.is_input_delivered for stream in self._streams)):
                     await asyncio.sleep(_POLL_S)
-        self._undelivered = {stream for stream in self._streams if not stream.is_input_delivered}
+        self._undelivered = {one: one.last_input() for one in self._streams if not one.is_input_delivered}
         self._incoming.withdraw()
 
     def wanted(self, asked: SocketInputWanted) -> None:
@@ -272,6 +273,20 @@ class HomeNetwork:
         else:
             sock = self._ports.opened(found.protocol, local)
         return sock if sock is not None and sock.family == found.family else None
+
+    def replaceable(self, end: ConnectionEnd) -> tuple[SplicedConnection, bytes] | None:
+        """The connection of the captured body's `end`, and all input that the body has not read of it.
+
+        None if the connection is unknown, or if processes at home read it too.
+        """
+        ends = normalize_address(end.found.remote), normalize_address(end.found.local)
+        stream = next((one for one in self._streams if one.ends == ends), None)
+        if stream is None or (stream.kept is not None and stream.kept.is_shared):
+            return None
+        if (sent := self._undelivered.get(stream)) is None:
+            return stream, end.unread
+        lacked = None if end.received is None else sent.lacked_by(end.received)
+        return None if lacked is None else (stream, end.unread + lacked)
 
     def _is_drained(self, stream: SplicedConnection) -> bool:
         """Whether nothing is lost if the captured body gets the real socket in place of this connection."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.ipv6 import has_ipv6
 from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.home_network import HomeNetwork
@@ -14,7 +13,6 @@ from migrated.resources.inet.messages import (
     CheckPort,
     ChoosePort,
     Frame,
-    IdleSockets,
     InternalConnections,
     NetworkPlan,
     NotAccepted,
@@ -102,9 +100,9 @@ class HomeInet(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
-        if calls := back.captured.section(IdleSockets).calls:
-            back.reasons.append(WhyNotBack.UNACCEPTED(count=calls))
-        yield ReturningInet(self.home, back, self._network)
+        with contextlib.closing(ReturningInet(self.home, back, self._network)) as side:
+            back.reasons += side.reasons()
+            yield side
         if back.is_home:
             self._network.close()  # or killing the body would close the connections at home
 

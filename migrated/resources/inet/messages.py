@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import enum
+
+import msgspec
+
 from migrated.core.ip_packets import Address
 from migrated.probe.socket_state import OpenSocket
 from migrated.resources.inet.addresses import Addresses, BoundSocket, UnacceptedConnection
+from migrated.resources.inet.replacement.tcp_queues import ReceiveQueue
 from migrated.resources.inet.socket_states import SocketState
 from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare, Section
 
@@ -114,3 +119,36 @@ class IdleSockets(Section):
     carriers = (Captured,)
     sockets: dict[str, OpenSocket] = {}
     calls: int = 0
+
+
+class PeerPlace(enum.StrEnum):
+    """Where the other end of a connection is.  CLOSED and UNACCEPTED ends are in no process."""
+
+    HOME = "home"
+    TREE = "tree"
+    CLOSED = "closed"
+    UNACCEPTED = "unaccepted"
+
+
+class ConnectionEnd(msgspec.Struct, array_like=True):
+    """A returning tree's end of a TCP connection.
+
+    `received` is None if nothing is unread.  `is_shut`: it can send no more.  `peer_link`: for PeerPlace.TREE.
+    """
+
+    found: OpenSocket
+    peer: PeerPlace
+    received: ReceiveQueue | None = None
+    is_shut: bool = False
+    peer_link: str = ""
+
+    @property
+    def unread(self) -> bytes:
+        return b"" if self.received is None else self.received.data
+
+
+class ConnectionEnds(Section):
+    """The ends that home can replace, keyed by their /proc/PID/fd link."""
+
+    carriers = (Captured,)
+    connection_ends: dict[str, ConnectionEnd] = {}

@@ -7,10 +7,12 @@ socket in it can act as any peer of the body.  The machine's own network is not 
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import socket
 import struct
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -155,18 +157,37 @@ def create_proxy_namespace() -> tuple[int, int, Loopback]:
 
     Blocks for a few milliseconds.  Raises OSError.
     """
+    with _in_new_namespace():
+        device = _open_tunnel("world")
+        _set_sysctls(["world"])
+        with Rtnetlink() as network:
+            _route_proxy(network, "world")
+        return open_current(), device, Loopback()
+
+
+@contextlib.contextmanager
+def closed_namespace() -> Iterator[None]:
+    """Run the block in a new namespace without a way out, in which every address is local.  Raises OSError.
+
+    The namespace lasts as long as the sockets that the block creates.
+    """
+    with _in_new_namespace():
+        _set_sysctls([])
+        with Rtnetlink() as network:
+            network.set_up("lo")
+            for family in _families():
+                network.add_route(_EVERYWHERE[family], "lo", LOCAL_TABLE, is_local=True)
+        yield
+
+
+@contextlib.contextmanager
+def _in_new_namespace() -> Iterator[None]:
     own = open_current()
     try:
         syscalls.unshare(syscalls.CLONE_NEWNET)
-        try:
-            device = _open_tunnel("world")
-            _set_sysctls(["world"])
-            with Rtnetlink() as network:
-                _route_proxy(network, "world")
-            return open_current(), device, Loopback()
-        finally:
-            syscalls.set_namespace(own, syscalls.CLONE_NEWNET)
+        yield
     finally:
+        syscalls.set_namespace(own, syscalls.CLONE_NEWNET)
         os.close(own)
 
 

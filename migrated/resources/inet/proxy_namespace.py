@@ -13,11 +13,17 @@ from migrated.core.ip_packets import Address, is_loopback_6
 from migrated.images.tcp import FIRST_SEQUENCE, SEGMENT_BYTES, WINDOW_SCALE
 from migrated.linux.netns import inside
 from migrated.resources.inet.namespaces import create_proxy_namespace
+from migrated.resources.inet.replacement.tcp_queues import (
+    RECEIVE_QUEUE,
+    SEND_QUEUE,
+    TCP_QUEUE_SEQ,
+    TCP_REPAIR,
+    TCP_REPAIR_QUEUE,
+)
 
 _TRANSPARENT = {socket.AF_INET: (socket.SOL_IP, 19), socket.AF_INET6: (socket.IPPROTO_IPV6, 75)}
 _BATCH = 64
-TCP_REPAIR, _TCP_REPAIR_QUEUE, _TCP_QUEUE_SEQ, _TCP_REPAIR_OPTIONS = 19, 20, 21, 22
-_RECEIVE_QUEUE, _SEND_QUEUE = 1, 2
+_TCP_REPAIR_OPTIONS = 22
 _MAXIMUM_SEGMENT, _WINDOW, _SELECTIVE_ACKS = 2, 3, 4
 _BUSY_S = 0.002
 _FRAME_BYTES = 10 + 65535
@@ -74,9 +80,9 @@ class ProxyNamespace:
         Raises OSError.
         """
         sock = self.open(source, repaired=True)
-        for queue in (_RECEIVE_QUEUE, _SEND_QUEUE):
-            sock.setsockopt(socket.IPPROTO_TCP, _TCP_REPAIR_QUEUE, queue)
-            sock.setsockopt(socket.IPPROTO_TCP, _TCP_QUEUE_SEQ, struct.pack("I", FIRST_SEQUENCE))
+        for queue in (RECEIVE_QUEUE, SEND_QUEUE):
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR_QUEUE, queue)
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_QUEUE_SEQ, struct.pack("I", FIRST_SEQUENCE))
         sock.connect(target)
         scales = WINDOW_SCALE | WINDOW_SCALE << 16
         options = struct.pack("6I", _MAXIMUM_SEGMENT, SEGMENT_BYTES, _WINDOW, scales, _SELECTIVE_ACKS, 0)

@@ -1,4 +1,7 @@
-"""TCP and UDP in a return in place: the process gets the real sockets that home has held for it."""
+"""TCP and UDP in a return in place: the process gets the real sockets that home has held for it.
+
+A connection for which that would lose data is replaced, if the tree has no other way home.
+"""
 
 from __future__ import annotations
 
@@ -7,17 +10,20 @@ import socket
 from collections.abc import Sequence
 
 from migrated.core.ip_packets import UDP
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.socket_state import REFUSED
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.inherited import InheritedSocket
-from migrated.resources.inet.messages import IdleSockets, UnreadDatagrams
+from migrated.resources.inet.messages import ConnectionEnds, IdleSockets, PeerPlace, UnreadDatagrams
 from migrated.resources.inet.refused_connects import provoke_refusal
+from migrated.resources.inet.replacement.new_connections import NewConnections
 from migrated.resources.inet.user_sockets import resend_datagrams
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from omprotocol.reason import Reason
 
 
 class ReturningInet(ReturnSide):
@@ -28,6 +34,15 @@ class ReturningInet(ReturnSide):
         self._options = back.captured.section(SocketOptions).options
         self._inherited: list[tuple[InheritedSocket, OpenFile]] = []
         self._opened_away: list[tuple[socket.socket, OpenFile]] = []
+        ends = back.captured.section(ConnectionEnds).connection_ends
+        self._unaccepted = [end for end in ends.values() if end.peer is PeerPlace.UNACCEPTED][:1]
+        """At most one, since their order is unknown.  It rules out a local guest."""
+        self._new = NewConnections(ends if back.is_last_way or self._unaccepted else {}, network, home.user)
+        self._replaced: list[tuple[socket.socket, OpenFile]] = []
+
+    def reasons(self) -> list[Reason]:
+        calls = self._idle.calls
+        return [WhyNotBack.UNACCEPTED(count=calls)] if calls > len(self._unaccepted) else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         for process in tree:
@@ -45,8 +60,11 @@ class ReturningInet(ReturnSide):
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         idle = self._idle.sockets.get(file.link)
         if idle is None or (sock := self._network.opened_away(idle)) is None or not self._can_take_options(sock, file):
-            return None
-        self._opened_away.append((sock, file))
+            if (sock := self._new.socket_for(file.link)) is None:
+                return None
+            self._replaced.append((sock, file))
+        else:
+            self._opened_away.append((sock, file))
         return sock.fileno()
 
     def _can_take_options(self, sock: socket.socket, file: OpenFile) -> bool:
@@ -74,6 +92,18 @@ class ReturningInet(ReturnSide):
         resend_datagrams(
             self.back.captured.section(UnreadDatagrams).datagrams
         )  # before the process can read later ones
+        self._new.call_listeners()
+        for sock, file in self._replaced:
+            set_options(sock, self._options.get(file.link, []))
+            os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)
+
+    def let_go(self) -> None:
+        for join in self._new.joins():
+            self.home.linger(join)
+        self.close()
+
+    def close(self) -> None:
+        self._new.close()
 
 
 def _is_6_only(options: list[Option]) -> list[bytes]:

@@ -17,6 +17,7 @@ from migrated.core.ip_packets import Address
 from migrated.linux.queues import disconnect_socket, unread_bytes, unsent_bytes
 from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.proxy_namespace import normalize_address
+from migrated.resources.inet.replacement.tcp_queues import SendQueue, read_sent
 
 _CHUNK_BYTES = 256 << 10
 _RESETS = {errno.ECONNRESET, errno.EPIPE, errno.ECONNABORTED}
@@ -196,6 +197,15 @@ class SplicedConnection:
     def is_input_delivered(self) -> bool:
         """Whether all data read from the peer has reached the host."""
         return self.ended or (self._inward.is_empty and not unsent_bytes(self.inner))
+
+    def last_input(self) -> SendQueue:
+        """The end of the data that was read from the peer.  Input must be paused.  Raises OSError."""
+        return read_sent(self.inner, self._inward.rest[0])
+
+    def unforwarded_output(self) -> bytes:
+        """Remove and return what the stopped body has sent, and the real socket has not taken.  Call `close` next."""
+        count = unread_bytes(self.inner)
+        return self._outward.rest[0] + (self.inner.recv(count, socket.MSG_DONTWAIT) if count else b"")
 
     def want(self, count: int) -> None:
         """Read up to `count` bytes from a shared socket, because the body waits for them."""

@@ -17,7 +17,8 @@ from migrated.linux.poll import readable
 from migrated.linux.queues import unread_bytes
 from migrated.probe.socket_state import CLOSED, polled, sockets_of, tcp_state, was_connected
 from migrated.resources.inet.addresses import UnacceptedConnection
-from migrated.resources.inet.proxy_namespace import TCP_REPAIR, normalize_address
+from migrated.resources.inet.proxy_namespace import normalize_address
+from migrated.resources.inet.replacement.tcp_queues import TCP_REPAIR
 from migrated.resources.inet.user_sockets import destination_host, set_pktinfo
 
 _DATAGRAM_BYTES = 65535

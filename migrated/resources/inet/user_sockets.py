@@ -13,7 +13,8 @@ from migrated.core.ip_packets import TCP, Address, finish_checksum, parse
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.socket_options import Option
 from migrated.resources.inet.namespaces import source_towards
-from migrated.resources.inet.proxy_namespace import TCP_REPAIR, family_of, normalize_address
+from migrated.resources.inet.proxy_namespace import family_of, normalize_address
+from migrated.resources.inet.replacement.tcp_queues import TCP_REPAIR
 
 _PACKET_INFO: dict[int, tuple[int, int]] = {
     socket.AF_INET: (socket.SOL_IP, 8),

@@ -29,6 +29,8 @@ class Return:
     reasons: list[Reason] = field(default_factory=list)
     is_home: bool = False
     needs_shim: bool = False
+    is_last_way: bool = False
+    """The tree cannot become a local guest instead, or that would be of no use."""
 
 
 @dataclass

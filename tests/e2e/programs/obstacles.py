@@ -6,13 +6,16 @@ It begins when it has read a line.  Its output is the same wherever it has begun
 import contextlib
 import ctypes
 import fcntl
+import hashlib
 import mmap
 import os
 import resource
 import select
+import shutil
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import tempfile
 import threading
@@ -191,6 +194,62 @@ def unread_connections() -> None:
         say(late.recv(99), late.recv(1))
 
 
+def flood(sock: socket.socket) -> int:
+    """Send the start of STREAM until all buffers are full, and return its length."""
+    sent = 0
+    while select.select([], [sock], [], 0.3)[1]:
+        sent += sock.send(STREAM[sent : sent + 65536], socket.MSG_DONTWAIT)
+    return sent
+
+
+def read_to_end(sock: socket.socket) -> bytes:
+    return b"".join(iter(lambda: sock.recv(1 << 20), b""))
+
+
+def tcp_to_itself() -> None:
+    """One connection is full and half closed, one has lost its peer, one is not accepted, and one is from home."""
+    without_local_guest()
+    for end in EARLY_ENDS:
+        end.send(b"early")
+    for end in EARLY_ENDS:
+        select.select([end], [], [])
+    server = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
+    port = server.getsockname()[1]
+    full, accepted = socket.create_connection(("127.0.0.1", port)), server.accept()[0]
+    sent, names = flood(full), (full.getsockname(), full.getpeername(), accepted.getpeername())
+    full.shutdown(socket.SHUT_WR)
+    accepted.send(b"back")
+    with socket.create_connection(("::1", port)) as closed:
+        left = server.accept()[0]
+        closed.send(b"last")
+    late = socket.create_connection(("127.0.0.1", port))
+    need_home()
+    say(names == (full.getsockname(), full.getpeername(), accepted.getpeername()), read_to_end(left))
+    say(read_to_end(accepted) == STREAM[:sent], accepted.send(b" again"), accepted.close(), read_to_end(full))
+    say(server.accept()[0].send(b"late"), read_to_end(late))
+    say(EARLY_ENDS[0].send(b"later"), EARLY_ENDS[0].recv(5), EARLY_ENDS[1].recv(10, socket.MSG_WAITALL))
+
+
+def tcp_unread() -> None:
+    """All buffers are full in both directions.  The peer is at home, and answers with a digest of what it has got."""
+    without_local_guest()
+    sock = socket.create_connection(("127.0.0.1", int(sys.argv[2])))
+    sent, names = flood(sock), (sock.getsockname(), sock.getpeername())
+    need_home()
+    say(names == (sock.getsockname(), sock.getpeername()), sock.recv(len(STREAM), socket.MSG_WAITALL) == STREAM)
+    sock.shutdown(socket.SHUT_WR)
+    say(read_to_end(sock) == hashlib.sha256(STREAM[:sent]).digest())
+
+
+def tcp_peer() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        say(server.getsockname()[1])
+        while sock := server.accept()[0]:
+            with sock:
+                sock.sendall(STREAM)
+                sock.sendall(hashlib.sha256(read_to_end(sock)).digest())
+
+
 def workers() -> None:
     """Two children share new memory with their parent, which has pidfds of them.  Each has an epoll set of its own."""
 
@@ -282,10 +341,23 @@ def lasting_orphan() -> None:
     need_home()
 
 
-def bar_restore_in_place() -> int:
-    """A moved job can only become a local guest while it has the returned descriptor."""
-    os.makedirs(path := "/tmp" if WAS_PLACED else "/tmp/" + ("d" * 200 + "/") * 11, exist_ok=True)
-    return os.open(path, os.O_RDONLY)
+def bar_restore_in_place() -> str:
+    """A moved job can only become a local guest while it may not enter the returned directory, which it is in."""
+    os.chdir(path := tempfile.mkdtemp())
+    os.chmod(path, 0o700 if WAS_PLACED else 0)
+    return path
+
+
+def long_paths() -> None:
+    """Of its directory, an open file, a mapped file, and the program of a child."""
+    without_local_guest()
+    os.makedirs(path := tempfile.mkdtemp() + ("/" + "d" * 200) * 19)
+    os.chdir(path)
+    child = subprocess.Popen([shutil.copy("/bin/cat", "./cat")], stdin=subprocess.PIPE)
+    with open("cat", "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY) as memory:
+        need_home()
+        say(os.getcwd() == path, file.read(4), memory[:4])
+    child.communicate(b"through cat\n")
 
 
 def system_v() -> None:
@@ -305,7 +377,7 @@ def new_terminal() -> None:
 
 def protection_key() -> None:
     """The key is from before the move.  A local guest lacks it, so the call must wait for a restore in place."""
-    threading.Timer(2, os.close, [bar_restore_in_place()]).start()
+    threading.Timer(2, os.chmod, [bar_restore_in_place(), 0o700]).start()
     page = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(memory := mmap.mmap(-1, 1, mmap.MAP_PRIVATE))))
     key = libc.pkey_alloc(0, 0) if WAS_PLACED else KEY
     say(libc.pkey_mprotect(page, mmap.PAGESIZE, mmap.PROT_READ, key), memory[0])
@@ -322,6 +394,11 @@ def interfaces() -> None:
 
 
 WAS_PLACED = is_away()
+if sys.argv[1].startswith("tcp_"):
+    STREAM = hashlib.shake_128().digest(24 << 20)
+if sys.argv[1] == "tcp_to_itself":
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        EARLY_ENDS = socket.create_connection(listener.getsockname()), listener.accept()[0]
 if sys.argv[1] == "protection_key" and not WAS_PLACED:
     KEY = libc.pkey_alloc(0, 0)
 if sys.argv[1] == "locked_twice":

@@ -86,9 +86,10 @@ def failed_execs(times: int) -> int:
 
 
 def bar_the_way_home() -> None:
-    """An orphan rules out a local guest, and a directory with a very long path a restore in place."""
-    os.makedirs(path := "/tmp/" + ("d" * 200 + "/") * 11, exist_ok=True)
-    os.open(path, os.O_RDONLY)
+    """An orphan rules out a local guest, and a directory that it may not enter again a restore in place."""
+    os.mkdir(path := f"/tmp/barred-{os.urandom(8).hex()}")
+    os.chdir(path)
+    os.chmod(path, 0)
     if not (child := os.fork()):
         if not os.fork():
             hangup = select.poll()

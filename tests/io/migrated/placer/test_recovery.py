@@ -108,7 +108,7 @@ async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None
 @pytest.mark.slow
 async def test_a_job_that_cannot_come_home_for_a_call_starts_anew_there() -> None:
     async with placer_rig() as rig:
-        blocked = f"{BAR_RESTORE_IN_PLACE}; exec 3<> fifo; echo through >&3; read word <&3; echo $word"
+        blocked = f"fifo=$PWD/fifo; {BAR_RESTORE_IN_PLACE}; exec 3<> $fifo; echo through >&3; read word <&3; echo $word"
         job = await rig.place(f"echo once >> log; bash -c '{blocked}'; cat log", "mkfifo fifo")
         assert await job.finish() == (0, b"through\nonce\n")
         assert [loss.is_recovered for loss in take_losses(rig.run_dir)] == [True]

@@ -1,0 +1,1 @@
+"""Replaces TCP connections in a restore in place."""
