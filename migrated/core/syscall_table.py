@@ -95,6 +95,8 @@ _UNSHARE: Final = _if_any(
     _NEW_NAMESPACES,
     _if_any(0, _CLONE_FS_OR_FILES, Recall(Cause.PRECAUTION, "unshare its directory or descriptors"), ANYWHERE),
 )
+AFTER_VFORK: Final = Recall(Cause.PRECAUTION, "call {call} between vfork and execve")
+"""Such a child could not be repeated at home.  The guest shim lets the call of any other process run."""
 _CLONE3: Final = ANYWHERE
 """Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
@@ -425,7 +427,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     158: ("arch_prctl", _ARCH_PRCTL),
     159: ("adjtimex", RECALL),
     160: ("setrlimit", ANYWHERE),
-    161: ("chroot", AT_HOME),
+    161: ("chroot", AFTER_VFORK),
     162: ("sync", RECALL),
     163: ("acct", _IN_PLACE),
     164: ("settimeofday", RECALL),
@@ -467,7 +469,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     200: ("tkill", _in_tree(0)),
     201: ("time", ANYWHERE),
     202: ("futex", ANYWHERE),
-    203: ("sched_setaffinity", _self_or_tree(0)),
+    203: ("sched_setaffinity", ByArgument(0, {(0,): AFTER_VFORK}, _in_tree(0))),
     204: ("sched_getaffinity", _self_or_tree(0)),
     205: ("set_thread_area", RECALL),
     206: ("io_setup", _AIO),

@@ -13,11 +13,13 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
+from migrated.core.syscall_table import AFTER_VFORK
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import new_mapping
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status, read_threads
+from migrated.probe.relatives import in_vfork
 from migrated.probe.status import children_or_empty, foreign_tracer
 from migrated.probe.sysv_ipc import objects
 from migrated.wire.recall_messages import RecallWanted
@@ -52,6 +54,8 @@ class RecallCauses:
             return None
         status = read_status(call.tid)
         if name == "exit" and (int(status["Tgid"]) != call.tid or status["Threads"] == "1"):
+            return None
+        if verdict == AFTER_VFORK and not in_vfork(int(status["PPid"]), call.tid):
             return None
         if int(status["Tgid"]) not in self._tree_pids():
             return None  # CRIU

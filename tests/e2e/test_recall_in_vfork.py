@@ -20,3 +20,10 @@ def test_the_result_is_that_at_home(home, case):
         migrate(home, process, 2)
         assert ask(process, case) == expected, home.path_of(f"/tmp/stderr-{user}").read_text() + home.log()
         assert "because it was about to use /sys" in why_it_came(home, process)
+
+
+def test_it_comes_home_before_a_change_that_could_not_be_repeated(home):
+    with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user="root")) as process:
+        migrate(home, process, 2)
+        assert ask(process, "new_root") == "0"
+        assert "because it was about to call chroot between vfork and execve" in why_it_came(home, process)

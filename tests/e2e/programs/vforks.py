@@ -1,5 +1,6 @@
 """After a line of input, starts a child by vfork that needs home before its execve, and prints what came of it."""
 
+import ctypes
 import errno
 import os
 import signal
@@ -62,6 +63,13 @@ def credentials() -> str:
     command = ["grep", "-E", "^([UG]id|Cap(Prm|Eff))", "/proc/self/status"]
     os.waitpid(os.posix_spawn("/bin/grep", command, {}, file_actions=actions, resetids=True), 0)
     return str(os.read(reader, 999).split())
+
+
+def new_root() -> str:
+    """For root.  The child exits with the result of chroot."""
+    libc, stack = ctypes.CDLL(None), ctypes.create_string_buffer(1 << 16)
+    flags = 0x100 | 0x4000 | signal.SIGCHLD  # CLONE_VM, CLONE_VFORK
+    return str(os.waitpid(libc.clone(libc.chroot, ctypes.byref(stack, len(stack)), flags, b"/tmp"), 0)[1])
 
 
 def unnoticed() -> str:
