@@ -17,6 +17,8 @@ from migrated.guest.covers.recall_mount import Enter, in_jail
 from migrated.jail.served_paths import PROCESS_FILES, SERVED, STAND_INS, needs_home
 from migrated.linux import fs_syscalls
 
+_PROGRAM: Final = "/execute-only-program"
+"""The stand-in that the hooks open for a program that may be executed but not read."""
 _TO_LAST_PID: Final = ("/proc/sys/kernel", "/proc/sys/kernel/ns_last_pid")
 """The subreaper writes this file before it forks CRIU."""
 
@@ -36,7 +38,7 @@ class KernelMounts:
     async def cover(self, init_pid: int, *, has_proc: bool) -> None:
         """Cover /dev and /sys in the jail of `init_pid`.  With `has_proc`, `cover_proc` follows.  Raises OSError."""
         of_processes = [f"/proc/self/{name}" for name in PROCESS_FILES]
-        modes = dict.fromkeys(("", "/dev", "/dev/pts", "/proc", "/proc/self"), stat.S_IFDIR | 0o555)
+        modes = dict.fromkeys(("", "/dev", "/dev/pts", "/proc", "/proc/self", _PROGRAM), stat.S_IFDIR | 0o555)
         modes |= {
             path: os.lstat(path).st_mode
             for path in (*proc_covers(), *of_processes, *(_TO_LAST_PID if has_proc else ()))

@@ -30,20 +30,25 @@ def _numbers(names: str) -> frozenset[int]:
 ANY_NUMBER: Final = -1
 REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|mmap|f?access(at2?)?|readlink(at)?")})
 """The calls that translate.c makes in place of the library."""
-OPENS: Final = _numbers("open(at)?")
+OPENS: Final = _numbers("open(at)?|execve")
+"""The calls whose failure translate.c examines, since its cause may be the jail."""
 MAY_BLOCK: Final = _numbers(
     r"open(at2?)?|creat|ioctl|fcntl|flock|connect|send(to|m?msg)|sem(timed)?op|msg(snd|rcv)|mq_timed.*"
-    r"|io_.*(getevents|enter)|futex_wait|syslog|request_key"
+    r"|io_.*(getevents|enter)|futex_wait|syslog|request_key|execve"
 )
 """The calls that can fail with EINTR at home too.  translate.c decides whether to repeat them."""
 _NEED_LIBRARY_FRAME: Final = _numbers("tg?kill")
 """abort(3) ends a process with these, and its backtrace must begin in the library."""
 _CHANGE_STACK: Final = _numbers("clone|v?fork|exit")
-HOOKED: Final = REPLACED | frozenset(
-    number
-    for number, (_, rule) in TABLE.items()
-    if any(map(is_intercepted, verdicts(rule) | verdicts(childless_entry_for(number)[1])))
-).difference(POLLS, _numbers("set_tid_address|exit"))
+HOOKED: Final = (
+    REPLACED
+    | OPENS
+    | frozenset(
+        number
+        for number, (_, rule) in TABLE.items()
+        if any(map(is_intercepted, verdicts(rule) | verdicts(childless_entry_for(number)[1])))
+    ).difference(POLLS, _numbers("set_tid_address|exit"))
+)
 """The calls that a jail may intercept, except those that their callers repeat, or make before they have a handler."""
 HOOKED_AT_COMMON_SITES: Final = HOOKED - _NEED_LIBRARY_FRAME - _CHANGE_STACK
 _LIBRARY: Final = re.compile(r"/(libc(\.so(\.6)?|-2\.\d+\.so)|ld-musl-x86_64\.so\.1)( \(deleted\))?$")

@@ -8,13 +8,13 @@
  * between any two instructions, so a call is repeated unless the table's generation has stayed the same.
  */
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
-enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
+enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, GETSOCKOPT = 55, SENDMMSG = 307 };
 enum { SEMOP = 65, MSGSND = 69, MSGRCV = 70, SEMTIMEDOP = 220, IPC_NOWAIT = 04000 };
 enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439 };
 enum { EPERM = 1, ENOENT = 2, EINTR = 4, EAGAIN = 11, EACCES = 13, EROFS = 30, ENOMSG = 42 };
 enum { FUSE_MAGIC = 0x65735546, PROC_MAGIC = 0x9FA0, DEVPTS_MAGIC = 0x1CD1, ST_RDONLY = 1, ST_NOEXEC = 8 };
-enum { X_OK = 1, W_OK = 2, PROT_EXEC = 4, MAP_ANONYMOUS = 0x20, AT_SYMLINK_NOFOLLOW = 0x100, O_NOFOLLOW = 0400000 };
+enum { X_OK = 1, W_OK = 2, R_OK = 4, PROT_EXEC = 4, MAP_ANONYMOUS = 0x20, AT_SYMLINK_NOFOLLOW = 0x100, O_NOFOLLOW = 0400000 };
 enum { O_DIRECTORY = 0200000, O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
 enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_OFD_SETLKW = 38, LOCK_NB = 4 };
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, SOL_SOCKET = 1, SO_DOMAIN = 39, AF_UNIX = 1 };
@@ -270,6 +270,13 @@ static int recall_for_device(long directory, const char *path) {
     return 1;
 }
 
+/* Whether `path` may be executed but not read. Only home can do that, since its file server has the user's rights. */
+static int recall_for_program(long path) {
+    if (promptly(ACCESS, path, X_OK, 0) || promptly(ACCESS, path, R_OK, 0) != -EACCES) return 0;
+    if (table.count) recall_for(STAND_INS "/execute-only-program");
+    return 1;
+}
+
 /* Returns the result of a call that has failed with `failure`. Repeats it if the cause may have been the jail. */
 static long after_failure(const struct registers *asked, long failure) {
     long directory;
@@ -277,7 +284,9 @@ static long after_failure(const struct registers *asked, long failure) {
     int is_open = asked->rax == OPEN || asked->rax == OPENAT;
     if (path && failure == -ENOENT && (ask_home_for_name(path) || ask_home_for_relative_name(directory, path)))
         return translated_call(asked);
-    return is_open && failure == -EACCES && recall_for_device(directory, path) ? translated_call(asked) : failure;
+    if (failure != -EACCES) return failure;
+    int needs_home = is_open ? recall_for_device(directory, path) : asked->rax == EXECVE && recall_for_program(asked->rdi);
+    return needs_home ? translated_call(asked) : failure;
 }
 
 /* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files. */

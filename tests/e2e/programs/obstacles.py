@@ -360,6 +360,13 @@ def long_paths() -> None:
     child.communicate(b"through cat\n")
 
 
+def execute_only() -> None:
+    """subprocess calls vfork, so the child that needs home shares this memory."""
+    os.chmod(program := shutil.copy("/bin/echo", tempfile.mkdtemp()), 0o111)
+    subprocess.run([program, "executed"], check=True)
+    say("away" if is_away() else "home")
+
+
 def system_v() -> None:
     without_local_guest()
     queue = libc.msgget(0, 0o600)
