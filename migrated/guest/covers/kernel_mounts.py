@@ -1,7 +1,12 @@
 """Covers a jail's /dev, /sys and /proc, so that home decides about any path there that the host cannot serve.
 
 /dev and /sys each get a mount of HomePaths.  /proc must stay, for the directories of processes.  Each of its other
-entries is covered by its *stand-in*, an inode of the same type below STAND_INS in the mount on /dev.
+entries is covered by its *stand-in*, an inode of the same type below STAND_INS in the mount on /dev.  The paths that
+the host serves are mounted again on top, where they cost no request.
+
+No mount can cover a PID that the jail lacks.  So the hooks (resources/identity/) look up a stand-in when a name is
+missing in /proc or /dev/pts, when one of the two is listed, and when a device file outside /dev is opened.  A home shim
+of an earlier release answers no questions, and recalls the process instead.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A file is always watched before its users are searched for, or an open between the two would be missed.  The file server
 has open whatever the body has open or mapped, so no name from the host is resolved here.
+
+A mapping counts as writable if its file was opened for writing, and a guest on another host counts through its file
+server.  The watch ends when the file server has closed the file.  While the host cannot be reached, an opener waits
+until it can, or until the tree is given up.  If the daemon is down, the shim makes the move without it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Makes other processes wait in open(2) of the files that a tree has mapped on a host.
 
 A thread answers the kernel, since the shim opens these files itself, and blocks while its deputies do.  If the shim
-dies, the kernel lets every opener go on.
+dies, the kernel lets every opener go on.  The tree's own deputies and helpers pass at once, and so do readers of a
+read-only mapping.  A fatal signal ends an opener's wait.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A tree cannot come home while its file server or deputy waits in an open.  If two trees open each other's mapped files,
 neither could.  So each shim lists in its directory whom it makes wait, and any of them can follow these lists.
+
+In a cycle, a file server may go on once its guest's freeze is pending, so that the guest uses the file only at home.
+If its restore in place then fails, it runs on its host until the next attempt, and may read old contents there.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Gives a returning process the connections that it has not accepted, and the stream data that it has not read.
 
 No system call can put either back.  So the process gets a new connection, which the shim joins to the old one until
-that ends, as a Feed does for a pipe.
+that ends, as a Feed does for a pipe.  SO_PEERCRED then gives the peer's user and the shim's PID.
 """
 
 from __future__ import annotations
