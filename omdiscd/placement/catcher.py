@@ -55,6 +55,7 @@ from omdiscd.placement.messages import (
 from omdiscd.placement.placers import SILENT_S, OwnerLinks, PlacerEnd, PlacerEnds
 from omdiscd.placement.starts import ProgramAttempt, Starts
 from omdiscd.placement.stay_watch import StayWatch
+from omprotocol.rhythm import next_beat
 from omprotocol.timeouts import scaled
 
 # Together these keep the promise that an exec goes on within a second.  A node with a part of a processor, or with
@@ -118,7 +119,7 @@ class Catcher:
             await self._delays.wait()
             while self._marks[1] or self._stopped or self._starts.is_any_waiting:
                 self._postpone_kill()
-                await asyncio.sleep(BEAT_S)
+                await next_beat(BEAT_S)
                 self._admit_soon()  # a job at home may have ended, or the daemon fallen silent
                 self._mark()
             self._delays.clear()

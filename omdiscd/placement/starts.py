@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 
 from balancer.admission import Admission, StartTicket
 from balancer.lifetimes import CRAWLING, Executable, PlacedRun
-from balancer.slots import Slots
+from balancer.slots import Slots, slowness_of
 from migrated.catch.messages import (
     STARVED_NS,
     Caught,
@@ -31,6 +31,7 @@ from omdiscd.placement.messages import CatchFollowed, CatchReport, FollowedStay,
 from omdiscd.placement.placers import PlacerEnd
 from omdiscd.placement.stay_watch import StayWatch
 from omprotocol.reason import NO_REASON, Reason
+from omprotocol.rhythm import next_beat
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +116,8 @@ class Starts:
         assert attempt.placer is not None
         placer = attempt.placer
         while self._is_waiting(attempt) and _may_yet_commit(placer, caught):
-            await asyncio.sleep(_POLL_S)
+            # Starts are late when home is overloaded, so they share one wake-up, and a slow home has fewer.
+            await next_beat(_POLL_S * slowness_of(self._slots.home.cpus))
         placer.is_late = placer.is_silent()
         while self._is_waiting(attempt):
             if await _release(attempt.pid, caught.deadline_ns):
