@@ -1,8 +1,8 @@
 """Decides when a caught program starts, so that home never takes on more than it can serve.
 
-A compiler, or a program whose user has asked for a node, may wait briefly for a link that is being opened.  A compiler
-also waits while the cluster is full or home is busy with other starts, as long as its build has a job running on a
-host.  So a larger `-j` only makes the queue longer.  Any other program never waits: without a link it starts at home.
+Any program may wait briefly for a link that is being opened.  A compiler also waits while the cluster is full or home
+is busy with other starts, as long as its build has a job running on a host.  So a larger `-j` only makes the queue
+longer.  Other programs are not queued, because they may depend on each other.
 """
 
 from __future__ import annotations
@@ -111,9 +111,7 @@ class Admission:
             ticket, links = queue.tickets[0]
             # The jobs of a queue give up on a link one by one, or home would get them all.
             waits_since = ticket.since if self.is_running(ticket.build) else max(ticket.since, queue.admitted_at)
-            may_wait = ticket.build is not None or ticket.ordered_node != HOME
-            may_await_link = may_wait and now < waits_since + link_wait_s
-            if (node := self._choose(ticket, links, now, may_await_link=may_await_link)) is None:
+            if (node := self._choose(ticket, links, now, may_await_link=now < waits_since + link_wait_s)) is None:
                 keys.remove(key)
                 continue
             queue.tickets.popleft()

@@ -32,5 +32,5 @@ def test_hosts_that_home_cannot_serve_get_no_link() -> None:
 
 def test_the_model_shows_the_collapse_without_a_queue() -> None:
     unqueued = Build(24, 48, FILES, JOB_S, is_queued=False)
-    assert unqueued.most_at_home > jobs_for(1)
+    assert unqueued.late_starts > 0
     assert unqueued.seconds > 1.5 * build(24, 48).seconds

@@ -111,14 +111,8 @@ def test_a_host_that_fails_does_not_send_the_queue_home() -> None:
     assert home.admit() == []
 
 
-def test_other_programs_ask_for_a_link_and_do_not_wait_for_it() -> None:
-    home = Home(1, is_linked=False)
-    home.add(5)
-    assert (nodes_of(home.admit()), home.asked) == ([HOME] * 5, {2})
-
-
-def test_the_compilers_of_one_build_give_up_on_a_link_one_by_one() -> None:
-    for fields, at_once in (({"build": "make"}, 1), ({"ordered_node": 2}, 5)):
+def test_the_jobs_of_one_parent_give_up_on_a_link_one_by_one() -> None:
+    for fields, at_once in (({"build": "make"}, 1), ({"parent": 7}, 1), ({}, 5)):
         home = Home(1, is_linked=False)
         home.add(5, **fields)
         assert (home.admit(), home.asked) == ([], {2})

@@ -173,7 +173,7 @@ def test_a_process_of_another_pid_namespace_passes(rig: Rig) -> None:
     assert subprocess.check_output(["unshare", "-pf", *user, rig.shell, "-c", JOB], timeout=20) == b"ran\n"
 
 
-def test_the_first_exec_runs_at_home_and_has_links_opened(rig: Rig) -> None:
+def test_an_exec_waits_briefly_for_a_link_that_is_being_opened(rig: Rig) -> None:
     rig.load(2)
     assert rig.run() == AT_HOME
     assert [rig.expect(LinkWanted), rig.expect(LinkWanted)] == [LinkWanted(OWNER, 2), LinkWanted(OWNER, 3)]
