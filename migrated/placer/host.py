@@ -36,7 +36,7 @@ from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.job_files import JobFiles
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
-from migrated.mfs.server.standing.order import StandingOrder
+from migrated.mfs.server.standing.order import CompilerOrder, StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.job_table import SLOTS
 from migrated.mfs.server.undo.recorder import UNKNOWN_JOB
@@ -126,7 +126,7 @@ class StandingHost:
     ) -> StandingHost:
         """Return when `destination` has built a standing jail.  Raises MosixError, OSError; nothing stays open then."""
         reservation = await reserve_standing(spec, destination)
-        order = StandingOrder(mapped)
+        order = (CompilerOrder if for_compilers else StandingOrder)(mapped)
         link = None
         try:
             where = destination.address, reservation.ports.control, spec.identity, destination.node
@@ -268,6 +268,7 @@ class StandingHost:
 
     def _tell_renamed(self) -> None:
         for path in self._order.take_renamed():
+            self._link.announce()
             self._link.post(NewDirectoryName(path))
 
     def _give_up_failed_writers(self) -> None:

@@ -63,7 +63,7 @@ class CompilerOperations:
         assert session.standing_leases is not None
         assert session.watch is not None
         session.watch.data_files = None  # a compiler reads no file that others write meanwhile
-        session.standing_leases.is_resting = lambda: True  # nor does it wait for a file
+        session.standing_leases.serve_compilers()
         session.has_no_opens, session.tags_devices, session.standing_opens = True, False, None
         self._session = session
         self._handles = CompilerHandles(session)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import operator
 import os
 import stat
 from collections.abc import Callable, Iterable
@@ -76,7 +77,7 @@ class StandingLeases:
         """Is given each file that may have changed or lost a name; None for all that were below a directory."""
         self.mapped: MappedForWriting | None = None
         self.nodes = nodes
-        self._period_s = period_s
+        self._period_s, self._facts_of = period_s, facts_of
         self._names: dict[Slot, _Name] = {}
         self._missing: dict[int, _Missing] = {}
         self.reported: ReportedNames | None = None
@@ -88,6 +89,11 @@ class StandingLeases:
         self._has_lost_events = False
         self._checked_s = self._expired_s = self._root_until_s = 0.0
         self._invalidations = bytearray()
+
+    def serve_compilers(self) -> None:
+        """A compiler waits for no change, and ignores access times, which would end a lease at a first read."""
+        self.is_resting = lambda: True
+        self._facts_of = operator.attrgetter("st_ctime_ns", "st_mtime_ns", "st_size", "st_blocks")
 
     def record(self, node: Inode, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
         """Record that the kernel is being sent a name of `node` with `status`. Returns whether the reply gets a lease.
@@ -128,9 +134,9 @@ class StandingLeases:
 
     def record_unleased(self, node: Inode, status: os.stat_result) -> None:
         """Like `record_attributes`, for a reply that gets no lease."""
-        if node.has_open_lease and node.told != facts_of(status):
+        if node.has_open_lease and node.told != self._facts_of(status):
             self._invalidate(node)
-        node.told = facts_of(status) if is_settled(status) else _UNSETTLED
+        node.told = self._facts_of(status) if is_settled(status) else _UNSETTLED
 
     def record_missing(self, directory: Inode, name: bytes, now: float) -> int:
         """Record a failed lookup. Returns for how many seconds the kernel may cache it."""
@@ -163,7 +169,7 @@ class StandingLeases:
 
     def record_open(self, node: Inode, status: os.stat_result) -> bool:
         """Returns whether the file may get an open lease. If so, an invalidation will end that lease in time."""
-        may = self._leased_name(node) is not None and node.told == facts_of(status) and self.shows_changes(status)
+        may = self._leased_name(node) is not None and node.told == self._facts_of(status) and self.shows_changes(status)
         node.has_open_lease |= may
         return may
 
@@ -255,7 +261,7 @@ class StandingLeases:
             if (node := self.nodes.with_key(key)) is not None:
                 self.distrust_pages(node.id)
         root = self.nodes.root
-        if root.told and root.told != facts_of(os.stat(root.fd)):
+        if root.told and root.told != self._facts_of(os.stat(root.fd)):
             self._invalidate(root)
         # A lease ends later for the kernel, which counts from the arrival of the reply.
         expired_s = now - self._period_s
@@ -314,7 +320,7 @@ class StandingLeases:
             if name.ctime_ns != status.st_ctime_ns:
                 name.ctime_ns = status.st_ctime_ns
                 self.on_change(node.key)
-            if not node.told or node.told == facts_of(status):
+            if not node.told or node.told == self._facts_of(status):
                 return True
             if node.kind == stat.S_IFDIR or not self.expiry.has_expire_only:
                 self._invalidate(node)

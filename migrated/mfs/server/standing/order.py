@@ -36,3 +36,16 @@ class StandingOrder(SearchingOrder):
         super().close()
         self.renames.close()
         self._servers_end.close()
+
+
+class CompilerOrder(StandingOrder):
+    """Only a start, and a message that a job can observe, request a flush.
+
+    In a build inotify always has events, so each other message would cost the server two wake-ups.
+    """
+
+    def poll(self) -> None:
+        pass
+
+    def announce(self) -> None:
+        super().poll()

@@ -20,11 +20,13 @@ class UndoJobTable:
     """Create it before the fork.  A job is a positive number, and needs the slot `job % SLOTS` to itself."""
 
     def __init__(self) -> None:
-        words = memoryview(mmap.mmap(-1, 8 * (2 * SLOTS + 1))).cast("q")
-        self._jobs, self._states, self._ends = words[:SLOTS], words[SLOTS:-1], words[-1:]
+        words = memoryview(mmap.mmap(-1, 8 * (2 * SLOTS + 2))).cast("q")
+        self._jobs, self._states, self._ends = words[:SLOTS], words[SLOTS:-2], words[-2:-1]
+        self._used_slots = words[-1:]
 
     def begin(self, job: int) -> None:
         """In the shim: have the job's changes logged."""
+        self._used_slots[0] = max(self._used_slots[0], job % SLOTS + 1)
         self._jobs[job % SLOTS] = job
 
     def end(self, job: int) -> None:
@@ -39,7 +41,7 @@ class UndoJobTable:
 
     def jobs(self) -> list[int]:
         """All of those."""
-        return list(filter(None, self._jobs))
+        return list(filter(None, self._jobs[: self._used_slots[0]]))
 
     @property
     def ends(self) -> int:

@@ -125,6 +125,19 @@ def test_the_outputs_of_other_hosts_cost_no_round_trip(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
+def test_the_first_read_of_a_header_ends_no_lease(tmp_path: Path) -> None:
+    def work() -> None:
+        (HOME / "new.h").write_bytes(b"text")
+        time.sleep(SETTLED_S)
+        with without_opens() as lab:
+            assert (AWAY / "new.h").read_bytes() == (HOME / "new.h").read_bytes()
+            lab.before_job()
+            with without_home(lab):
+                assert (AWAY / "new.h").read_bytes() == b"text"
+
+    in_lab(tmp_path, work)
+
+
 def test_the_journal_keeps_the_newest_names() -> None:
     journal, records = LookupJournal(), [JournaledName((1, 2), b"%d" % number, True) for number in range(RECORDS + 2)]
     for record in (*records, JournaledName((1, 2), bytes(200), True)):
