@@ -21,6 +21,7 @@ from migrated.mfs.protocol.fuse_structs import (
     OPEN_OUT,
     READ_IN,
     WRITE_IN,
+    WRITE_OUT,
     Attr,
 )
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, HEADER_BYTES, REPLY_HEADER_BYTES, reply
@@ -109,6 +110,23 @@ class CompilerOutputs(NewFiles):
     """A compiler reads no file that others write meanwhile.  So a copy lasts, but serves only its creator's handle."""
 
     _kept_s = math.inf
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._writing: dict[int, tuple[int, bytes]] = {}
+        """By request: the node of a write that home is to answer, and the reply that confirms the copy."""
+
+    def forwarded(self, opcode: int, unique: int, node_id: int, request: memoryview) -> None:
+        if opcode == Opcode.WRITE and node_id in self._copies:
+            self.acknowledged(node_id, request)
+            self._writing[unique] = node_id, reply(unique, WRITE_OUT.pack(WRITE_IN.unpack(request, HEADER_BYTES).size))
+        elif opcode not in (Opcode.GETATTR, Opcode.STATX):
+            super().forwarded(opcode, unique, node_id, request)
+
+    def replied(self, unique: int, message: memoryview, now: float) -> None:
+        if (writing := self._writing.pop(unique, None)) is not None and writing[1] != message:
+            self.forget(writing[0])
+        super().replied(unique, message, now)
 
     def answer(self, opcode: int, unique: int, node_id: int, request: memoryview, now: float) -> bytes:
         if (copy := self._copies.get(node_id)) is None or opcode not in (Opcode.GETATTR, Opcode.READ):

@@ -172,8 +172,6 @@ class Invalidator:
         """
         self._written.add(node_id)
         self._mark_changed(node_id)
-        if self.data_files is not None:
-            self.data_files.writes(node_id)
 
     def skip_own_writes(self, node_id: int) -> None:
         """Call this before reading the attributes of a file for a reply.

@@ -14,6 +14,7 @@ import operator
 import os
 import stat
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -59,6 +60,8 @@ class CompilerCaching:
     ) -> None:
         self._session, self._leases, self._handles, self._undo = session, leases, handles, undo
         self._cached: dict[int, _Cached] = {}
+        self.on_contents: Callable[[Inode, bytes], None] = lambda node, contents: None
+        """Is given each file that is sent with its lookup."""
 
     def needs_home(self, node: Inode, status: os.stat_result) -> bool:
         """Whether the host's kernel would open the file wrongly: a FIFO, or a program on a noexec mount."""
@@ -203,6 +206,7 @@ class CompilerCaching:
                 if len(contents := self._read_unnoticed(fd, node, status)) == status.st_size:
                     node.origin = FileOrigin.of(fd)
                     session.ahead += about_node(CONTENTS, node.id, contents)
+                    self.on_contents(node, contents)
 
     def _read_unnoticed(self, fd: int, node: Inode, status: os.stat_result) -> bytes:
         """Read a file without changing its access time.  Raises OSError if that is not possible."""

@@ -2,6 +2,7 @@
 
 * The hosts of a build read the same programs and headers, so each gets the names that the others have looked up.  Those
   of the system come with its next lookup, and the others with its next lookup of or in their directory.
+* A file that is sent with its lookup is followed by the names that it includes in quotes.
 * The kernel needs a directory's attributes for each path through it, and the outputs of all hosts keep invalidating
   them.  So they follow the invalidation.
 
@@ -15,6 +16,7 @@ import contextlib
 import os
 import re
 import stat
+import time
 from collections import deque
 from itertools import filterfalse
 from typing import Final
@@ -27,11 +29,14 @@ from migrated.mfs.protocol.no_opens import PUSHED_ATTRIBUTES, PUSHED_ENTRY, abou
 from migrated.mfs.server.session import FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_caching import CompilerCaching
 from migrated.mfs.server.standing.leases import StandingLeases
-from migrated.mfs.server.standing.lookup_journal import RECORDS, JournaledName
+from migrated.mfs.server.standing.lookup_journal import RECORDS, JournaledName, LookupJournal
 
 _HEADER_OR_DIRECTORY: Final = re.compile(rb"[^.]+|.+\.(h|hh|hpp|hxx|H|inc|inl|ipp|tcc|def)")
 """Outside the system, only these names are shared.  A source or an output concerns one host."""
 _SYSTEM: Final = re.compile(rb"/(usr|etc)/(?!(.*/)?src/)")
+_INCLUDE: Final = re.compile(rb'#[ \t]*include[ \t]*"([\w.+-]{1,100})"')
+_LEVEL_NAMES, _LEVEL_WAIT_S = 16, 0.05
+"""Hosts that start together ask for each system name in turn.  So one that is fewer names behind another waits."""
 _NAMES_MAX, _BYTES_MAX = 128, 512 << 10
 """Of what follows one reply.  The rest follows the next lookup."""
 _BUSY_DIRECTORIES: Final = 4
@@ -51,6 +56,8 @@ class Pushes:
     ) -> None:
         self._session, self._leases, self._caching = session, leases, caching
         self._look_up, self._describe = look_up, describe
+        self._journal, caching.on_contents = session.lookups or LookupJournal(), self._expect_includes
+        self._asked: JournaledName | None = None
         self._due: deque[tuple[Key, bytes]] = deque(maxlen=RECORDS)
         self._waiting: dict[Key, set[bytes]] = {}
         """By directory: the names that are due when the host uses it."""
@@ -61,15 +68,20 @@ class Pushes:
 
     def looked_up(self, directory: int, name: bytes, entry: bytes) -> None:
         """The kernel has asked for this name, and gets this reply."""
-        nodes, journal, head = self._session.nodes, self._session.lookups, ENTRY_HEAD.unpack(entry)
-        if journal is None or (parent := nodes.known(directory)) is None or parent.fd < 0:
+        nodes, head = self._session.nodes, ENTRY_HEAD.unpack(entry)
+        if (parent := nodes.known(directory)) is None or parent.fd < 0:
             return
         self._visited += (node.key for node in (parent, nodes.known(head.nodeid)) if node is not None)
         if head.entry_valid > 1:
             with contextlib.suppress(OSError):  # its path is too long
                 is_system = _SYSTEM.match(os.readlink(b"%d" % parent.fd) + b"/") is not None
                 if is_system or _HEADER_OR_DIRECTORY.fullmatch(name):
-                    journal.add(JournaledName(parent.key, name, is_system))
+                    self._journal.add(record := JournaledName(parent.key, name, is_system))
+                    self._asked = record if is_system else None
+
+    def _expect_includes(self, file: Inode, contents: bytes) -> None:
+        if file.parent is not None:
+            self._due.extendleft((file.parent.key, name) for name in _INCLUDE.findall(contents))
 
     def described(self, directory: int) -> None:
         """The kernel has asked for the attributes of this directory."""
@@ -98,15 +110,21 @@ class Pushes:
                 messages += self._framed(PUSHED_ATTRIBUTES, directory, self._describe(self._session, *request))
         return messages
 
-    def _entries(self) -> bytes:
-        assert self._session.lookups is not None
+    def _read_journal(self) -> None:
+        records, asked, self._asked = list(self._journal.take()), self._asked, None
+        if len(records) < _LEVEL_NAMES and asked is not None and records.count(asked) > 1:
+            time.sleep(_LEVEL_WAIT_S)
+            records += self._journal.take()
         if len(self._waiting) > RECORDS:
             self._waiting.clear()
-        for record in self._session.lookups.take():
+        for record in records:
             if record.is_system:
                 self._due.append((record.directory, record.name))
             else:
                 self._waiting.setdefault(record.directory, set()).add(record.name)
+
+    def _entries(self) -> bytes:
+        self._read_journal()
         while self._visited:
             key = self._visited.pop()
             self._due.extendleft((key, name) for name in self._waiting.pop(key, ()))

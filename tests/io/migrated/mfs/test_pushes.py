@@ -57,6 +57,21 @@ def test_a_second_host_gets_programs_and_headers_but_no_sources(tmp_path: Path) 
     in_lab(tmp_path, work)
 
 
+def test_a_source_brings_the_headers_that_it_includes(tmp_path: Path) -> None:
+    def work() -> None:
+        (HOME / "main.c").write_text('#include "outer.h"\n#include "elsewhere.h"\n#include ".."\n')
+        (HOME / "outer.h").write_text('# include "inner.h"\n#include "outer.h"\n')
+        (HOME / "inner.h").write_text("inner")
+        time.sleep(SETTLED_S)
+        with without_opens() as lab:
+            (AWAY / "main.c").read_text()
+            with without_home(lab):
+                assert (AWAY / "inner.h").read_text() == "inner"
+                assert not (AWAY / "elsewhere.h").exists()
+
+    in_lab(tmp_path, work)
+
+
 def test_a_change_after_the_push_is_seen(tmp_path: Path) -> None:
     def work() -> None:
         fs_syscalls.mount("none", str(HOME), None, MS_SHARED)
@@ -109,7 +124,9 @@ def test_the_outputs_of_other_hosts_cost_no_round_trip(tmp_path: Path) -> None:
         sh("mkdir project; echo > project/own.h", HOME)
         time.sleep(SETTLED_S)
         with without_opens() as lab, open(AWAY / "project/own.o", "w+b", buffering=0) as output:
-            output.write(b"code")
+            output.write(b"co")
+            os.pwritev(output.fileno(), [b"de"], 2, os.RWF_DSYNC)  # which the proxy does not acknowledge
+            assert os.fstat(output.fileno()).st_size == 4
             lab.after_job()
             for name in ("one.o", "two.o"):
                 (AWAY / "project").stat()
