@@ -13,6 +13,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate
 from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, lab, shell  # noqa: F401
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 EVALUATES = """
@@ -107,3 +108,17 @@ def test_a_read_returns_what_a_mapping_at_home_has_stored_and_announced(home: No
         for number in range(1, 9):
             ask(writer, f"later.write_byte({number})")
             assert ask(reader, f"os.pread(held, 1, {number - 1})[0]") == str(number)
+
+
+@pytest.mark.parametrize(("parent", "is_written"), [slow("/dev/shm", False), ("/tmp", True)], ids=["tmpfs", "written"])
+def test_a_read_returns_what_a_brief_mapping_has_stored(home: Node, parent: str, is_written: bool) -> None:
+    """No search finds such a mapping.  It reads the page first, so on tmpfs its store changes no time."""
+    top = new_directory(home, parent)
+    with python(home, top) as writer, python(home, top, "placed") as reader:
+        ask(writer, "(file := open('held', 'w+b')).truncate(4096)")
+        ask(reader, f"(held := os.open('held', {'os.O_RDWR' if is_written else 'os.O_RDONLY'}))")
+        for number in range(1, 5):
+            ask(reader, "os.pwrite(held, b'own', 8)" if is_written else "select.select([], [], [], 2)")  # for a search
+            ask(reader, "os.pread(held, 1, 0)")
+            ask(writer, "(brief := mmap.mmap(file.fileno(), 0)).write_byte(brief[0] + 1), brief.close()")
+            assert ask(reader, "os.pread(held, 1, 0)[0]") == str(number)

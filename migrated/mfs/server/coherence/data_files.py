@@ -28,12 +28,9 @@ class DataFiles:
     def __init__(self, mapped: MappedForWriting, order: InvalidationOrder) -> None:
         self._mapped, self._order = mapped, order
         self._open: dict[int, Inode] = {}
-        self._written: set[int] = set()
 
     def opened(self, node: Inode, fd: int, status: os.stat_result) -> bool:
         """Record an open for reading, before its reply. Returns whether it is a data file."""
-        if not node.handles:
-            self._written.discard(node.id)
         if is_data := is_data_file(os.readlink(str(fd)), status):
             self._open[node.id] = node
             self._order.set_reading(is_reading=True)
@@ -55,19 +52,14 @@ class DataFiles:
             self._mapped.want_search()
         return node.keeps_pages(status, now, shows_changes=is_safe)
 
-    def writes(self, node_id: int) -> None:
-        """The host has written to the file, so its ctime says nothing about home until the file is closed."""
-        if node_id in self._open:
-            self._written.add(node_id)
-
     def check(self) -> bytes:
         """The invalidations for the open files that may have changed. Blocks as long as stat(2) does."""
-        mapped, invalidations = self._mapped.update(), bytearray()
+        self._mapped.update()
+        invalidations = bytearray()
         for node in list(self._open.values()):
             if node.used_fd < 0:
                 del self._open[node.id]
-                self._written.discard(node.id)
-            elif not node.is_uncached and (node.id not in self._written or node.key in mapped):
+            elif not node.is_uncached:
                 invalidations += self._compare(node)
         self._order.set_reading(is_reading=bool(self._open))
         return bytes(invalidations)
@@ -75,7 +67,8 @@ class DataFiles:
     def _compare(self, node: Inode) -> bytes:
         version = UNKNOWN_CTIME
         with contextlib.suppress(OSError):  # the job's own read will get the error
-            if self._mapped.is_safe(status := os.fstat(node.used_fd)):
+            is_safe = self._mapped.is_safe(status := os.fstat(node.used_fd))
+            if is_safe and fs_syscalls.file_system_type(node.used_fd) != _TMPFS:
                 version = status.st_ctime_ns
         if version == node.pages[0] != UNKNOWN_CTIME:
             return b""
