@@ -86,8 +86,7 @@ class PlacerShim:
         job = None
         try:
             is_compilation = held.is_compiler and runs_compilation(held.pid)
-            wait_s = held.time_left_s / 2 if held.is_compiler or held.is_ordered else 0.0
-            host = await self._hosts.find(held.node, wait_s, is_compilation=is_compilation)
+            host = await self._hosts.find(held.node, held.time_left_s / 2, is_compilation=is_compilation)
             if host is None and self._hosts.is_opening(held.node):
                 await held.release(NotPlaced.START_NO_LINK())
             elif host is None:
