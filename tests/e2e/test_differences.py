@@ -57,8 +57,8 @@ def python(expression):
 CHILD = "(child := os.fork()) or (libc.prctl(1, 9), signal.pause())"
 TAKE_TERMINAL = "os.getsid(0) == os.getpid() or os.setsid(), fcntl.ioctl(ends[1], termios.TIOCSCTTY, 0)"
 UNREAD = "fcntl.ioctl(9, termios.FIONREAD, bytes(4))[0]"
-LONG_PATH = "os.makedirs(long := '/tmp/' + ('d' * 200 + '/') * 11, exist_ok=True), os.open(long, 0)"
-"""It rules out a restore in place."""
+BARRED = "os.mkdir(barred := path + '.barred'), os.chdir(barred), os.chmod(barred, 0)"
+"""A directory that its deputy may not enter rules out a restore in place."""
 SEMAPHORE = "libc.sem_open(path[4:].encode(), os.O_CREAT, 0o600, 0)"
 CASES = {
     "processors": ["(cpus := os.sched_getaffinity(0))", "os.sched_getaffinity(0) == cpus"],
@@ -276,7 +276,7 @@ CASES = {
     ],
     "own-filter": [
         "(allow := ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0x7FFF0000))), libc.prctl(38, 1, 0, 0, 0)",
-        f"{LONG_PATH}, os.system('(until [ -e /tmp/PARENT ]; do sleep 0.2; done; rmdir /tmp/PARENT) &')",
+        f"{BARRED}, os.system('(until [ -e /tmp/PARENT ]; do sleep 0.2; done; rmdir /tmp/PARENT) &')",
         "checked(libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow)), 0, 0))",  # the orphan bars a recall
         "os.mkdir(path), [time.sleep(0.1) for _ in iter(lambda: os.path.exists(path), False)]",
         "$ for try in 1 2 3; do migrate PID home && break; done",
@@ -504,7 +504,7 @@ def passed_descriptor(trial):
         listener.listen()
         trial.path.chmod(0o777)
         trial.move()
-        trial.step(LONG_PATH)
+        trial.step(BARRED)
         trial.move("home")
         trial.step("(s := socket.socket(socket.AF_UNIX)).connect(path), socket.send_fds(s, [b'!'], [9])")
         with listener.accept()[0] as connection:
