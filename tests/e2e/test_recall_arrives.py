@@ -39,7 +39,7 @@ STATES = {
     "interfaces": ["moved"],
     "removed_on_overlay": ["moved"],
     "long_paths": ["moved"],
-    "execute_only": ["moved", "placed"],
+    "execute_only": ["moved"],
 }
 """The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]

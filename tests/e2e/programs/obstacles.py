@@ -197,7 +197,7 @@ def unread_connections() -> None:
 def flood(sock: socket.socket) -> int:
     """Send the start of STREAM until all buffers are full, and return its length."""
     sent = 0
-    while select.select([], [sock], [], 0.3)[1]:
+    while sent < len(STREAM) and select.select([], [sock], [], 0.3)[1]:
         sent += sock.send(STREAM[sent : sent + 65536], socket.MSG_DONTWAIT)
     return sent
 
@@ -364,7 +364,7 @@ def execute_only() -> None:
     """subprocess calls vfork, so the child that needs home shares this memory."""
     os.chmod(program := shutil.copy("/bin/echo", tempfile.mkdtemp()), 0o111)
     subprocess.run([program, "executed"], check=True)
-    say("away" if is_away() else "home")
+    need_home()
 
 
 def system_v() -> None:
