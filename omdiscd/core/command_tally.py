@@ -201,7 +201,10 @@ class CommandTally:
         known, root = self._processes.get(member.pid), self._processes.get(member.root)
         if known is not None and known.start_ticks not in (0, member.start_ticks):  # the PID has been used again
             known, root = None, None if root is known else root
-        if root is not None and root.run.root == member.root and root.run.program is self._program(member.program):
+        # The name of a process that is still counted as away is not compared: a restore garbles it for a moment.
+        if root is not None and (
+            root.node or (root.run.root == member.root and root.run.program is self._program(member.program))
+        ):
             run = root.run
         else:
             run = self._new_run(member.program, member.root)

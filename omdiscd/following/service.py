@@ -19,6 +19,7 @@ from balancer.events import ProcessSample
 from balancer.runs import TOO_SHORT
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
+from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
 from omdiscd.balancing.facts import IMPORTING, NOT_SURVEYED, PASS_OF_PLACEABLE, STARTING_WORKER
 from omdiscd.balancing.plugin import Balancing
 from omdiscd.cluster.node import MemberView
@@ -47,7 +48,7 @@ LAST_REPORTS_S: Final = scaled(3.0)
 _POLL_S: Final = 0.01
 _OF_YOUNG_PROCESSES: Final = {(TOO_SHORT,), (PASS_OF_PLACEABLE,), (STARTING_WORKER,), (IMPORTING,), (NOT_SURVEYED,)}
 _NO_BETTER_NODE: Final = "no other node was known to have more room than home"
-_NOT_LEARNED: Final = "it was too short for a move, and not yet known as a program to start on other nodes"
+_NOT_LEARNED: Final = "it used too little CPU time for a move, and was not known to be worth starting elsewhere"
 _SENT_HOME: Final = {
     "balancer": Reason("a balancer found home the better place for it"),
     "request": Reason("a user asked for that, or its host was being emptied"),
@@ -184,7 +185,7 @@ class Following:
         for sample in samples:
             if found := lineage.find(sample.pid, sample.cpu_s):
                 is_young = sample.vetoes in _OF_YOUNG_PROCESSES and not (sample.locked or sample.exempt)
-                if found.is_young_fork:
+                if found.is_young_fork or sample.exempt == PART_OF_OPENMOSIX:
                     why = NO_REASON
                 else:
                     why = self._why_young(found) if is_young else self._why_stays(sample, found, explained_max)

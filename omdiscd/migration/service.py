@@ -314,11 +314,16 @@ class Migration:
         if recall is not None:  # already now: other runs may be about to leave, and this one may end once it is back
             for pid in {facts.pid, recall.pid}:
                 self.recalls.note_program(program_of(pid), recall, time.monotonic())
-        with self._cancellable(facts.pid):
-            if needs:
-                report = dict(await self.instructions.move((facts.pid, facts.start_ticks), needs))
-            else:
-                report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
+        try:
+            with self._cancellable(facts.pid):
+                if needs:
+                    report = dict(await self.instructions.move((facts.pid, facts.start_ticks), needs))
+                else:
+                    report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
+        except MosixError as error:
+            if recall is not None and error.code == "ended":  # as soon as it was back, before its shim could report
+                self.recalls.on_recall(facts.pid, recall)
+            raise
         has_moved = report.get("in_place") or report["origin"] != report["target"]
         if recall is not None and has_moved and report["target"] == self._node.number:
             self._note_recall(facts.pid, recall)

@@ -61,7 +61,7 @@ def test_two_commands_at_once_each_report_their_own_move_and_recall(home):
     assert "ends.py" not in recalled
     assert " maps.py: 1 run, 1 away; " in recalled
     cause = "1 came home: it was about to map /tmp/table, which another process uses.\n      Give each run its own copy"
-    assert cause in recalled
+    assert cause in recalled, recalled
 
 
 def test_every_placed_run_of_a_script_is_counted(home):

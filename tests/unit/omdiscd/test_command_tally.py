@@ -52,6 +52,7 @@ def test_a_moved_run_has_not_stayed_and_keeps_the_cause_of_its_recall() -> None:
     assert causes(tally) == []
     tally.sampled_away(10, 2, 2.0)
     tally.sampled_away(10, 2, 3.0)
+    tally.sampled(RunMember(11, 6, 10, "half restored"), 0.0, NO_REASON, is_lasting=False)
     tally.came_home(10, Reason("it was about to map /a"))
     tally.came_home(10, Reason("a user asked"), is_guess=True)
     tally.sampled(member, 1.5, NO_ROOM, is_lasting=True)
