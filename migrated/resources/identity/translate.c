@@ -153,7 +153,11 @@ static int is_prompt(const struct registers *asked) {
     if (number == SENDTO || number == SENDMMSG) return sends_promptly(asked->rdi, asked->r10);
     if (number == IOCTL && command >= TCGETS && command <= TCSETSF2) return command == TIOCSCTTY;
     if (number == FCNTL) return 1;
-    return table.count != 0; /* any other call that can block causes a recall first */
+    /* The rest of MAY_BLOCK in call_sites.py.  On a host they cause a recall first; a local guest runs them. */
+    static const short may_block[] = {IOCTL, 59, 103, 208, 242, 243, 249, 333, 426, 437, 455};
+    for (unsigned at = 0; at < sizeof may_block / sizeof *may_block; at++)
+        if (number == may_block[at]) return table.count != 0;
+    return 1;
 }
 
 /* Makes the non-blocking variant of a call. If that fails with `busy`, the call itself would have waited. */
