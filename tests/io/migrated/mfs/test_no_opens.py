@@ -233,6 +233,7 @@ def test_a_rebuild_after_an_edit_can_be_rolled_back(tmp_path: Path) -> None:
         sh("echo > header; for n in 2 3; do echo old > $n.o; echo old > $n.d; done", HOME)
         time.sleep(SETTLED_S)
         with with_undo_logs() as (lab, undo, jobs):
+            lab.before_job()  # the first flush compares all inputs, and the next only those that the leases report
             assert jobs.run(1, "cat header", subprocess.DEVNULL) == 0
             os.statvfs(AWAY)
             sh("echo edited > header", HOME)
