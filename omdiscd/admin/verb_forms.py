@@ -212,7 +212,7 @@ FORMS = {
         },
     ),
     "process.placed": VerbForm("Waits for the end of a `process.place` to a node.", PlacedResult, {"pid": PID}),
-    "process.list": VerbForm("The place of every process of this node.", ProcessListResult, {"cantmove": _CANTMOVE}),
+    "process.list": VerbForm("This node's processes, and where each runs.", ProcessListResult, {"cantmove": _CANTMOVE}),
     "process.table": VerbForm(
         "A page of the process list. Only a process's owner and administrators see its arguments.",
         ProcessTableResult,
