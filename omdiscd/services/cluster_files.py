@@ -6,6 +6,7 @@ and the next daemon adopts them, so that open files stay valid across the restar
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import os
@@ -71,8 +72,10 @@ class ClusterFiles:
         """Do nothing: /mfs has no verbs."""
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
-        """Refresh the client's node list at the next poll."""
-        self._published_as = None
+        """Refresh the client's node list now: a job of a new node may arrive at once, and use /mfs/home."""
+        if self._published_as is not None:  # otherwise the service has not begun, or a refresh is due already
+            self._published_as = None
+            asyncio.get_running_loop().call_soon(self._publish_nodes)
 
     async def run(self) -> None:
         """Keep both processes running, as the settings want it, until cancelled."""
