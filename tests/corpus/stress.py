@@ -9,6 +9,7 @@ import os
 import random
 import shutil
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -23,6 +24,8 @@ from tests.real.journey import tree_at
 from tests.support.clusters import ask
 
 _MOVE_EVERY_S = 2.0
+_PAUSE_PER_MOVE_TIME = 2.0
+"""A move takes many seconds on a busy machine.  The pause grows with it, so that the build still makes progress."""
 _TOOLS = (
     *("as", "ld", "ld.gold", "ld.lld", "mold", "ar", "ranlib", "strip", "objcopy", "objdump", "ninja", "cmake"),
     *("m4", "javac", "jar", "go", "cargo", "dune", "ocamlopt.opt", "ocamlc.opt", "tar", "gzip", "xz", "sort", "find"),
@@ -49,8 +52,11 @@ class Stress:
 
     def move_at_random(self, root: NodeProcess, is_running: Callable[[], bool]) -> None:
         """Bring jobs home and move processes of the tree, until the run is over.  Raises MosixError if a move hangs."""
-        while is_running() and not has_ended(root, self._random.expovariate(1 / _MOVE_EVERY_S)):
+        mean_pause_s = _MOVE_EVERY_S
+        while is_running() and not has_ended(root, self._random.expovariate(1 / mean_pause_s)):
+            began = time.monotonic()
             self._move_one(root)
+            mean_pause_s = max(_MOVE_EVERY_S, _PAUSE_PER_MOVE_TIME * (time.monotonic() - began))
 
     def _move_one(self, root: NodeProcess) -> None:
         away = [job["pid"] for job in ask(self._home, "away")["away"]]
