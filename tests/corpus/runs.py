@@ -21,7 +21,7 @@ from tests.corpus.entries import Entry
 
 _DIRECTORY = f"{ORDINARY_HOME}/corpus"
 _LOG, _TIMES = "/tmp/corpus.log", "/tmp/corpus.times"
-_DATABASES = ("/var/lib/dpkg", "/var/lib/ocaml")
+_DATABASES = ("/var/lib/dpkg", "/var/lib/ghc", "/var/lib/ocaml")
 """What the packaging tools read about installed packages.  A virtual node starts with an empty /var."""
 _ENVIRONMENT = {"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "LC_ALL": "C.UTF-8", "TERM": "dumb"}
 
