@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from moscmd.command import EXIT_INTERRUPTED, CommandParser, print_json, run
+from moscmd.command import EXIT_INTERRUPTED, CommandParser, print_json, printable, run
 from moscmd.node_argument import FORMS, node_number
 from moscmd.node_argument import MAX_NODE as MAX_NODE
 from omprotocol.control import request
@@ -75,6 +75,8 @@ def _migrate(arguments: Sequence[str]) -> int:
         raise MosixError("interrupted", _call_off(pid), EXIT_INTERRUPTED) from None
     finally:
         progress.clear()
+    for notice in result.get("notices", ()):
+        print(f"Warning: {printable(notice)}", file=sys.stderr)
     if options.json:
         print_json("migrate", result)
     elif options.stats:

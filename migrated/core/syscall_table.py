@@ -97,6 +97,14 @@ _UNSHARE: Final = _if_any(
 )
 AFTER_VFORK: Final = Recall(Cause.PRECAUTION, "call {call} between vfork and execve")
 """Such a child could not be repeated at home.  The guest shim lets the call of any other process run."""
+_CLONE_VFORK, _CLONE_SHARING = 0x4000, 0xE00  # CLONE_FS, CLONE_FILES, CLONE_SIGHAND
+_SHARING_VFORK: Final = Recall(Cause.PRECAUTION, "share more than memory with a child of vfork")
+_CLONE: Final = _if_any(
+    0,
+    _CLONE_NEW_ANY,
+    _NEW_NAMESPACES,
+    _if_any(0, _CLONE_VFORK, _if_any(0, _CLONE_SHARING, _SHARING_VFORK, ANYWHERE), ANYWHERE),
+)
 _CLONE3: Final = ANYWHERE
 """Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
@@ -111,8 +119,9 @@ _PRCTL: Final = ByArgument(
     {
         (1, 2, 3, 4, 15, 16): ANYWHERE,  # set and get: PDEATHSIG, DUMPABLE, NAME
         (7, 8, 23, 24, 27, 28, 38, 39, 47): ANYWHERE,  # KEEPCAPS, CAPBSET, SECUREBITS, NO_NEW_PRIVS, CAP_AMBIENT
-        (29, 30, 36, 37, 41, 42): ANYWHERE,  # TIMERSLACK, CHILD_SUBREAPER, THP_DISABLE
-        (25, 40, 52, 0x4155_5856): ANYWHERE,  # get only: TSC, TID_ADDRESS, SPECULATION_CTRL, AUXV
+        (29, 30, 41, 42): ANYWHERE,  # TIMERSLACK, THP_DISABLE
+        (36,): _if_any(1, INT, Recall(Cause.PRECAUTION, "become a subreaper"), ANYWHERE),
+        (25, 37, 40, 52, 0x4155_5856): ANYWHERE,  # get only: TSC, CHILD_SUBREAPER, TID_ADDRESS, SPECULATION_CTRL, AUXV
         (0x5356_4D41,): ANYWHERE,  # SET_VMA, which only names a mapping
         (21, 22): _SECCOMP,
     },
@@ -202,8 +211,9 @@ _IOCTL: Final = ByArgument(
         (0x541B, 0x5411, 0x5421, 0x5450, 0x5451): ANYWHERE,  # FIONREAD, TIOCOUTQ, FIONBIO, FIONCLEX, FIOCLEX
         tuple(range(0x5401, 0x540C)): AT_HOME,  # TCGETS to TCFLSH
         (0x802C_542A, 0x402C_542B, 0x402C_542C, 0x402C_542D): AT_HOME,  # TCGETS2 to TCSETSF2
-        (0x540F, 0x5410, 0x5429, 0x5413, 0x5414): AT_HOME,  # TIOCGPGRP, TIOCSPGRP, TIOCGSID, TIOCGWINSZ, TIOCSWINSZ
-        (0x5422, 0x5424): ANYWHERE,  # TIOCNOTTY, TIOCGETD
+        (0x540F, 0x5429, 0x5413, 0x5414): AT_HOME,  # TIOCGPGRP, TIOCGSID, TIOCGWINSZ, TIOCSWINSZ
+        (0x5410, 0x5422): AFTER_VFORK,  # TIOCSPGRP, TIOCNOTTY
+        (0x5424,): ANYWHERE,  # TIOCGETD
         (0x540E,): Recall(Cause.PRECAUTION, "take a controlling terminal"),  # TIOCSCTTY
         (0x8004_5430, 0x4004_5431, 0x5441): ANYWHERE,  # for a pseudo-terminal: TIOCGPTN, TIOCSPTLCK, TIOCGPTPEER
         (0x5420, 0x8004_5438, 0x4004_5436): ANYWHERE,  # TIOCPKT, TIOCGPKT, TIOCSIG
@@ -222,12 +232,12 @@ _OTHER_SOCKET: Final = Recall(Cause.NAMESPACE, "create a socket other than TCP, 
 _SOCKET: Final = ByArgument(
     0,
     {
-        (_AF_UNIX,): ANYWHERE,
+        (_AF_UNIX,): AFTER_VFORK,
         (_AF_INET, _AF_INET6): ByArgument(
             1,
             {
-                (_SOCK_STREAM,): ByArgument(2, {(0, _IPPROTO_TCP): ANYWHERE}, _OTHER_SOCKET),
-                (_SOCK_DGRAM,): ByArgument(2, {(0, _IPPROTO_UDP): ANYWHERE}, _OTHER_SOCKET),
+                (_SOCK_STREAM,): ByArgument(2, {(0, _IPPROTO_TCP): AFTER_VFORK}, _OTHER_SOCKET),
+                (_SOCK_DGRAM,): ByArgument(2, {(0, _IPPROTO_UDP): AFTER_VFORK}, _OTHER_SOCKET),
             },
             _OTHER_SOCKET,
             mask=_SOCK_TYPE,
@@ -288,7 +298,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     19: ("readv", AT_HOME),
     20: ("writev", AT_HOME),
     21: ("access", AT_HOME),
-    22: ("pipe", ANYWHERE),
+    22: ("pipe", AFTER_VFORK),
     23: ("select", _POLL),
     24: ("sched_yield", ANYWHERE),
     25: ("mremap", ANYWHERE),
@@ -322,7 +332,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     53: ("socketpair", _SOCKET),
     54: ("setsockopt", _SETSOCKOPT),
     55: ("getsockopt", _GETSOCKOPT),
-    56: ("clone", _NEW_NAMESPACES),
+    56: ("clone", _CLONE),
     57: ("fork", ANYWHERE),
     58: ("vfork", ANYWHERE),
     59: ("execve", AT_HOME),
@@ -427,7 +437,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     158: ("arch_prctl", _ARCH_PRCTL),
     159: ("adjtimex", RECALL),
     160: ("setrlimit", ANYWHERE),
-    161: ("chroot", AFTER_VFORK),
+    161: ("chroot", Recall(Cause.PRECAUTION, "change its root directory")),
     162: ("sync", RECALL),
     163: ("acct", _IN_PLACE),
     164: ("settimeofday", RECALL),
@@ -559,7 +569,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     290: ("eventfd2", ANYWHERE),
     291: ("epoll_create1", ANYWHERE),
     292: ("dup3", ANYWHERE),
-    293: ("pipe2", ANYWHERE),
+    293: ("pipe2", AFTER_VFORK),
     294: ("inotify_init1", _INOTIFY),
     295: ("preadv", AT_HOME),
     296: ("pwritev", AT_HOME),

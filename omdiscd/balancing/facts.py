@@ -6,7 +6,7 @@ because they are expensive.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable, Sequence
 
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
@@ -187,7 +187,7 @@ class ProcessFactsOfHere:
             return [CHILD_OF_GUEST], ""
         entry = Sampler().look_at(pid, now) if guest is None else None
         found, cure = [], ""
-        if guest is None and (reasons := self._migration.cantmove(pid)):
+        if guest is None and (reasons := self._survey(pid)):
             found, cure = [str(line := listed(reasons))], line.advice
         elif failure := self._failed.veto(pid, now):
             found = [failure]
@@ -201,6 +201,9 @@ class ProcessFactsOfHere:
         if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))):
             found.append(rest)
         return found, cure
+
+    def _survey(self, pid: int) -> Sequence[str]:
+        return self._migration.cantmove(pid) or self._migration.return_risks(pid)
 
     def _exempt(self, entry: Seen, names: set[str], server: str = "") -> str:
         if entry.pid in self._guests:
@@ -260,9 +263,7 @@ class ProcessFactsOfHere:
         if not may_ask:
             return (NOT_SURVEYED,), "", 0
         try:
-            reasons = (
-                (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._migration.cantmove(entry.pid)))
-            )
+            reasons = (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._survey(entry.pid)))
         except (ProcessVanished, OSError):
             reasons = ("it has ended",)
         server = desktop.server_of(entry.pid)

@@ -92,7 +92,6 @@ CASES = {
         "os.waitid(os.P_PID, child, os.WEXITED).si_uid == os.getuid()",
     ],
     "vfork-pid": ["0", "shell('/tmp/vfork_pid') == '(0)'"],
-    "kill-all": ["0", "libc.kill(-1, 0) == 0"],
     "all-processors": [
         "0",
         "os.sched_setaffinity(0, cpus := {min(os.sched_getaffinity(0))})",
@@ -285,7 +284,6 @@ CASES = {
 }
 
 
-AS_ROOT = {"kill-all"}
 PLACED = {"placed-access-time", "javac-counters", "jobserver-token"}
 """These start on the host instead of moving."""
 NOT_AWAY_AT_THE_END = {
@@ -543,8 +541,7 @@ def last_answer(lab, server, name, *, is_away):
     of_parent = steps[0].removeprefix("parent ") if steps[0].startswith("parent ") else ""
     if launcher := ["mosrun", "-2"] * (is_away and name in PLACED):
         wait_until_placing(home)
-    user = None if name in AS_ROOT else "om"
-    with start(home, PYTHON, "-c", PARENT, of_parent or "0", *launcher, user=user) as parent:
+    with start(home, PYTHON, "-c", PARENT, of_parent or "0", *launcher, user="om") as parent:
         trial = Trial(lab, parent, server, is_away=is_away)
         try:
             assert is_placed(home, trial.pid) == bool(launcher)

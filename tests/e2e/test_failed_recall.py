@@ -1,4 +1,4 @@
-"""A job that cannot come home is ended with a notice.  A vfork that shares descriptors cannot be undone."""
+"""A job that cannot come home is ended with a notice.  A vfork that reopens a deleted file cannot be undone."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from tests.support.shell_screen import PROMPT, Screen
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SPAWNS = """
-import ctypes, os, sys
+import os, sys, tempfile
 print("ready", os.getpid(), ".", flush=True)
 if sys.argv[1:]:
     input()
-libc, stack = ctypes.CDLL(None), ctypes.create_string_buffer(1 << 16)
-CLONE_VM, CLONE_FILES, CLONE_VFORK, SIGCHLD = 0x100, 0x400, 0x4000, 17
-top, flags = ctypes.byref(stack, len(stack)), CLONE_VM | CLONE_FILES | CLONE_VFORK | SIGCHLD
-os.waitpid(libc.clone(libc.chdir, top, flags, b"/run/openmosix/hpc/admin"), 0)
+deleted, name = tempfile.mkstemp()
+os.unlink(name)
+paths = f"/proc/self/fd/{deleted}", "/run/openmosix/hpc/admin"
+actions = [(os.POSIX_SPAWN_OPEN, fd, path, os.O_RDONLY, 0) for fd, path in enumerate(paths, 8)]
+os.waitpid(os.posix_spawn("/bin/true", ["true"], {}, file_actions=actions), 0)
 """
 SENDS = """
 import socket, subprocess, sys

@@ -40,9 +40,25 @@ STATES = {
     "removed_on_overlay": ["moved"],
     "long_paths": ["moved"],
     "execute_only": ["moved"],
+    "subreaper": ["moved"],
 }
 """The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
+RISKS = """
+import ctypes, os, socket
+libc, server = ctypes.CDLL(None), socket.create_server(("127.0.0.1", 0))
+def connection():
+    global peer
+    sock, peer = socket.create_connection(server.getsockname()), server.accept()[0]
+    return sock
+def hand_on(sock):
+    "To a process outside the tree, which ends with this one."
+    reader, writer = os.pipe()
+    if not os.fork():
+        os.fork() or (os.close(writer), os.read(reader, 1))
+        os._exit(0)
+    os.wait(), os.close(reader), peer.close(), server.close()
+"""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -68,7 +84,7 @@ def outcome(home: Node, state: str, way: str, *more: str) -> tuple[list[str], in
         return sorted(iter(lambda: read_line(process), "")), process.wait()
 
 
-@pytest.mark.parametrize(("state", "way"), [*CASES, ("tcp_to_itself", "moved")])
+@pytest.mark.parametrize(("state", "way"), [*CASES, ("tcp_to_itself", "moved"), ("barred_from_the_start", "moved")])
 def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -> None:
     logged = len(home.log())
     expected = outcome(home, state, "at home")
@@ -83,6 +99,48 @@ def test_a_tcp_connection_with_full_buffers_comes_home(home: Node) -> None:
         port = ask(peer, "")
         assert outcome(home, "tcp_unread", "moved", port) == (["True", "True True", "home"], 0), home.log()
         peer.send_signal(signal.SIGKILL)
+
+
+def test_new_clients_wait_at_home_while_a_server_is_recalled(home: Node) -> None:
+    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
+    with start(home, PYTHON, "-IS", "/tmp/obstacles.py", "busy_server", user=USER) as server:
+        migrate(home, server, 2)
+        calls = f"echo ready; while : <> /dev/tcp/127.0.0.1/{ask(server, '')}; do sleep 0.01; done 2> /dev/null"
+        with start(home, "bash", "-c", calls, user=USER):
+            assert read_line(server) == "home", home.log()
+
+
+def test_the_superuser_signals_all_processes_from_home(home: Node) -> None:
+    with start(home, "sh", "-c", ANSWERS, user="root") as shell:
+        migrate(home, shell, 2)
+        assert ask(shell, f"kill -0 -1 && {WHERE}") == "home"
+
+
+def test_a_job_that_inherits_a_program_for_writing_starts_at_home(home: Node) -> None:
+    script = f'f=$(mktemp); exec 3> $f; for mode in -x +x; do chmod $mode $f; mosrun -2 sh -c "{WHERE}"; done'
+    assert home.run(["sh", "-c", script], user=USER).stdout.split() == ["away", "home"]
+
+
+@pytest.mark.parametrize(
+    ("state", "reason"),
+    [
+        ("libc.shmctl(one := libc.shmget(0, 1, 0o600), 0 * libc.shmat(one, 0, 0), 0)", "it has System V objects"),
+        ("ctypes.CDLL('/tmp/old/libm.so'), os.remove('/tmp/old/libm.so')", "it uses /tmp/old/libm.so, which has been"),
+        ("(sock := connection()).set_inheritable(True), hand_on(sock)", "it shares a TCP connection"),
+        ("hand_on(sock := connection())", ""),
+        ("os.chroot('/tmp/old')", "it has changed its root directory"),
+    ],
+)
+def test_only_migrate_moves_what_could_not_be_restored_in_place(home: Node, state: str, reason: str) -> None:
+    home.run(["sh", "-ec", "mkdir -p -m 777 /tmp/old; cp /usr/lib/x86_64-linux-gnu/libm.so.6 /tmp/old/libm.so"])
+    user = "root" if "chroot" in state else USER
+    with start(home, PYTHON, "-ISc", f"{RISKS}\n{state}\nprint('ready', flush=True)\ninput()", user=user) as job:
+        explained = " ".join(home.run(["mosctl", "explain", str(job.pid)]).stdout.split())
+        warning = home.run(["migrate", str(job.pid), "2"], user=user).stderr
+        assert reason in explained
+        assert reason in warning
+        assert ("A recall could therefore fail" in explained) == ("The job may be ended" in warning) == bool(reason)
+        assert home.path_of(f"/run/openmosix/away/{job.pid}").exists()
 
 
 def test_the_children_of_a_root_that_is_killed_at_home_come_home(home: Node) -> None:

@@ -22,8 +22,16 @@ def test_the_result_is_that_at_home(home, case):
         assert "because it was about to use /sys" in why_it_came(home, process)
 
 
-def test_it_comes_home_before_a_change_that_could_not_be_repeated(home):
+@pytest.mark.parametrize(
+    ("case", "action"),
+    [
+        ("new_root", "change its root directory"),
+        ("new_pipe", "call pipe2 between vfork and execve"),
+        ("shared_descriptors", "share more than memory with a child of vfork"),
+    ],
+)
+def test_it_comes_home_before_a_change_that_could_not_be_repeated(home, case, action):
     with contextlib.closing(start(home, PYTHON, "/tmp/vforks.py", user="root")) as process:
         migrate(home, process, 2)
-        assert ask(process, "new_root") == "0"
-        assert "because it was about to call chroot between vfork and execve" in why_it_came(home, process)
+        assert ask(process, case) == "0"
+        assert f"because it was about to {action}" in why_it_came(home, process)

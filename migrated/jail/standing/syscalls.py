@@ -15,10 +15,10 @@ from typing import Final
 from migrated.core import syscall_filter
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import SCRATCH_MARK, ByArgument, Recall, Rule
-from migrated.core.syscall_table import ANYWHERE, AT_HOME, EMULATED, RECALL, STATS_OPTION, TABLE, entry_for
+from migrated.core.syscall_table import AFTER_VFORK, ANYWHERE, AT_HOME, EMULATED, RECALL, STATS_OPTION, TABLE, entry_for
 
 _RULES: Final = dict(TABLE.values())
-_MAP_SHARED_ANONYMOUS, _AF_UNIX, _PR_SET_CHILD_SUBREAPER = 0x21, 1, 36
+_MAP_SHARED_ANONYMOUS, _AF_UNIX = 0x21, 1
 PR_SET_NAME: Final = 15
 _F_SETLK, _F_SETLKW = 6, 7
 _MAP_SHARED, _PROT_READ = 1, 1
@@ -87,15 +87,12 @@ _CHANGED: Final[dict[str, Rule]] = {
     "msgget": _SYSTEM_V,
     "flock": _LOCK,
     "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK}),
-    "chroot": _precaution("change its root directory"),
     "pidfd_open": _recall(_PIDFD),
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
     "timer_create": _precaution("create a POSIX timer"),
-    "prctl": _except(
-        "prctl", {(PR_SET_NAME,): EMULATED, (_PR_SET_CHILD_SUBREAPER,): _precaution("become a subreaper")}
-    ),
-    "socket": _SOCKET,
-    "socketpair": _narrowed(_SOCKET, _PAIR),
+    "prctl": _except("prctl", {(PR_SET_NAME,): EMULATED}),
+    "socket": _narrowed(_SOCKET, AFTER_VFORK),
+    "socketpair": _narrowed(_narrowed(_SOCKET, _PAIR), AFTER_VFORK),
     "bind": _SERVER,
     "listen": _SERVER,
     "connect": EMULATED,
@@ -113,6 +110,9 @@ _SHARED_FILE: Final = ByArgument(2, {(_PROT_READ,): ANYWHERE}, _recall("map a fi
 _CHANGED_FOR_COMPILERS: Final[dict[str, Rule]] = {
     "open": AT_HOME,  # the file server finds a FIFO
     "openat": AT_HOME,
+    "pipe": ANYWHERE,  # GCC makes none between vfork and execve
+    "pipe2": ANYWHERE,
+    "socket": _SOCKET,
     # Every program that sets a locale maps gconv-modules.cache for reading.
     "mmap": ByArgument(3, {(_MAP_SHARED,): _SHARED_FILE}, _CHANGED["mmap"], mask=_MAP_SHARED_ANONYMOUS),
 }

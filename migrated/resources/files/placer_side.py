@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.undoing import NotUndone
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.server.shared_descriptions import SharedDescription
@@ -32,6 +33,8 @@ from migrated.resources.interface.placer_side import JobStart, PlacerSide, refus
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from omprotocol.reason import Reason
+
+_STDERR = 2
 
 
 class PlacerFiles(PlacerSide, HomeFiles):
@@ -51,6 +54,8 @@ class PlacerFiles(PlacerSide, HomeFiles):
         for entry in self._descriptions(descriptors):
             if entry.target.startswith(PREFIX):
                 raise refusal_of(entry, "a memfd")
+            if entry.access != os.O_RDONLY and entry.fd > _STDERR and self._is_program(entry):
+                raise refusal_of(entry, "a program that is open for writing")
             if entry.access != os.O_RDONLY and not entry.flags & os.O_APPEND:
                 if (key := (entry.device, entry.inode, entry.access)) in written:  # a return would confuse them
                     raise refusal_of(entry, "a file that it has opened twice for writing")
@@ -129,6 +134,10 @@ class PlacerFiles(PlacerSide, HomeFiles):
         """The lowest descriptor of each open regular file."""
         duplicates = self.placement.order.program.duplicates
         return [entry for entry in descriptors if entry.kind in ("file", "deleted") and entry.fd not in duplicates]
+
+    def _is_program(self, entry: Descriptor) -> bool:
+        """The held process keeps its files, so running this one would fail with ETXTBSY after the job has closed it."""
+        return entry.kind == "file" and bool(stat_cached(f"/proc/{self.home.pid}/fd/{entry.fd}").st_mode & 0o111)
 
     def _hand_over(self, entry: Descriptor) -> None:
         order, server = self.placement.order, self.placement.files

@@ -105,6 +105,7 @@ class BoundPorts:
         self._announce = tell
         self._ports: dict[_Key, _Port] = {}
         self._is_paused = True
+        self._holding: asyncio.TimerHandle | None = None
 
     @property
     def kept(self) -> list[InheritedSocket]:
@@ -163,6 +164,17 @@ class BoundPorts:
         for key in self._ports:
             self._watch(key)
 
+    def hold_clients(self, seconds: float) -> None:
+        """While paused: leave new clients in the listeners' queues for this long, even after `resume`."""
+        if self._holding is not None:
+            self._holding.cancel()
+        self._holding = asyncio.get_running_loop().call_later(seconds, self._end_hold)
+
+    def _end_hold(self) -> None:
+        self._holding = None
+        for key in self._ports:
+            self._watch(key)
+
     def accept_again(self, at: BoundSocket) -> None:
         """Accept on this port again: the previous connection has reached the body, or has failed."""
         key = (at.protocol, at.host, at.port)
@@ -198,7 +210,7 @@ class BoundPorts:
 
     def _watch(self, key: _Key) -> None:
         bound = self._ports[key]
-        if self._is_paused or bound.is_taking:
+        if self._is_paused or bound.is_taking or (key[0] == TCP and self._holding is not None):
             return
         for sock, is_shared in [(one.sock, one.is_shared) for one in bound.all_kept] or [(bound.sock, False)]:
             # A shared socket is left to the processes at home if it is UDP, or if it is blocking: accept(2) would hang

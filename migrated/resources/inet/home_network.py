@@ -137,6 +137,10 @@ class HomeNetwork:
         for stream in self._streams:
             stream.pause_input()
 
+    def hold_clients(self, seconds: float) -> None:
+        """After `pause_input`: accept no new client for this long, so that the body can catch up with the others."""
+        self._ports.hold_clients(seconds)
+
     def resume(self) -> None:
         """The body runs: deliver its queued input and resume forwarding."""
         self._is_held = False

@@ -33,6 +33,9 @@ from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Message, Prepare
 
+_NEXT_ATTEMPT_S = 2.0
+"""A recall that has failed is attempted again within this time."""
+
 
 class HomeInet(HomeSide):
     handles = (Frame, PortsBound, SocketInputWanted, NotAccepted, ChoosePort, CheckPort)
@@ -101,7 +104,9 @@ class HomeInet(HomeSide):
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
         with contextlib.closing(ReturningInet(self.home, back, self._network)) as side:
-            back.reasons += side.reasons()
+            if (unaccepted := side.reasons()) and self.home.is_recalled:
+                self._network.hold_clients(_NEXT_ATTEMPT_S)
+            back.reasons += unaccepted
             yield side
         if back.is_home:
             self._network.close()  # or killing the body would close the connections at home

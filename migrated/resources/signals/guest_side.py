@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from migrated.core.errors import ProcessGone
+from migrated.core.recall import Cause
 from migrated.core.x86 import Call
 from migrated.images.zombie_status import marked_status
 from migrated.linux.seccomp_notify import KILL, QUEUE, InterceptedCall, answer, still_waits
@@ -87,7 +88,7 @@ class GuestSignals(GuestSide):
             answer(self._listener, call, None)
             return
         if request.target == ALL_PROCESSES and not effective:
-            answer(self._listener, call, errno.EPERM)  # it would hit the shims too
+            self.guest.recall(self._listener, call, Cause.NAMESPACE, "signal all processes")  # its shims among them
             return
         info = b""
         if call.number == QUEUE:

@@ -374,6 +374,42 @@ def system_v() -> None:
     say(libc.msgctl(queue, 0, None))
 
 
+def subreaper() -> None:
+    """A child adopts its grandchild, and waits for it."""
+
+    def adopt() -> None:
+        assert libc.prctl(36, 1, 0, 0, 0) == 0  # PR_SET_CHILD_SUBREAPER
+        os.waitpid(fork("parent", orphan(lambda: (need_home(), describe()))), 0)
+        os.wait()
+
+    without_local_guest()
+    os.waitpid(fork("subreaper", adopt), 0)
+
+
+def barred_from_the_start() -> None:
+    """The deputy is still in that directory, and forks the children's deputies there."""
+    without_local_guest()
+    need_home()
+    say(os.access(".", os.X_OK))
+
+
+def busy_server() -> None:
+    """Clients at home call faster than a thread accepts them."""
+
+    def serve() -> None:
+        while server.accept()[0].close() is None:
+            if select.select([server], [], [], 0)[0]:
+                queued.set()
+            time.sleep(0.05)
+
+    server, queued = socket.create_server(("127.0.0.1", 0), backlog=4), threading.Event()
+    threading.Thread(target=serve, daemon=True).start()
+    say(server.getsockname()[1])
+    queued.wait()
+    libc.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call; os.getpriority would keep the GIL
+    need_home()
+
+
 def new_terminal() -> None:
     without_local_guest()
     master, slave = os.openpty()
@@ -412,6 +448,8 @@ if sys.argv[1] == "locked_twice":
     EARLY = tempfile.NamedTemporaryFile()
     if not WAS_PLACED:  # it would be recalled
         fcntl.lockf(EARLY, fcntl.LOCK_EX)
+if sys.argv[1] == "barred_from_the_start":
+    bar_restore_in_place()
 if sys.argv[1] == "many_descriptors":
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 say("ready")

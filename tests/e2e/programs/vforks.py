@@ -65,11 +65,24 @@ def credentials() -> str:
     return str(os.read(reader, 999).split())
 
 
-def new_root() -> str:
-    """For root.  The child exits with the result of chroot."""
+def in_child(function: str, argument: object, flags: int = 0) -> str:
+    """The child exits with the result of a function of the C library."""
     libc, stack = ctypes.CDLL(None), ctypes.create_string_buffer(1 << 16)
-    flags = 0x100 | 0x4000 | signal.SIGCHLD  # CLONE_VM, CLONE_VFORK
-    return str(os.waitpid(libc.clone(libc.chroot, ctypes.byref(stack, len(stack)), flags, b"/tmp"), 0)[1])
+    flags |= 0x100 | 0x4000 | signal.SIGCHLD  # CLONE_VM, CLONE_VFORK
+    return str(os.waitpid(libc.clone(libc[function], ctypes.byref(stack, len(stack)), flags, argument), 0)[1])
+
+
+def new_root() -> str:
+    """For root."""
+    return in_child("chroot", b"/tmp")
+
+
+def new_pipe() -> str:
+    return in_child("pipe", ctypes.create_string_buffer(8))
+
+
+def shared_descriptors() -> str:
+    return in_child("chdir", b"/sys/class", 0x400)  # CLONE_FILES
 
 
 def unnoticed() -> str:

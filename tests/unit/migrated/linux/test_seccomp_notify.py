@@ -141,7 +141,7 @@ def passed_with(mark, address=0):
 def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
     rules = {call: childless_entry_for(call)[1] for call in Call}
     intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
-    not_into_guests = {Call.CLONE, Call.VFORK, Call.SOCKETPAIR, Call.SCHED_SETSCHEDULER}
+    not_into_guests = {Call.CLONE, Call.VFORK, Call.PIPE2, Call.SOCKETPAIR, Call.SCHED_SETSCHEDULER}
     of_the_spawner = {STAT, SENDMSG}
     with_allowed_arguments = {Call.MMAP, Call.UNSHARE}
     assert passed_with(PASS_MARK) == intercepted - not_into_guests - with_allowed_arguments | of_the_spawner
@@ -164,12 +164,13 @@ def test_the_mark_of_the_hooks_counts_only_at_their_instruction():
         ("keyctl", (), Cause.SYSTEM_CALL),
         ("landlock_restrict_self", (), Cause.SYSTEM_CALL),
         ("prctl", (1234,), Cause.SYSTEM_CALL),
+        ("ioctl", (0, 0x5410), Cause.PRECAUTION),
         ("ioctl", (3, 0x1234), Cause.SYSTEM_CALL),
         ("fcntl", (3, 4, os.O_ASYNC), Cause.SYSTEM_CALL),
         ("fcntl", (3, 4, os.O_NONBLOCK), None),
         ("socket", (socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP), Cause.NAMESPACE),
         ("socket", (socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP), Cause.NAMESPACE),
-        ("socket", (socket.AF_INET6, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0), None),
+        ("socket", (socket.AF_INET6, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0), Cause.PRECAUTION),
         ("setsockopt", (3, socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP), Cause.NAMESPACE),
         ("setsockopt", (3, socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP), Cause.NAMESPACE),
         ("setsockopt", (3, socket.IPPROTO_TCP, socket.TCP_NODELAY), None),

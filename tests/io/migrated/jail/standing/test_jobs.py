@@ -329,8 +329,9 @@ def test_a_compiler_is_not_recalled(standing: Standing) -> None:
     (standing.directory / "a.c").write_text('#include <stdio.h>\nint main(void) { puts("built"); }\n')
     job = standing.shell("gcc -O2 -c a.c && gcc a.o && ./a.out && kill -0 $$")
     assert job.output() == "built\n"
-    assert {placed_entry_for(call.number)[0] for call in job.calls} == {"openat"}  # of files that might be FIFOs
-    assert len(job.calls) < 10
+    names = [placed_entry_for(call.number)[0] for call in job.calls]
+    assert set(names) == {"openat", "pipe2"}  # the file might be a FIFO, and the caller a child of vfork
+    assert names.count("openat") < 10
 
 
 def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
@@ -347,8 +348,8 @@ def test_what_home_could_not_restore_is_intercepted(standing: Standing) -> None:
     assert job.output() == ""
     entries = [(*placed_entry_for(call.number), call.words) for call in job.calls]
     assert [(name, isinstance(decide(rule, words, ()), Recall)) for name, rule, words in entries] == [
-        *((name, True) for name in ("mmap", "memfd_create", "flock", "fcntl", "socket")),
-        *((name, True) for name in ("pidfd_open", "socketpair", "unshare", "clone")),
+        *((name, True) for name in ("socketpair", "mmap", "memfd_create", "flock", "fcntl", "socket")),
+        *((name, True) for name in ("pidfd_open", "socketpair", "unshare", "clone", "socket")),
         ("connect", False),
     ]
 
