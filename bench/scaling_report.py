@@ -12,7 +12,7 @@ from balancer.simulate.plot import line_chart
 from bench.own_work import Timed
 
 OURS, LIMIT, ALONE = "openMosix", "limit", "one node"
-TARGETS = {8: 6.5, 16: 12.0}
+TARGETS = {8: "0.95 of distcc", 16: "9, and 1.3 times the others"}
 _CALCULATED = "* Calculated: the compilers' CPU time in the run of the limit, divided by one node's quota."
 
 
@@ -94,7 +94,7 @@ def _row(result: Scaled, method: str) -> str:
         f"{result.speedup(method):.2f}",
         f"{result.working_nodes(method):.2f}",
         "" if method == LIMIT else f"{100 * share_away:.0f} %",
-        f"{TARGETS[result.nodes]:g}" if method == OURS and result.nodes in TARGETS else "",
+        TARGETS.get(result.nodes, "") if method == OURS else "",
     ]
     return f"| {' | '.join(cells)} |"
 

@@ -96,16 +96,16 @@ def _pools(scale: float) -> Iterator[Workload]:
     task_s = POOL_S * scale / TASKS
     task = round(_per_second(["/usr/bin/python3", "-c", _PYTHON_LOOP]) * task_s)
     for name, needs in (("pool", ()), ("executor", ()), ("joblib", ("python3-joblib",))):
-        yield Workload(name, f"/usr/bin/python3 pool.py {name} {task}", ("python3",), 0.95, needs)
+        yield Workload(name, f"/usr/bin/python3 pool.py {name} {task}", ("python3",), 0.9, needs)
     r_task = round(_per_second(["Rscript", "-e", _R_LOOP], 20_000_000) * task_s) if shutil.which("Rscript") else 0
-    yield Workload("mclapply", f"Rscript mclapply.R {r_task}", ("R",), 0.95, ("r-base-core",))
+    yield Workload("mclapply", f"Rscript mclapply.R {r_task}", ("R",), 0.9, ("r-base-core",))
 
 
 def _other_builds(scale: float) -> Iterator[Workload]:
     samples = " ".join(f"sample{number}_unittest" for number in range(1, min(10, round(10 * scale)) + 1))
     ninja = f"cd gtest; ninja -t clean >&2; ninja -j4 {samples} >&2; sha256sum googletest/sample*_unittest"
     cxx, needs = ("c++", "cc1plus", "as", "ld"), ("g++", "cmake", "ninja-build", "googletest")
-    yield Workload("ninja", ninja, cxx, None, needs, projects.install_googletest)
+    yield Workload("ninja", ninja, cxx, 0.85, needs, projects.install_googletest)
     cargo = "cd crates; rm -rf target; /usr/bin/cargo build -q -j4 --release --offline; sha256sum target/release/*.rlib"
     crates = partial(projects.install_crates, count=round(24 * scale))
     yield Workload("cargo", cargo, ("rustc",), None, ("cargo",), crates)

@@ -24,7 +24,7 @@ def test_one_node_is_calculated_unless_it_was_timed(tmp_path: Path, capsys: pyte
     assert main([*parts, "--plot", str(tmp_path / "plot.svg")]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[2] == "| 2 of 80 % | 136 | 56 s | openMosix | 32.0 s | 1.75 | 1.75 | 75 % |  |"
-    assert lines[4] == "| 8 of 20 % | 136 | 200 s* | openMosix | 32.0 s | 6.25 | 7.00 | 75 % | 6.5 |"
+    assert lines[4] == "| 8 of 20 % | 136 | 200 s* | openMosix | 32.0 s | 6.25 | 7.00 | 75 % | 0.95 of distcc |"
     assert "Calculated" in lines[-1]
     assert {OURS, LIMIT} <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
 
