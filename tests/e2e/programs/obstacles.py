@@ -402,7 +402,7 @@ def busy_server() -> None:
                 queued.set()
             time.sleep(0.05)
 
-    server, queued = socket.create_server(("127.0.0.1", 0), backlog=4), threading.Event()
+    server, queued = socket.create_server(("127.0.0.1", 0), backlog=32), threading.Event()
     threading.Thread(target=serve, daemon=True).start()
     say(server.getsockname()[1])
     queued.wait()
