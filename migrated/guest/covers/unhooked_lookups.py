@@ -39,5 +39,6 @@ def path_of_home(call: InterceptedCall) -> str:
         return ""  # the kernel reports the error
     if (found := _NUMBERED.match(os.path.normpath(path))) is None:
         return ""
-    needs_home = not os.path.lexists(f"/proc/{call.tid}/root{found[0]}") if found[2] else call.number == OPENAT
+    may_list = call.number == OPENAT and not call.integer(2) & os.O_PATH
+    needs_home = not os.path.lexists(f"/proc/{call.tid}/root{found[0]}") if found[2] else may_list
     return found[0] if needs_home else ""
