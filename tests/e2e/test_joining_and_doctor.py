@@ -88,7 +88,8 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
         assert "(1 away, 0 as guests)" in refusal(first, *line.split())
         assert "(0 away, 1 as guests)" in refusal(second, *line.split())
 
-    rules = "chain input { type filter hook input priority 0; tcp dport 4661-5427 reject; udp dport 1334 drop; }"
+    refuse = "tcp dport 4661-5427 reject with tcp reset"  # the kernel limits the rate of ICMP errors
+    rules = f"chain input {{ type filter hook input priority 0; {refuse}; udp dport 1334 drop; }}"
     second.run(["nft", f"table ip firewall {{ {rules}; }}"])
     rename_user(second, "bob")
     assert json.loads(first.run(["mosctl", "--json", "nproc"], user="om").stdout)["data"]["hosts"] == []
