@@ -32,7 +32,6 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "inotify_init1": (c_int, [c_int]),
     "inotify_rm_watch": (c_int, [c_int, c_int]),
     "madvise": (c_int, [c_void_p, c_size_t, c_int]),
-    "mmap": (c_void_p, [c_void_p, c_size_t, c_int, c_int, c_int, c_long]),
     "mount": (c_int, [c_char_p, c_char_p, c_char_p, c_ulong, c_char_p]),
     "mprotect": (c_int, [c_void_p, c_size_t, c_int]),
     "msgctl": (c_int, [c_int, c_int, c_void_p]),

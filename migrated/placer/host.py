@@ -23,21 +23,23 @@ from migrated.home.reconnect import dial_again, dial_files, restore_link
 from migrated.home.state import HostSession
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.credentials import Credentials
-from migrated.linux.fork_child import Child, fork_child
+from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
-from migrated.mfs.protocol.shareables import BY_FORK, Recorded
+from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
-from migrated.mfs.server.shared.process import SharedLink
-from migrated.mfs.server.standing.link_ends import LinkEnds
+from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.mfs.server.standing.job_files import JobFiles
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.mfs.server.standing.order import CompilerOrder, StandingOrder
+from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.job_table import SLOTS
 from migrated.mfs.server.undo.recorder import UNKNOWN_JOB
-from migrated.placer.compiler_server import CompilerServers
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.mount_watch import MountWatch
 from migrated.registry.table import PLACER_SIDES
@@ -75,62 +77,68 @@ class StandingHost:
         spec: PlacerSpec,
         reservation: Reservation,
         link: Link,
-        ends: LinkEnds,
-        shared: tuple[CompilerServers, Recorded] | None,
+        order: StandingOrder,
+        lookups: LookupJournal,
+        *,
+        for_compilers: bool,
     ) -> None:
-        self.for_compilers = shared is not None
+        self.for_compilers = for_compilers
         self.is_retired = False
         """It was built under other settings."""
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
-        self._ends, self._order, self._job_files = ends, ends.order, ends.job_files
-        self.files, self.undo = ends.files, ends.undo
+        self.files = InheritedFiles()
+        self._job_files = JobFiles()
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
+        self._mfs = recorded_mount_point(Path(spec.run_dir))
+        self.undo = UndoControl(Path(spec.state_dir), self._mfs)
         self._pages_lock = asyncio.Lock()
-        self._spec, self._reservation, self._link = spec, reservation, link
+        self._spec, self._reservation, self._link, self._order = spec, reservation, link, order
         self._links = JobLinks(link)
         self._numbers = itertools.count(1)
         self._jobs: set[int] = set()
         """Their slots in the table of undo logs.  A job needs its slot again for each new point."""
         self._used_at = now()
         self._why_closed = ""
+        self._locks = SharedLockPage()
         self._mounts = MountWatch()
         self._has_old_mounts = False
-        self._server: Child | SharedLink
-        if shared is None:
-            self._server = fork_child("files", ends.for_server, self._serve_files)
-        else:
-            self._server = shared[0].add_link(spec, reservation, link, ends, shared[1])
-        ends.order.server_pid = self._server.pid
-        ends.handed_over()
+        keep = {*order.for_server, *self.files.for_server, *self.undo.for_server, self._job_files.servers_end.fileno()}
+        self._server = fork_child("files", keep, partial(self._serve_files, lookups))
+        order.server_pid = self._server.pid
+        self.undo.forked()
+        self._job_files.servers_end.close()
         loop = asyncio.get_running_loop()
         loop.add_reader(self._mounts, self._follow_mounts)
-        loop.add_reader(ends.order.renames, self._tell_renamed)
+        loop.add_reader(order.renames, self._tell_renamed)
 
     @classmethod
     async def open(
-        cls, spec: PlacerSpec, destination: Destination, mapped: MappedForWriting, servers: CompilerServers | None
+        cls,
+        spec: PlacerSpec,
+        destination: Destination,
+        mapped: MappedForWriting,
+        lookups: LookupJournal,
+        *,
+        for_compilers: bool,
     ) -> StandingHost:
-        """Return when `destination` has built a standing jail, or with `servers` a compiler jail.
-
-        Raises MosixError, OSError; nothing stays open then.
-        """
+        """Return when `destination` has built a standing jail.  Raises MosixError, OSError; nothing stays open then."""
         reservation = await reserve_standing(spec, destination)
-        with contextlib.closing(Recorded()) as recorded, contextlib.ExitStack() as unless_built:
-            shared = None if servers is None else (servers, recorded)
-            source, mfs = BY_FORK if shared is None else recorded, recorded_mount_point(Path(spec.run_dir))
-            ends = LinkEnds(source, mapped, Path(spec.state_dir), mfs, for_compilers=shared is not None)
-            unless_built.callback(ends.close)
-            try:
-                where = destination.address, reservation.ports.control, spec.identity, destination.node
-                link = await connect(*where, reservation.hello, ends.order)
-                unless_built.callback(link.close)
-                host = cls(spec, reservation, link, ends, shared)
-            finally:
-                os.close(ends.order.tell)
-            unless_built.pop_all()
+        order = (CompilerOrder if for_compilers else StandingOrder)(mapped)
+        link = None
+        try:
+            where = destination.address, reservation.ports.control, spec.identity, destination.node
+            link = await connect(*where, reservation.hello, order)
+            host = cls(spec, reservation, link, order, lookups, for_compilers=for_compilers)
+        except BaseException:
+            if link is not None:
+                link.close()
+            order.close()
+            raise
+        finally:
+            os.close(order.tell)
         try:
             await host._build()
         except BaseException:
@@ -143,7 +151,7 @@ class StandingHost:
         for side in PLACER_SIDES:
             side.describe_jail(shared, Path(spec.run_dir))
         names = os.uname().nodename, _DOMAIN_NAME.read_text().removesuffix("\n")
-        order = BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared), self._ends.mount_point)
+        order = BuildJail(*names, uptimes_ns(), spec.lease_s, spec.grace_s, enclose(shared), self._mfs)
         if self.for_compilers:
             order.for_compilers, order.temporaries = True, _link_to_tmp(Path(spec.run_dir))
         try:
@@ -222,7 +230,7 @@ class StandingHost:
             job=number,
             pages_lock=self._pages_lock,
         )
-        session.file_server_pid, session.shared_locks = self._server.pid, self._ends.locks
+        session.file_server_pid, session.shared_locks = self._server.pid, self._locks
         session.release_files = partial(self._job_files.release, number)
         return session
 
@@ -296,21 +304,27 @@ class StandingHost:
         self._mounts.close()
         self._server.kill()
         self._link.close()
-        self._ends.close()
+        self._order.close()
+        self.files.close()
+        self._job_files.close()
+        self.undo.close()
 
-    def _serve_files(self) -> int:
+    def _serve_files(self, lookups: LookupJournal) -> int:
         spec, reservation = self._spec, self._reservation
         where = reservation.destination, reservation.ports.files, spec.identity, self._link
         serve(
             ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True),
             Export(credentials=Credentials(spec.owner.uid, spec.owner.gid, spec.owner.groups)),
-            ServerConfig(ServerMode.STANDING, heartbeat_s=spec.lease_s / 2),
-            locks=Locks(board=self._ends.locks, home=os.open("/", os.O_PATH | os.O_CLOEXEC)),
+            ServerConfig(
+                ServerMode.COMPILER if self.for_compilers else ServerMode.STANDING, heartbeat_s=spec.lease_s / 2
+            ),
+            locks=Locks(board=self._locks, home=os.open("/", os.O_PATH | os.O_CLOEXEC)),
             news=self._order,
             digests=DigestTable(Path(spec.run_dir)),
             inherited=self.files,
             job_files=self._job_files,
             undo=self.undo if spec.recovery.is_on else None,
+            lookups=lookups,
         )
         return 0
 

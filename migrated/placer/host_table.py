@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from migrated.linux.clock import now
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
-from migrated.placer.compiler_server import CompilerServers
 from migrated.placer.host import StandingHost
 from migrated.placer.preconditions import check_can_return
 from migrated.wire.requests import Destination
@@ -36,7 +36,7 @@ class HostTable:
         self, spec: PlacerSpec, tasks: asyncio.TaskGroup, mapped: MappedForWriting, announce: Callable[[set[int]], None]
     ) -> None:
         self._spec, self._tasks, self._mapped, self._announce = spec, tasks, mapped, announce
-        self._compiler_servers = CompilerServers(mapped)
+        self._lookups = LookupJournal()
         self._hosts: dict[_Jail, StandingHost] = {}
         self._retired: set[StandingHost] = set()
         self._destinations: dict[int, Destination] = {}
@@ -76,8 +76,9 @@ class HostTable:
         async with self._linking.setdefault(jail, asyncio.Lock()):
             while jail not in self._hosts:
                 await check_can_return((spec := self._spec).owner)
-                shared = self._compiler_servers if for_compilers else None
-                host = await StandingHost.open(spec, destination, self._mapped, shared)
+                host = await StandingHost.open(
+                    spec, destination, self._mapped, self._lookups, for_compilers=for_compilers
+                )
                 self._hosts[jail] = host
                 self._tasks.create_task(self._serve(jail, host), name=f"node {jail.node}")
                 if spec is not self._spec:

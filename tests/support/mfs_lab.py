@@ -27,25 +27,21 @@ from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.job_numbers import JobNumbers
-from migrated.mfs.modes import ServerConfig, ServerMode
+from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_inner_root
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
-from migrated.mfs.protocol.shareables import Recorded
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.shared.process import SharedLink, SharedServer
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
-from migrated.mfs.server.standing.link_ends import LinkEnds
-from migrated.mfs.server.standing.mapped_files import MappedForWriting
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
 from tests.support.mfs_processes import fork_pump, fork_server
 
 HOME = Path("/mnt/home")
 NATIVE = Path("/mnt/native")
 AWAY = Path("/mnt/away")
-STATE = Path("/mnt/state")
 DEADLINE_S = 100.0
 USER = 12345
 _nested: list[bool] = []
@@ -60,33 +56,10 @@ def eventually(condition: Callable[[], bool], what: str, deadline_s: float = 40.
         time.sleep(0.005)
 
 
-def compiler_server(user: int = 0) -> SharedServer:
-    """A server for several compiler jails.  The route of a link is a port on the loopback interface."""
-    view = Export(root=str(HOME), credentials=Credentials(user, user, (user,)) if user else None)
-
-    def dial(route: bytes, _: object) -> socket.socket:
-        return socket.create_connection(("127.0.0.1", int(route)))
-
-    return SharedServer(view, ServerConfig(ServerMode.COMPILER), dial, None, None)
-
-
-def add_link(server: SharedServer, *, has_undo_logs: bool) -> tuple[SharedLink, LinkEnds, socket.socket]:
-    """Also returns the host's end of the stream."""
-    ends = LinkEnds(source := Recorded(), MappedForWriting(), STATE, "", for_compilers=True)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(DEADLINE_S / 4)
-        link = server.add_link(b"%d" % listener.getsockname()[1], ends, source, has_undo_logs=has_undo_logs)
-        at_guest = listener.accept()[0]
-    at_guest.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    ends.handed_over()
-    return link, ends, at_guest
-
-
 class Lab:
     """One MFS connection: file server, FUSE proxy and a mount at `away`. Create it only in a child process.
 
     With `host_root`, the proxy reads equal files from the directory usr in it. Both ends keep their digests in its run.
-    With `server`, it is one of the links of that, and `undo` is its own.
     """
 
     def __init__(
@@ -104,25 +77,20 @@ class Lab:
         undo: UndoControl | None = None,
         jobs: JobNumbers | None = None,
         held: HeldRequests | None = None,
-        server: SharedServer | None = None,
-        has_undo_logs: bool = False,
+        lookups: LookupJournal | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
-        is_standing = server is not None or (options is not None and options.is_standing)
-        self.link: SharedLink | None = None
-        if server is not None:
-            at_guest = self._join(server, has_undo_logs=has_undo_logs)
-        else:
-            at_home, at_guest = _tls_pair(tls) if tls else _pair()
-            view = view or Export(root=str(HOME), credentials=credentials)
-            self.news = InvalidationOrder(DEADLINE_S) if is_standing else None
-            self.inherited = InheritedFiles() if is_standing else None
-            run_dir = None if host_root is None else host_root / "run"
-            self.server_pid = fork_server(
-                at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo
-            )
-            at_home.close()
+        at_home, at_guest = _tls_pair(tls) if tls else _pair()
+        view = view or Export(root=str(HOME), credentials=credentials)
+        is_standing = options is not None and options.is_standing
+        self.news = InvalidationOrder(DEADLINE_S) if is_standing else None
+        self.inherited = InheritedFiles() if is_standing else None
+        run_dir = None if host_root is None else host_root / "run"
+        self.server_pid = fork_server(
+            at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo, lookups
+        )
+        at_home.close()
         fuse_fd = open_device()
         away.mkdir(exist_ok=True)
         mount_fuse(
@@ -141,12 +109,6 @@ class Lab:
         os.close(fuse_fd)
         at_guest.close()
         show_inner_root(away)
-
-    def _join(self, server: SharedServer, *, has_undo_logs: bool) -> socket.socket:
-        self.link, ends, at_guest = add_link(server, has_undo_logs=has_undo_logs)
-        self.news, self.inherited, self.undo = ends.order, ends.files, ends.undo
-        self.server_pid = self.link.pid
-        return at_guest
 
     def before_job(self) -> None:
         """On a standing connection: wait as home does before it starts a job."""
@@ -167,12 +129,7 @@ class Lab:
         """Unmount, and assert that the FUSE proxy and the server then exit with the statuses in `expect`."""
         detach(self.away)
         assert wait_for(self.pump_pid) == expect[0], "the pump failed"
-        if self.link is None:
-            assert wait_for(self.server_pid) == expect[1], "the server failed"
-        else:
-            eventually(self.link.ended, "the link has not ended")
-            assert os.waitpid(self.server_pid, os.WNOHANG) == (0, 0), "the server failed"
-            self.link.kill()
+        assert wait_for(self.server_pid) == expect[1], "the server failed"
 
 
 def _catch_up(order: Order) -> None:

@@ -29,6 +29,7 @@ from migrated.mfs.server.export import Export
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
 
 _STATUS: Final = {
@@ -50,6 +51,7 @@ def fork_server(
     run_dir: Path | None = None,
     inherited: InheritedFiles | None = None,
     undo: UndoControl | None = None,
+    lookups: LookupJournal | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
 
@@ -69,6 +71,7 @@ def fork_server(
             digests=digests,
             inherited=inherited,
             undo=undo,
+            lookups=lookups,
         )
         return 0
 

@@ -11,9 +11,9 @@ from pathlib import Path
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.undo.control import UndoControl
 from omprotocol.reason import Reason
-from tests.support.mfs_lab import AWAY, STATE, USER, Lab, mounted
+from tests.support.mfs_lab import AWAY, USER, Lab, mounted
 
-SET_ASIDE = Path("/mnt/state-undone")
+STATE, SET_ASIDE = Path("/mnt/state"), Path("/mnt/state-undone")
 _MAPPER = """
 import mmap, sys
 with open(sys.argv[1], "r+b") as file:

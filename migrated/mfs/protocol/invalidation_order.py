@@ -22,7 +22,6 @@ from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification, request
 from migrated.mfs.protocol.sequence import Counts, Order
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
 
 ECHO: Final = NO_XATTRS << 4
 """Code of the message that the proxy echoes once its kernel has received all earlier messages."""
@@ -62,14 +61,14 @@ class InvalidationOrder(Order):
     host's kernel, and so the longest that a message needs to wait.
     """
 
-    def __init__(self, believed_s: float, source: Shareables = BY_FORK) -> None:
-        super().__init__(believed_s, source)
+    def __init__(self, believed_s: float) -> None:
+        super().__init__(patience_s=believed_s)
         self.server_pid = 0
-        self.asked = source.eventfd()
+        self.asked = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
         """An eventfd that is readable when the shim has requested a flush."""
-        self._shared = memoryview(source.memory(mmap.PAGESIZE)).cast("i")
+        self._shared = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("i")
         self._shared[_WATCH_FD] = self._watch_fd = -1
-        self._checks, self._announcements = Counts(source), Counts(source)
+        self._checks, self._announcements = Counts(), Counts()
         self._poller = select.poll()
         self._has_invalidations = False
         self._last_echo = 0

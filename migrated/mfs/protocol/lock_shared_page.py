@@ -6,8 +6,6 @@ import mmap
 import struct
 from collections.abc import Mapping
 
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
-
 _HEAD = struct.Struct("=II")  # whether the body is being restored; how many descriptors hold a lock
 _HOLDER = struct.Struct("=II")  # a descriptor of the file server, and the PID that took its lock
 _MAX_HOLDERS = (mmap.PAGESIZE - _HEAD.size) // _HOLDER.size
@@ -16,8 +14,8 @@ _MAX_HOLDERS = (mmap.PAGESIZE - _HEAD.size) // _HOLDER.size
 class SharedLockPage:
     """The shared page. Create it before the fork. The home shim writes `arriving`, the file server the rest."""
 
-    def __init__(self, source: Shareables = BY_FORK) -> None:
-        self._memory = source.memory(mmap.PAGESIZE)
+    def __init__(self) -> None:
+        self._memory = mmap.mmap(-1, mmap.PAGESIZE)
 
     @property
     def arriving(self) -> bool:

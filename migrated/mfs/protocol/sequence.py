@@ -11,14 +11,12 @@ import math
 import mmap
 import os
 
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
-
 
 class Counts:
     """Two shared counters: work begun and work completed."""
 
-    def __init__(self, source: Shareables = BY_FORK) -> None:
-        self._counts = memoryview(source.memory(mmap.PAGESIZE)).cast("Q")
+    def __init__(self) -> None:
+        self._counts = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("Q")
 
     @property
     def begun(self) -> int:
@@ -51,10 +49,10 @@ class Order(Counts):
     EOF when all copies of its write end `tell` are closed.
     """
 
-    def __init__(self, patience_s: float = math.inf, source: Shareables = BY_FORK) -> None:
-        super().__init__(source)
+    def __init__(self, patience_s: float = math.inf) -> None:
+        super().__init__()
         self.patience_s = patience_s
-        self.changed, self.tell = source.pipe()
+        self.changed, self.tell = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
 
     def poll(self) -> None:
         """Hook called before a message is sent, for subclasses that update `begun` on demand."""

@@ -13,9 +13,11 @@ from typing import Final
 
 from migrated.linux.buffers import buffer
 from migrated.linux.kernel_features import FuseFeature, is_switched_off
+from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
+    KNOWS_NO_OPENS,
     KNOWS_STANDING,
     REPORTS_OPENS,
     InitChoice,
@@ -160,8 +162,8 @@ class ServedConnection:
         body = message[HEADER_BYTES:end]
         watch, undo, compilers = session.watch, self._undo, self._compilers
         if opcode == Opcode.NOTIFY_REPLY:
-            if session.order is not None:
-                session.order.echoed(header.unique)
+            if watch is not None and watch.order is not None:
+                watch.order.echoed(header.unique)
             return
         if opcode == Opcode.FORGET and len(body) >= FORGET_IN.size:  # one comes before nearly every UNLINK
             ops_names.forget(session, header, body)
@@ -179,7 +181,7 @@ class ServedConnection:
         is_logged = session.inotify_log.is_kept and (changes or opcode == Opcode.RELEASE) and not session.is_arriving
         if is_logged:
             session.inotify_log.collect()
-        session.nodes.trim(session.descriptors + (undo.descriptors if undo else 0))
+        session.nodes.trim(len(session.files) + len(session.directories) + (undo.descriptors if undo else 0))
         if undo is None:
             self._perform(header, body)
         elif not undo.carry_out(header, body, self._perform, changes=changes):
@@ -331,7 +333,7 @@ class ServedConnection:
             self.session.after_reply += notification(LATE_WRITES)
         if self.session.standing_opens is not None and self._undo is not None:
             self.session.standing_opens.may_lease = bool(offered_extensions(body) & REPORTS_OPENS)
-        if self.session.has_no_opens:
+        if options.mode is ServerMode.COMPILER and offered_extensions(body) & KNOWS_NO_OPENS:
             self._compilers = CompilerOperations(self.session, self._undo, _OPERATIONS)
             self._operations = self._compilers.operations
             flags &= ~_NEEDING_OPENS
@@ -339,7 +341,7 @@ class ServedConnection:
         for feature, flag in _OPTIONAL.items():
             if is_switched_off(feature):
                 offer = offer._replace(flags=offer.flags & ~flag.value)
-        self.session.attr_leases.expiry.has_expire_only &= bool(offer.flags & InitFlag.HAS_EXPIRE_ONLY)
+        self.session.attr_leases.expiry.has_expire_only = bool(offer.flags & InitFlag.HAS_EXPIRE_ONLY)
         agreement = agree(offer, InitChoice(flags, max_write=options.max_write, max_readahead=_READAHEAD_BYTES))
         self.session.maps_uncached = InitFlag.DIRECT_IO_ALLOW_MMAP in agreement.flags
         if options.writes_behind and not self.session.close_reports_errors:

@@ -37,7 +37,7 @@ _PATH_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 class NodeTable:
-    """All nodes of one connection, or of all that share a server.
+    """All nodes of one connection.
 
     `max_fds` limits the O_PATH descriptors kept between requests; None uses the process's limit. `first_id` is the id
     under which the kernel addresses the root before looking it up (see core/fuse_root.py). The root's own id and all
@@ -418,7 +418,7 @@ class NodeTable:
             if self._by_key.get(node.key) is node:
                 del self._by_key[node.key]
             if node.fd >= 0:
-                self._open.pop(node.id, None)  # a permanent node is not there
+                del self._open[node.id]
                 os.close(node.fd)
                 node.fd = -1
                 return

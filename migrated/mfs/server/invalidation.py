@@ -19,7 +19,7 @@ from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS,
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server.attr_leases import MISSING, Slot
+from migrated.mfs.server.attr_leases import MISSING
 from migrated.mfs.server.coherence.data_files import DataFiles
 from migrated.mfs.server.coherence.removed_nodes import RemovedNodes
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
@@ -32,7 +32,7 @@ from migrated.mfs.server.standing.reported_names import ReportedNames
 MAX_DIRECTORIES: Final = 8192
 MAX_CHANGED_FILES: Final = 4096
 """Limit on the files remembered as changed since the last lock, whose cached pages the next lock drops."""
-RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
+_RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
 _RENAMED_MAX: Final = 64
 _IGNORED: Final = 0x8000
 
@@ -102,9 +102,6 @@ class Invalidator:
             self.poll_leases()
         if self.data_files is not None and order.takes_announcement():
             self._add_invalidations(self.data_files.check())
-        self._complete(order, question)
-
-    def _complete(self, order: InvalidationOrder, question: int) -> None:
         self._invalidations += order.answer(question)
 
     def wait_s(self, now: float) -> float | None:
@@ -204,7 +201,8 @@ class Invalidator:
                 if directory is not None and self._standing and (node_id := self._node_of(directory, name)):
                     self._standing.distrust_pages(node_id)
                 continue
-            is_amended |= self._amend(number, mask, name, is_own=directory == changed and name in names)
+            if self.dir_leases is not None and self.dir_leases.handle_event(number, mask, name):
+                is_amended |= directory != changed or name not in names
             if directory is None:
                 continue
             node_id = self._node_of(directory, name)
@@ -214,9 +212,9 @@ class Invalidator:
             if not name:
                 continue
             if is_own:
-                self._note_own((directory, name), mask, node_id)
+                self._mark_changed(node_id)  # a process at home may have changed it too
                 continue
-            if mask & RENAMED == RENAMED:
+            if mask & _RENAMED == _RENAMED:
                 self._renamed.append((directory, name))
             if mask & MODIFY:
                 self._mark_changed(node_id)
@@ -237,13 +235,6 @@ class Invalidator:
             self._tell_renamed(self._standing)
         if self.order is not None:
             self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
-
-    def _amend(self, number: int, mask: int, name: bytes, *, is_own: bool) -> bool:
-        """Apply an event to the directory leases. Returns whether a flush must wait for that."""
-        return self.dir_leases is not None and self.dir_leases.handle_event(number, mask, name) and not is_own
-
-    def _note_own(self, slot: Slot, mask: int, node_id: int | None) -> None:
-        self._mark_changed(node_id)  # a process at home may have changed it too
 
     def _handle_other_event(self, number: int, stale: set[int]) -> None:
         """Handle an overflow of the queue, the end of a directory's watch, or an event of a watched file."""

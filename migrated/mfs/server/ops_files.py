@@ -192,7 +192,7 @@ def _open_inherited(session: ServerSession, inherited: ServedInheritance, node: 
 
 def _grant_credit(session: ServerSession, handle: int, file: ServedFile) -> None:
     """Allow write-behind for the next writes, unless the kernel has the file as a second inode that they make stale."""
-    if file.node.is_inherited and (named := session.nodes.with_key(file.node.key)) and session.lookup_count(named):
+    if file.node.is_inherited and (named := session.nodes.with_key(file.node.key)) is not None:
         session.ahead += invalidate_attributes(named.id)
     elif session.credits is not None:
         session.ahead += session.credits.of(handle, file, time.monotonic())
@@ -289,7 +289,7 @@ def _created(session: ServerSession, fd: int, parent: Inode, name: bytes, flags:
     try:
         return session.entry(node, status) + _opened(session, fd, node, flags)
     except OSError:
-        session.forget(node.id, 1)
+        session.nodes.forget(node.id, 1)
         raise
 
 
@@ -390,7 +390,8 @@ def release(session: ServerSession, header: Header, body: memoryview) -> bytes:
         if is_last_close and (common := session.common.pop(file.node.key, None)):
             os.close(common.fd)
         if file.node.used_fd == file.fd:
-            file.node.used_fd = session.descriptor_of(file.node) if file.node.handles else -1
+            others = session.files.values() if file.node.handles else ()
+            file.node.used_fd = next((other.fd for other in others if other.node is file.node), -1)
     return b""
 
 

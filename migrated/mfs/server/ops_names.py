@@ -61,7 +61,7 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
         raise
     slot = (parent.id, name) if name != b".." and session.may_lease(parent) else None
     entry = session.entry(node, status, slot, is_passing=is_contested)
-    if node.kind == stat.S_IFLNK and session.lookup_count(node) == 1:  # after that the kernel has the target
+    if node.kind == stat.S_IFLNK and node.refs == 1:  # only at the first lookup: the kernel caches the target
         prefetch_target(session, node)
     elif node.kind == stat.S_IFREG and node.refs == 1 and session.dir_leases is not None:
         session.dir_leases.found(parent, (header.uid, header.gid), time.monotonic())
@@ -71,13 +71,13 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
 
 
 def forget(session: ServerSession, header: Header, body: memoryview) -> bytes:
-    session.forget(header.nodeid, FORGET_IN.unpack(body).value)
+    session.nodes.forget(header.nodeid, FORGET_IN.unpack(body).value)
     return b""
 
 
 def batch_forget(session: ServerSession, header: Header, body: memoryview) -> bytes:
     for one in forgets(body):
-        session.forget(one.nodeid, one.nlookup)
+        session.nodes.forget(one.nodeid, one.nlookup)
     return b""
 
 

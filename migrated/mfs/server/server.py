@@ -1,13 +1,11 @@
 """The main loop of the file server, home's end of MFS.
 
-One process serves one connection and handles its requests in order, so a slow disk delays only that guest. Only
-compiler jails share a process (see shared). The guest never gets more permissions than the server process has.
-Malformed input gets an error reply or ends the connection.
+One process serves one connection and handles its requests in order, so a slow disk delays only that guest. The guest
+never gets more permissions than the server process has. Malformed input gets an error reply or ends the connection.
 """
 
 from __future__ import annotations
 
-import contextlib
 import enum
 import fcntl
 import gc
@@ -18,7 +16,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import Stream, pending
@@ -42,6 +40,7 @@ from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SocketFiles
 from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedInheritance
 from migrated.mfs.server.standing.job_files import JobFiles, serve_releases
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
@@ -53,8 +52,6 @@ _EVENTS_PAUSE_S, _RESTING_PAUSE_S = 0.2, 6.4
 """After inotify has woken a standing server, it cannot do so again for this long. Otherwise every write of every job
 would wake the servers of all hosts. While no job waits for a change, the pause doubles as long as events keep coming.
 A flush, and a reply that could reveal a change, still read the events."""
-_Arguments = TypeVarTuple("_Arguments")
-_Result = TypeVar("_Result")
 
 
 class ServeEnd(enum.Enum):
@@ -82,6 +79,7 @@ def serve(
     undo: UndoControl | None = None,
     job_files: JobFiles | None = None,
     closed_files: socket.socket | None = None,
+    lookups: LookupJournal | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -97,21 +95,28 @@ def serve(
     * `undo` lets the shim take back the guest's changes (see undo/recorder).
     * `job_files` lets the placer close the files of one job (see standing/job_files).
     * `closed_files` is told when the guest has closed a file that it had open for writing on arrival.
+    * `lookups` lets a compiler jail get the names that others have looked up (see standing/pushes).
     * For `socket_files`, `news`, `common`, `old_events` and `inherited`, see the modules socket_files,
       invalidation_order, shared_descriptions, inotify_backlog and inherited_files.
     """
     options = options or ServerConfig()
+    _make_room_for_descriptors(stream.fileno())
+    gc.freeze()  # otherwise a collection would copy every page shared with the parent
+    gc.set_threshold(_NEW_OBJECTS_MAX)
 
     def reopen_shared_files() -> None:
         for file in common:
             file.enter_view()
 
-    root_fd, flush_matters = enter_export(view, stream.fileno(), reopen_shared_files)
+    with keeping_parent_death_signal():
+        root_fd, flush_matters = view.enter(reopen_shared_files)
     asker = Impersonator() if view.for_everybody else None
-    prepare_stream(stream)
-    session = ServerSession(root_fd, options, flush=flush_matters, asker=asker, locks=locks, order=news)
+    stream.settimeout(None)
+    if stream.family in (socket.AF_INET, socket.AF_INET6):
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    session = ServerSession(root_fd, options, flush=flush_matters, asker=asker, locks=locks)
     session.common = {file.key: file for file in common}
-    session.closed_files = closed_files
+    session.closed_files, session.lookups = closed_files, lookups
     session.add_kernel_files(kernel_files)
     if grants is not None:
         session.nodes.grants = grants
@@ -125,67 +130,36 @@ def serve(
         session.socket_files = SocketFiles(socket_files, session.nodes)
         if session.watch is not None:
             session.watch.removed.look_up = session.socket_files.tell_removed
+    if news is not None and session.watch is not None:
+        session.watch.keep(news)
     if job_files is not None:
         serve_releases(job_files, session)
     recorder = None if undo is None else UndoRecorder(undo, session)
     try:
-        return serve_requests(stream, ServedConnection(session, before_change, recorder), contextlib.nullcontext())
+        with Heartbeat(stream, options.heartbeat_s) as heartbeat:
+            return _loop(stream, ServedConnection(session, before_change, recorder), heartbeat)
     finally:
         session.close()
 
 
-def enter_export(view: Export, any_fd: int, as_root: Callable[[], None] = lambda: None) -> tuple[int, bool]:
-    """Make this single-threaded process a file server. Otherwise like `Export.enter`."""
-    _make_room_for_descriptors(any_fd)
-    gc.freeze()  # otherwise a collection would copy every page shared with the parent
-    gc.set_threshold(_NEW_OBJECTS_MAX)
-    with keeping_parent_death_signal():
-        return view.enter(as_root)
-
-
-def prepare_stream(stream: Stream) -> None:
-    """Make it block, and send without delay."""
-    stream.settimeout(None)
-    if stream.family in (socket.AF_INET, socket.AF_INET6):
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-
-
-def serve_requests(
-    stream: Stream, connection: ServedConnection, turn: contextlib.AbstractContextManager[None]
-) -> ServeEnd:
-    """The loop of `serve`. It uses the session only within `turn`, and the stream only outside."""
-    with Heartbeat(stream, connection.session.options.heartbeat_s) as heartbeat:
-        return _loop(stream, connection, _Work(heartbeat, turn))
-
-
-class _Work:
-    """Takes the turn, and leaves the stream to the heartbeats from the wait for it until its end."""
-
-    def __init__(self, heartbeat: Heartbeat, turn: contextlib.AbstractContextManager[None]) -> None:
-        self._heartbeat, self._turn = heartbeat, turn
-
-    def __call__(self, step: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:
-        self._heartbeat.served += 1
-        self._heartbeat.stream_lock.release()
-        try:
-            with self._turn:
-                return step(*arguments)
-        finally:
-            self._heartbeat.stream_lock.acquire()
-
-
-def _loop(stream: Stream, connection: ServedConnection, work: _Work) -> ServeEnd:
+def _loop(stream: Stream, connection: ServedConnection, heartbeat: Heartbeat) -> ServeEnd:
+    lock = heartbeat.stream_lock
     window = buffer(REQUESTS_AHEAD * connection.max_message)
     filled = 0
     poller = _Poller(stream, connection.session)
     try:
         while True:
-            while late := work(connection.late):
+            while late := connection.late():
                 stream.sendall(late)
             if connection.session.walk.next is not None and not (filled or poller.poll(0)):
-                work(ops_directories.prefetch_listing, connection.session)
+                heartbeat.served += 1
+                lock.release()
+                try:
+                    ops_directories.prefetch_listing(connection.session)
+                finally:
+                    lock.acquire()
                 continue
-            if (count := _receive_request(stream, connection, poller, work, window[filled:])) == 0:
+            if (count := _receive_request(stream, connection, poller, window[filled:])) == 0:
                 return ServeEnd.GUEST_GONE
             filled += count
             start = 0
@@ -199,11 +173,16 @@ def _loop(stream: Stream, connection: ServedConnection, work: _Work) -> ServeEnd
                     if (count := stream.recv_into(window[filled:])) == 0:
                         return ServeEnd.GUEST_GONE
                     filled += count
-                work(connection.answer, window[start : start + length])
+                heartbeat.served += 1
+                lock.release()
+                try:
+                    connection.answer(window[start : start + length])
+                finally:
+                    lock.acquire()
                 start += length
                 if connection.full:
-                    stream.sendall(work(connection.take))
-            replies = work(connection.take)
+                    stream.sendall(connection.take())
+            replies = connection.take()
             if len(replies):
                 stream.sendall(replies)
             if connection.ended:
@@ -254,8 +233,8 @@ def _poller(stream: Stream, session: ServerSession) -> select.poll:
     poller.register(stream, select.POLLIN | select.POLLRDHUP)
     if watch is not None:
         poller.register(watch.fd, select.POLLIN)
-        if session.order is not None:
-            poller.register(session.order.asked, select.POLLIN)
+        if watch.order is not None:
+            poller.register(watch.order.asked, select.POLLIN)
     elif session.dir_leases is not None:
         poller.register(session.dir_leases.table.fd, select.POLLIN)
     if locks is not None and locks.desk is not None:
@@ -267,12 +246,10 @@ def _poller(stream: Stream, session: ServerSession) -> select.poll:
     return poller
 
 
-def _receive_request(
-    stream: Stream, connection: ServedConnection, poller: _Poller, work: _Work, room: memoryview
-) -> int:
+def _receive_request(stream: Stream, connection: ServedConnection, poller: _Poller, room: memoryview) -> int:
     """Receive the next bytes; 0 at the end. Meanwhile, send invalidations, deferred replies and heartbeats."""
     watch, locks, socket_files = connection.session.watch, connection.session.locks, connection.session.socket_files
-    interval_s = connection.session.options.heartbeat_s
+    interval_s, rosters = connection.session.options.heartbeat_s, connection.session.dir_leases
     sent_at, stream_fd = time.monotonic(), stream.fileno()
     while not pending(stream):
         if watch is not None and socket_files is not None:
@@ -285,7 +262,19 @@ def _receive_request(
         if events == [(stream_fd, select.POLLIN)] and not waits_s:
             break
         ready = dict(events)
-        late = work(_handle_events, connection, poller, ready)
+        if watch is not None and watch.order is not None and watch.order.asked in ready:
+            watch.answer(watch.order, connection.before_flush)
+        elif watch is not None and watch.fd in ready:
+            watch.poll()
+        elif rosters is not None and rosters.table.fd in ready:
+            rosters.table.poll()
+        if socket_files is not None and socket_files.channel.fileno() in ready:
+            socket_files.poll()
+        if (inherited := connection.session.inherited) is not None and inherited.channel.fileno() in ready:
+            inherited.poll()
+            if inherited.is_over:
+                poller.unregister(inherited.channel.fileno())
+        late = connection.late()
         if not late and waits_s and time.monotonic() - sent_at >= interval_s:
             late = ALIVE  # otherwise the host would take the outstanding reply for a hang
         if late:
@@ -294,24 +283,6 @@ def _receive_request(
         if stream_fd in ready and (count := _receive_if_any(stream, room)) is not None:
             return count
     return stream.recv_into(room)
-
-
-def _handle_events(connection: ServedConnection, poller: _Poller, ready: dict[int, int]) -> bytes:
-    """Returns the messages to send."""
-    session = connection.session
-    if session.watch is not None and session.order is not None and session.order.asked in ready:
-        session.watch.answer(session.order, connection.before_flush)
-    elif session.watch is not None and session.watch.fd in ready:
-        session.watch.poll()
-    elif session.dir_leases is not None and session.dir_leases.table.fd in ready:
-        session.dir_leases.table.poll()
-    if session.socket_files is not None and session.socket_files.channel.fileno() in ready:
-        session.socket_files.poll()
-    if session.inherited is not None and session.inherited.channel.fileno() in ready:
-        session.inherited.poll()
-        if session.inherited.is_over:
-            poller.unregister(session.inherited.channel.fileno())
-    return connection.late()
 
 
 def _receive_if_any(stream: Stream, room: memoryview) -> int | None:

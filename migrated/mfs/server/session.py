@@ -25,8 +25,7 @@ from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
-from migrated.mfs.protocol.inode import Inode, Key
-from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import leased_handle
 from migrated.mfs.server.attr_leases import AttrLeases, Slot
 from migrated.mfs.server.dir_lease_grant import DirLeaseGranter
@@ -34,17 +33,15 @@ from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.inotify_log import InotifyLog
-from migrated.mfs.server.invalidation import Invalidator, watch
+from migrated.mfs.server.invalidation import watch
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.readdir_prefetch import TreeWalk
-from migrated.mfs.server.shared.tables import SharedTables
-from migrated.mfs.server.shared.watch import HostCache
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.standing.leases import LONG_LEASE_S, Leases, StandingLeases
+from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.opens import StandingOpens
-from migrated.mfs.server.standing.order import StandingOrder
 from migrated.mfs.server.write_credits import Credits
 
 if TYPE_CHECKING:
@@ -78,7 +75,7 @@ class OpenDirectory:
 
 
 class ServerSession:
-    """The state of one connection. Takes ownership of `root_fd`, the exported root, unless it shares `tables`.
+    """The state of one connection. Takes ownership of `root_fd`, the exported root.
 
     `asker` is given for a multi-user server. If `locks` is None, the host's kernel handles locking.
     """
@@ -91,8 +88,6 @@ class ServerSession:
         flush: bool,
         asker: Impersonator | None = None,
         locks: Locks | None = None,
-        order: InvalidationOrder | None = None,
-        tables: SharedTables | None = None,
     ) -> None:
         self.options = options
         self.close_reports_errors = flush
@@ -100,24 +95,32 @@ class ServerSession:
         self.maps_uncached = False
         """Whether the kernel can mmap a file that was opened for direct I/O (Linux 6.6)."""
         self.tags_devices = False
-        self.has_no_opens = tables is not None
-        """Whether the proxy knows ServerMode.COMPILER.  Only then it has `tables` and a `host` in them."""
-        self.tables = tables
-        self.host: HostCache | None = None
-        self.order = order
+        self.has_no_opens = False
+        """Whether the proxy has agreed to ServerMode.COMPILER."""
         self.locks = locks
         self.uid = os.geteuid()
         self.gid = os.getegid()
         self.privileged = self.uid == 0
         self.impersonator = asker
-        self.files: dict[int, ServedFile] = {}
-        self.standing_opens: StandingOpens | None = None
-        period_s = options.cache_s
-        keeper = self._make_tables(root_fd) if tables is None else self._share_tables(tables)
-        self.attr_leases: Leases
+        self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
         self.has_labels = keeps_labels(self.nodes.root)
+        period_s = options.cache_s
+        self.standing_leases = StandingLeases(self.nodes, period_s) if options.is_standing else None
+        self.standing_opens = None if self.standing_leases is None else StandingOpens(self.standing_leases)
+        self.attr_leases: Leases = self.standing_leases or AttrLeases(self.nodes, period_s)
+        self.watch = watch(period_s, self.attr_leases) if options.watches else None
+        if options.is_standing and self.watch is None:
+            raise OSError(errno.EMFILE, "a standing file server needs inotify; raise fs.inotify.max_user_instances")
         self.offers: ContentOffers | None = None
-        self.walk = TreeWalk(self.nodes, period_s / 2)
+        self.lookups: LookupJournal | None = None
+        kept_s = period_s / 2
+        self.walk = TreeWalk(self.nodes, kept_s)
+        keeper = None
+        if kept_s and self.watch is not None:
+            held_s = LONG_LEASE_S if options.is_standing else kept_s
+            keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, held_s, owns_fd=False)
+        elif kept_s and asker is not None:
+            keeper = multi_user_table(kept_s)
         self.dir_leases = None if keeper is None else DirLeaseGranter(self, keeper)
         self.inotify_log = InotifyLog(self.nodes)
         self.closed_files: socket.socket | None = None
@@ -132,10 +135,7 @@ class ServerSession:
         """The links and files that any job can read from now on without a request."""
         self.kernel_directory: Inode | None = None
         self.kernel_files: list[Inode] = []
-        self.on_access: Callable[[Key], None] = lambda key: None
-        """For the undo logs of other links: is given each file that this one opens, reads or writes."""
-        self.pause: Callable[[float], None] = time.sleep
-        """Sleeps, and lets other links work meanwhile."""
+        self.files: dict[int, ServedFile] = {}
         self.closing = threading.Lock()
         """Held to remove one of `files`, since another thread uses their descriptors (see job_files)."""
         self.ended_jobs: deque[int] = deque()
@@ -147,6 +147,7 @@ class ServerSession:
         self.directories: dict[int, OpenDirectory] = {}
         self._next_handle = 1
         os.umask(0)
+        self._umask = 0
         self._fs_ids = (self.uid, self.gid)
         self.after_reply = bytearray()
         """Messages for the proxy to send after the current reply."""
@@ -165,84 +166,22 @@ class ServerSession:
         """Write-behind bytes carried out, and how many of them have been reported to the proxy."""
         self._timeout = split_seconds(period_s)
 
-    def _make_tables(self, root_fd: int) -> DirLeaseTable | None:
-        options, period_s = self.options, self.options.cache_s
-        self.nodes: NodeTable = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
-        leases = StandingLeases(self.nodes, period_s) if options.is_standing else None
-        self.standing_leases: StandingLeases | None = leases
-        self.standing_opens = None if leases is None else StandingOpens(leases)
-        self.attr_leases = leases or AttrLeases(self.nodes, period_s)
-        self.watch: Invalidator | None = watch(period_s, self.attr_leases) if options.watches else None
-        if self.watch is None:
-            if options.is_standing:
-                raise OSError(errno.EMFILE, "a standing file server needs inotify; raise fs.inotify.max_user_instances")
-            self.order = None
-            return multi_user_table(period_s / 2) if period_s and self.impersonator is not None else None
-        if self.order is not None:
-            self.watch.keep(self.order)
-        if period_s:
-            held_s = LONG_LEASE_S if options.is_standing else period_s / 2
-            self.watch.dir_leases = DirLeaseTable(self.watch.fd, held_s, owns_fd=False)
-        return self.watch.dir_leases
-
-    def _share_tables(self, tables: SharedTables) -> DirLeaseTable:
-        assert isinstance(self.order, StandingOrder)
-        self.nodes, self.watch = tables.nodes, tables.watch
-        self.attr_leases = self.standing_leases = tables.leases
-        self.host = tables.add_host(self.order)
-        self.files = self.host.files
-        return self.host.dir_leases
-
     def close(self) -> None:
         """Close everything the guest had open."""
         if self.locks is not None:
             self.locks.close()
-        if self.inherited is not None:
-            self.inherited.close()
-        while self.directories:
-            os.close(self.directories.popitem()[1].fd)
-        self.inotify_log.close()
-        if self.tables is not None and self.host is not None:
-            self.tables.leases.observers.pop(self, None)
-            self.tables.remove_host(self.host)
-            return
-        while self.files:
-            os.close(self.files.popitem()[1].fd)
+        for file in self.files.values():
+            os.close(file.fd)
+        for directory in self.directories.values():
+            os.close(directory.fd)
+        self.files.clear()
+        self.directories.clear()
         self.nodes.close()
+        self.inotify_log.close()
         if self.watch is not None:
             self.watch.close()
         if self.dir_leases is not None:
             self.dir_leases.table.close()
-
-    @property
-    def descriptors(self) -> int:
-        """How many are open for files and directories, besides those of the nodes."""
-        return len(self.directories) + (len(self.files) if self.tables is None else self.tables.descriptors)
-
-    def open_files(self) -> list[ServedFile]:
-        """`files`, and the shared readers of the files that the host knows."""
-        files = list(self.files.values())
-        if self.tables is not None and self.host is not None:
-            files += (file for file in self.tables.readers.values() if file.node.id in self.host.lookups)
-        return files
-
-    def descriptor_of(self, node: Inode) -> int:
-        """The descriptor of one of the node's open files; -1 if it has none."""
-        if self.tables is not None:
-            return self.tables.descriptor_of(node)
-        return next((file.fd for file in self.files.values() if file.node is node), -1)
-
-    def lookup_count(self, node: Inode) -> int:
-        """How many lookups of a file the host's kernel holds."""
-        return node.refs if self.host is None else self.host.lookups.get(node.id, 0)
-
-    def forget(self, node_id: int, count: int) -> None:
-        """Give back lookups that `entry` has counted.  A host cannot give back those of another."""
-        if self.host is not None:
-            if not (count := min(count, self.host.lookups.get(node_id, 0))):
-                return
-            self.host.lookups[node_id] -= count
-        self.nodes.forget(node_id, count)
 
     def add_kernel_files(self, fds: Iterable[int]) -> None:
         """Serve these open files in KERNEL_DIRECTORY, by their index. Takes ownership of them."""
@@ -261,8 +200,7 @@ class ServerSession:
 
     def file(self, handle: int) -> ServedFile:
         """Return the open file with this handle. Raises OSError EBADF if there is none."""
-        shared = None if self.tables is None else self.tables.readers.get(handle)
-        file = shared or self.files.get(handle) or self.files.get(leased_handle(handle))
+        file = self.files.get(handle) or self.files.get(leased_handle(handle))
         if file is None:
             raise OSError(errno.EBADF, "unknown file handle")
         return file
@@ -299,7 +237,9 @@ class ServerSession:
 
     def create_as(self, header: Header, umask: int) -> None:
         """Make new files use the requester's owner and umask, as far as this process is permitted to."""
-        os.umask(umask & 0o777)
+        if umask != self._umask:
+            os.umask(umask & 0o777)
+            self._umask = umask
         ids = (header.uid, header.gid)
         if ids != self._fs_ids and self.impersonator is None:
             fs_syscalls.set_fs_ids(*ids)
@@ -367,8 +307,6 @@ class ServerSession:
         Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
         kernel to cache the name, so that it looks the name up again at the next use.
         """
-        if self.host is not None:
-            self.host.lookups[node.id] = self.host.lookups.get(node.id, 0) + 1
         # Every lookup must check whether a socket is bound.
         if is_passing or node.kind == SOCKET or node.key in self.uncached_names:
             entry, attr, slot = (0, 0), self._timeout, None

@@ -15,7 +15,7 @@ import os
 import stat
 import time
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass
 from typing import Final
 
 from migrated.linux import fs_syscalls
@@ -28,10 +28,8 @@ from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.protocol.no_opens import CONTENTS, DROP_PAGES, about_node
 from migrated.mfs.server.ops_files import PUSH_MAX_BYTES
 from migrated.mfs.server.session import ServerSession
-from migrated.mfs.server.shared.tables import SharedTables, reader_handle
-from migrated.mfs.server.standing.cached_file import CachedFile
-from migrated.mfs.server.standing.compiler_handles import CompilerHandles
-from migrated.mfs.server.standing.leases import LONG_LEASE_S
+from migrated.mfs.server.standing.compiler_handles import ALL_JOBS, CompilerHandles
+from migrated.mfs.server.standing.leases import LONG_LEASE_S, StandingLeases
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
 _NOT_DROPPED: Final = -2
@@ -41,6 +39,16 @@ _ATIME_KEPT_NS: Final = 23 * 3600 * 10**9
 _used_at_open: Final = operator.attrgetter("st_mtime_ns", "st_size", "st_mode", "st_uid", "st_gid")
 
 
+@dataclass(slots=True)
+class _Cached:
+    """`attributes`: those that an open depends on, as they were sent last.  `mount_flags`: from statvfs(3)."""
+
+    attributes: tuple[int, ...]
+    is_local: bool = True
+    mount_flags: int = 0
+    has_name: bool = False
+
+
 class CompilerCaching:
     """Decides about the regular files and the listed directories of one connection.
 
@@ -48,11 +56,10 @@ class CompilerCaching:
     """
 
     def __init__(
-        self, session: ServerSession, tables: SharedTables, handles: CompilerHandles, undo: UndoRecorder | None
+        self, session: ServerSession, leases: StandingLeases, handles: CompilerHandles, undo: UndoRecorder | None
     ) -> None:
-        assert session.host is not None
-        self._session, self._tables, self._handles, self._undo = session, tables, handles, undo
-        self._leases, self._cached = tables.leases, session.host.cached
+        self._session, self._leases, self._handles, self._undo = session, leases, handles, undo
+        self._cached: dict[int, _Cached] = {}
         self.on_contents: Callable[[Inode, bytes], None] = lambda node, contents: None
         """Is given each file that is sent with its lookup."""
 
@@ -99,45 +106,27 @@ class CompilerCaching:
 
     def read(self, header: Header, node: Inode, fd: int) -> None:
         """The kernel reads a regular file, which is open as `fd`."""
-        if (cached := self._cached.get(node.id)) is not None and cached.pages is node.pages and node.pages[0] > 0:
+        if node.pages[0] > 0:
             self._count_for_all(FileOrigin.of(fd))
         else:
             self._note_use(header, node)
 
     def read_contents_sent(self, node: Inode) -> None:
         """The kernel has read the contents that came with the lookup.  Set the access time as that read would have."""
-        if (cached := self._cached.get(node.id)) is not None:
-            self._count_for_all(cached.origin)
-        self._session.on_access(node.key)
-        if (reader := self._tables.readers.get(reader_handle(node.id))) is not None:
+        self._count_for_all(node.origin)
+        if (handle := self._handles.find_reader(node, ALL_JOBS)) is not None:
             with contextlib.suppress(OSError):  # the time stays as it is
-                os.pread(reader.fd, 1, 0)
-
-    def copy_of(self, node: Inode) -> CachedFile | None:
-        """What the kernel has of a regular file, for `adopt` on another link."""
-        return replace(self._cached[node.id]) if node.kind == stat.S_IFREG else None
-
-    def can_adopt(self, node: Inode, cached: CachedFile) -> bool:
-        """Whether the file is still as stable as when another host was sent it."""
-        return cached.pages is node.pages and not (self._undo is not None and self._undo.has_changed(node.key))
-
-    def adopt(self, node: Inode, cached: CachedFile) -> None:
-        """The host gets the messages that another has got for a file which is new to it."""
-        self._cached[node.id] = replace(cached)
-        reader = self._tables.readers.get(reader_handle(node.id))
-        if cached.status.st_size > PUSH_MAX_BYTES and reader is not None:
-            self._send_contents(reader.fd, node, cached.status, may_push=False)
-        self._count_if_read_unseen(node, cached.status)
+                os.pread(self._session.files[handle].fd, 1, 0)
 
     def listed(self, directory: Inode) -> None:
         """The kernel reads a directory, and caches the listing like pages."""
         status = os.stat(directory.fd)
         self._count_for_all(FileOrigin.of(directory.fd))
-        if (cached := self._cached.get(directory.id)) is None:
-            cached = self._cached[directory.id] = CachedFile(status)
-            cached.pages = self._set_version(directory, status.st_ctime_ns)
+        if directory.id not in self._cached:
+            self._cached[directory.id] = _Cached(_used_at_open(status))
+            directory.pages = status.st_ctime_ns, 0.0
         if not self._is_stable(directory, status):
-            cached.pages = None
+            directory.pages = _NOT_DROPPED, 0.0
 
     def has_pages(self, node_id: int) -> bool:
         """Whether the kernel may cache contents or a listing, so that it must really get the attributes it is sent."""
@@ -146,13 +135,18 @@ class CompilerCaching:
     def changes(self, node: Inode) -> None:
         """A job is about to change the file or its names, so it is not stable any more."""
         if node.kind == stat.S_IFREG and node.pages[0] > 0:
-            self._set_version(node, _NOT_DROPPED)
+            node.pages = _NOT_DROPPED, 0.0
             self._session.ahead += invalidate_attributes(node.id)
 
-    def _add(self, node: Inode, status: os.stat_result, fd: int) -> CachedFile:
+    def forget(self, node_id: int) -> None:
+        """The kernel has forgotten the node."""
+        self._cached.pop(node_id, None)
+        self._handles.close_reader(node_id, ALL_JOBS)
+
+    def _add(self, node: Inode, status: os.stat_result, fd: int) -> _Cached:
         fd = fd if fd >= 0 else self._session.nodes.get(node.id).fd
         is_local = fs_syscalls.file_system_type(fd) in LOCAL_FILE_SYSTEMS
-        self._cached[node.id] = cached = CachedFile(status, is_local, os.fstatvfs(fd).f_flag)
+        self._cached[node.id] = cached = _Cached(_used_at_open(status), is_local, os.fstatvfs(fd).f_flag)
         return cached
 
     def _is_stable(self, node: Inode, status: os.stat_result) -> bool:
@@ -169,26 +163,17 @@ class CompilerCaching:
         it gets changed attributes first, and the invalidation with its next request.
         """
         cached, version = self._cached[node.id], status.st_ctime_ns if is_stable else UNKNOWN_CTIME
-        pages, sent, cached.status = self._set_version(node, version), cached.status, status
-        if _used_at_open(sent) != _used_at_open(status):
-            cached.pages = None
+        if cached.attributes != (attributes := _used_at_open(status)):
+            cached.attributes, node.pages = attributes, (_NOT_DROPPED, 0.0)
             return False
-        if cached.pages is pages and (is_stable or not is_open):
+        if node.pages[0] == version and (is_stable or not is_open):
             return True
         if not is_new:
             self._session.ahead += about_node(DROP_PAGES, node.id)
-        cached.pages = pages
+        node.pages = version, 0.0
         if is_stable and node.kind == stat.S_IFREG:
             self._count_if_read_unseen(node, status)
         return True
-
-    def _set_version(self, node: Inode, version: int) -> tuple[int, float]:
-        """Returns `node.pages`.  If that changes, the other hosts must ask before they use their pages again."""
-        if node.pages[0] != version:
-            if node.pages[0] > 0:
-                self._tables.watch.tell_others(invalidate_attributes(node.id))
-            node.pages = version, 0.0
-        return node.pages
 
     def _count_if_read_unseen(self, node: Inode, status: os.stat_result) -> None:
         """No READ comes for an empty file, nor for one of which the host has a copy."""
@@ -219,7 +204,7 @@ class CompilerCaching:
         elif may_push and status.st_size and not node.name.endswith(b".o"):
             with contextlib.suppress(OSError):  # the kernel will read it
                 if len(contents := self._read_unnoticed(fd, node, status)) == status.st_size:
-                    node.origin = self._cached[node.id].origin = FileOrigin.of(fd)
+                    node.origin = FileOrigin.of(fd)
                     session.ahead += about_node(CONTENTS, node.id, contents)
                     self.on_contents(node, contents)
 
@@ -233,7 +218,7 @@ class CompilerCaching:
             return os.pread(file.fileno(), status.st_size + 1, 0)
 
 
-def _lifetime_s(cached: CachedFile, *, is_stable: bool) -> int:
+def _lifetime_s(cached: _Cached, *, is_stable: bool) -> int:
     if is_stable:
         return LONG_LEASE_S
     return 0 if cached.has_name else 1

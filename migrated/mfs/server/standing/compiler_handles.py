@@ -16,8 +16,11 @@ from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server import ops_files
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import ServerSession
-from migrated.mfs.server.shared.tables import READERS_MAX, SharedTables, reader_handle
 
+ALL_JOBS: Final = -1
+"""In place of a job: the file stays open while the host's kernel knows it, since any job may open it unseen."""
+READERS_MAX: Final = 2048
+"""Beyond this the oldest is closed, and opened again by its name if it is read."""
 _ENDED_MAX: Final = 4096
 _NO_HEADER: Final = HEADER.unpack(bytes(HEADER.size))
 _READING: Final = os.O_RDONLY | os.O_NONBLOCK
@@ -26,27 +29,15 @@ _READING: Final = os.O_RDONLY | os.O_NONBLOCK
 class CompilerHandles:
     """Adds and removes `session.files`."""
 
-    def __init__(self, session: ServerSession, tables: SharedTables) -> None:
-        self._session, self._tables = session, tables
+    def __init__(self, session: ServerSession) -> None:
+        self._session = session
         self._readers: dict[tuple[int, int], int] = {}
         """Handles, by node id and job."""
         self._ended: deque[int] = deque(maxlen=_ENDED_MAX)
 
     def find_reader(self, node: Inode, job: int) -> int | None:
         """The handle through which `job` can read the file, if it is open."""
-        if (handle := self._readers.get((node.id, job))) in self._session.files:
-            return handle
-        return shared if (shared := reader_handle(node.id)) in self._tables.readers else None
-
-    def own_reader(self, node: Inode) -> int:
-        """A handle that belongs to no job and to no other link, as a lock needs.  Raises OSError."""
-        if (handle := self.find_reader(node, 0)) is None:
-            return self.open_reader(node, 0)
-        if handle not in self._session.files:
-            shared, handle = self._session.file(handle), self._session.new_handle()
-            self._add(handle, os.dup(shared.fd), node, 0)
-            self._readers[node.id, 0] = handle
-        return handle
+        return self._readers.get((node.id, job)) or self._readers.get((node.id, ALL_JOBS))
 
     def open_reader(self, node: Inode, job: int) -> int:
         """Open the regular file anew for `job`, and return its handle.  Raises OSError."""
@@ -63,11 +54,10 @@ class CompilerHandles:
         return handle
 
     def share_reader(self, node: Inode, job: int) -> None:
-        """Keep the file that `job` has just opened for all jobs on all hosts."""
-        with self._session.closing:
-            file = self._session.files.pop(self._readers.pop((node.id, job)))
-        file.job = 0
-        self._tables.add_reader(file)
+        """Keep the file that `job` has just opened for ALL_JOBS."""
+        self.close_reader(node.id, ALL_JOBS)
+        self._readers[node.id, ALL_JOBS] = handle = self._readers.pop((node.id, job))
+        self._session.files[handle].job = ALL_JOBS
 
     def close_reader(self, node_id: int, job: int) -> None:
         """Undo `open_reader`, if it was called."""
@@ -96,7 +86,7 @@ class CompilerHandles:
         """Close the files of a job that has ended, and those that belong to no running job."""
         self._ended.append(job)
         for handle, file in list(self._session.files.items()):
-            if file.job in self._ended or not (file.job or file.is_inherited):
+            if file.job != ALL_JOBS and (file.job in self._ended or not (file.job or file.is_inherited)):
                 self.close_reader(file.node.id, file.job)
                 self._close(handle)
 
@@ -107,5 +97,4 @@ class CompilerHandles:
         self._session.files[handle] = file = ServedFile(fd, node)
         file.job = job
         node.handles += 1
-        self._session.on_access(node.key)
         return file

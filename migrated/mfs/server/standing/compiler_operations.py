@@ -32,13 +32,14 @@ from migrated.mfs.protocol.fuse_wire import (
     MAKES_OR_REMOVES_NAMES,
     changed_names,
     changes_something,
+    forgets,
     name_at,
     pack_entry,
 )
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.no_opens import HANDLE, NEEDS_HOME, writing_handle
 from migrated.mfs.protocol.open_leases import is_open_report
-from migrated.mfs.server import ops_directories, ops_files
+from migrated.mfs.server import ops_directories, ops_files, ops_names
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_caching import CompilerCaching
@@ -56,14 +57,17 @@ _RENAMES: Final = (Opcode.RENAME, Opcode.RENAME2)
 
 
 class CompilerOperations:
-    """For a `session` with shared tables.  `operations` replaces `usual`."""
+    """Puts the standing `session` into that mode.  `operations` replaces `usual`."""
 
     def __init__(self, session: ServerSession, undo: UndoRecorder | None, usual: Mapping[int, FuseOperation]) -> None:
-        assert session.tables is not None
-        session.tags_devices = False
+        assert session.standing_leases is not None
+        assert session.watch is not None
+        session.watch.data_files = None  # a compiler reads no file that others write meanwhile
+        session.standing_leases.serve_compilers()
+        session.has_no_opens, session.tags_devices, session.standing_opens = True, False, None
         self._session = session
-        self._handles = CompilerHandles(session, session.tables)
-        self._caching = CompilerCaching(session, session.tables, self._handles, undo)
+        self._handles = CompilerHandles(session)
+        self._caching = CompilerCaching(session, session.standing_leases, self._handles, undo)
         self.operations: dict[int, FuseOperation] = {
             **{opcode: operation for opcode, operation in usual.items() if opcode not in _NEVER_AGAIN},
             **{opcode: partial(self._with_entry, usual[opcode]) for opcode in _WITH_ENTRY},
@@ -71,10 +75,11 @@ class CompilerOperations:
             **{opcode: partial(self._on_directory, usual[opcode]) for opcode in _ON_DIRECTORY},
             Opcode.OPEN: self._open_inherited,
             Opcode.WRITE: self._write,
+            Opcode.BATCH_FORGET: self._batch_forget,
         }
         look_up, describe = self.operations[Opcode.LOOKUP], self.operations[Opcode.GETATTR]
-        self.pushes = Pushes(session, session.tables, self._caching, look_up, describe)
-        self.operations[Opcode.LOOKUP] = self.pushes.look_up
+        self.pushes = Pushes(session, session.standing_leases, self._caching, look_up, describe)
+        self.operations[Opcode.LOOKUP] = partial(self._lookup, look_up)
         self.operations[Opcode.GETATTR] = partial(self._getattr, describe)
 
     def prepare(self, header: Header, body: memoryview) -> Header:
@@ -119,8 +124,22 @@ class CompilerOperations:
 
     def forgotten(self, node_id: int, body: memoryview) -> None:
         """Call this after a FORGET, which can also be the proxy's report that it has answered a READ."""
-        if is_open_report(body) and (node := self._session.nodes.known(node_id)) is not None:
+        if (node := self._session.nodes.known(node_id)) is None:
+            self._caching.forget(node_id)
+        elif is_open_report(body):
             self._caching.read_contents_sent(node)
+
+    def _batch_forget(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
+        ops_names.batch_forget(session, header, body)
+        for one in forgets(body):
+            if session.nodes.known(one.nodeid) is None:
+                self._caching.forget(one.nodeid)
+        return b""
+
+    def _lookup(self, operation: FuseOperation, session: ServerSession, header: Header, body: memoryview) -> bytes:
+        entry = operation(session, header, body)
+        self.pushes.looked_up(header.nodeid, name_at(body)[0], entry)
+        return entry
 
     def _getattr(self, operation: FuseOperation, session: ServerSession, header: Header, body: memoryview) -> bytes:
         if (node := session.nodes.known(header.nodeid)) is not None and node.kind == stat.S_IFDIR:
@@ -146,13 +165,11 @@ class CompilerOperations:
             if (handle := handle or writing_handle(header.nodeid, job)) not in files:
                 handles.open_writer(handle, header.nodeid, job)
         elif handle not in files and node is not None:
-            if header.opcode == Opcode.READ:
-                handle = handles.find_reader(node, job) or handles.open_reader(node, job)
-            else:  # the others do not say whose they are
-                handle = handles.own_reader(node)
+            job = job if header.opcode == Opcode.READ else 0  # the others do not say whose they are
+            handle = handles.find_reader(node, job) or handles.open_reader(node, job)
         HANDLE.pack_into(body, 0, handle)
         if header.opcode == Opcode.READ and node is not None and not node.is_inherited:
-            self._caching.read(header, node, self._session.file(handle).fd)
+            self._caching.read(header, node, files[handle].fd)
 
     def _node_at(self, directory: int, name: bytes) -> Inode | None:
         nodes = self._session.nodes

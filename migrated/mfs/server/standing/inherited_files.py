@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import mmap
 import os
 import socket
 import struct
 from typing import Final
 
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.shared_descriptions import FILES_MAX, NO_LOG, SharedOffset
 
@@ -30,11 +30,11 @@ _SO_SNDBUFFORCE: Final = 32
 class InheritedFiles:
     """The placer's side. Create it before forking the server, which needs the descriptors in `for_server`."""
 
-    def __init__(self, source: Shareables = BY_FORK) -> None:
-        self._sender, self.receiver = source.socket_pair(socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+    def __init__(self) -> None:
+        self._sender, self.receiver = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         with contextlib.suppress(PermissionError):  # a stalled server then refuses further files sooner
             self._sender.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _BUFFER_BYTES)
-        self.offsets = memoryview(source.memory(8 * FILES_MAX)).cast("q")
+        self.offsets = memoryview(mmap.mmap(-1, 8 * FILES_MAX)).cast("q")
         self._free = list(range(FILES_MAX))
         self._indexes: dict[int, int] = {}
         self._removed: list[int] = []
@@ -113,14 +113,10 @@ class ServedInheritance:
             number, job, index = _CHANGE.unpack(message)
             if fds:
                 self._add(number, _Inherited(fds[0], self._offsets[index:], job))
-            else:
-                self._remove(number)
-
-    def close(self) -> None:
-        """Let go of all files and of `directory`, in a table that stays in use."""
-        for number in list(self._by_number):
-            self._remove(number)
-        self._nodes.forget(self.directory.id, self.directory.refs)
+            elif (node := self._by_number.pop(number, None)) is not None:
+                if (unopened := self.take(node)) is not None:
+                    os.close(unopened.fd)
+                self._nodes.forget(node.id, 1)
 
     def lookup(self, name: bytes) -> tuple[Inode, os.stat_result]:
         """Look up a name in `directory`. Raises OSError."""
@@ -138,12 +134,6 @@ class ServedInheritance:
     def take(self, node: Inode) -> _Inherited | None:
         """The description of this node, whose descriptor the caller then owns. None if it has been taken."""
         return self._unopened.pop(node, None)
-
-    def _remove(self, number: int) -> None:
-        if (node := self._by_number.pop(number, None)) is not None:
-            if (unopened := self.take(node)) is not None:
-                os.close(unopened.fd)
-            self._nodes.forget(node.id, 1)
 
     def _add(self, number: int, description: _Inherited) -> None:
         try:

@@ -21,7 +21,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from migrated.linux.poll import readable
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
 from migrated.mfs.server.session import ServerSession
 from omprotocol.timeouts import scaled
 
@@ -36,8 +35,8 @@ _TIMEOUT_S: Final = scaled(2.0)
 class JobFiles:
     """The placer's side.  Create it before forking the server, which needs `servers_end`, and then close that."""
 
-    def __init__(self, source: Shareables = BY_FORK) -> None:
-        self._channel, self.servers_end = source.socket_pair(socket.SOCK_SEQPACKET)
+    def __init__(self) -> None:
+        self._channel, self.servers_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._channel.setblocking(False)
         self._failed: set[int] = set()
 
@@ -81,11 +80,11 @@ class JobFiles:
         self.servers_end.close()
 
 
-def serve_releases(files: JobFiles, session: ServerSession) -> threading.Thread:
-    """In the server: start the thread, which ends with the channel.  The working directory must be /proc/self/fd."""
+def serve_releases(files: JobFiles, session: ServerSession) -> None:
+    """In the server: start the thread, which ends with the process.  The working directory must be /proc/self/fd."""
 
     def serve() -> None:
-        with contextlib.suppress(ConnectionError):  # the link has ended
+        with contextlib.suppress(ConnectionError):  # the placer has ended, and so will this process
             while order := files.servers_end.recv(_JOB.size):
                 try:
                     _release(session, *_JOB.unpack(order))
@@ -97,9 +96,7 @@ def serve_releases(files: JobFiles, session: ServerSession) -> threading.Thread:
         files.servers_end.send(_JOB.pack(_FAILED | job))
 
     session.write_failed = write_failed
-    thread = threading.Thread(target=serve, name="job files", daemon=True)
-    thread.start()
-    return thread
+    threading.Thread(target=serve, name="job files", daemon=True).start()
 
 
 def _release(session: ServerSession, job: int) -> None:
@@ -110,10 +107,10 @@ def _release(session: ServerSession, job: int) -> None:
                 os.dup2(path_only, fd, inheritable=False)
             finally:
                 os.close(path_only)
-    if session.has_no_opens and session.order is not None:
+    if session.has_no_opens and session.watch is not None and session.watch.order is not None:
         session.ended_jobs.append(job)
         if any(file.job == job for file in list(session.files.values())):
-            os.eventfd_write(session.order.asked, 1)  # wakes the loop, which closes them
+            os.eventfd_write(session.watch.order.asked, 1)  # wakes the loop, which closes them
 
 
 def _descriptors_of(session: ServerSession, job: int) -> Iterator[int]:

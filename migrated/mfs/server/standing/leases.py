@@ -73,10 +73,8 @@ class StandingLeases:
     def __init__(self, nodes: NodeTable, period_s: float) -> None:
         self.expiry = NameExpiry(nodes)
         self.is_resting: Callable[[], bool] = lambda: False
-        self.observers: dict[object, Callable[[Key | None], None]] = {}
-        """Each is given the files that may have changed or lost a name; None for all that were below a directory."""
-        self.tell_others: Callable[[bytes], None] = lambda invalidations: None
-        """Is given the invalidations for the other hosts of a shared server, when one host learns of a change."""
+        self.on_change: Callable[[Key | None], None] = lambda key: None
+        """Is given each file that may have changed or lost a name; None for all that were below a directory."""
         self.mapped: MappedForWriting | None = None
         self.nodes = nodes
         self._period_s, self._facts_of = period_s, facts_of
@@ -108,7 +106,6 @@ class StandingLeases:
         slot = found_at or slot_of(node)
         name = self._names.get(slot)
         if name is None or name.node is not node:
-            self._expire_for_others(slot)
             if name is not None:
                 self._invalidate(name.node)
                 self._drop(slot)
@@ -139,18 +136,7 @@ class StandingLeases:
         """Like `record_attributes`, for a reply that gets no lease."""
         if node.has_open_lease and node.told != self._facts_of(status):
             self._invalidate(node)
-        facts = self._facts_of(status) if is_settled(status) else _UNSETTLED
-        if node.told and node.told != facts:
-            self.tell_others(invalidate_attributes(node.id))
-        node.told = facts
-
-    def renew(self, slot: Slot, node_id: int, until_s: float) -> bool:
-        """Record that a further host gets an earlier reply for this name.  Returns False if its lease has ended."""
-        if self.node_at(slot) != node_id:
-            return False
-        lease = self._names.get(slot) or self._missing[slot[0]]
-        lease.until_s = max(lease.until_s, until_s)
-        return True
+        node.told = self._facts_of(status) if is_settled(status) else _UNSETTLED
 
     def record_missing(self, directory: Inode, name: bytes, now: float) -> int:
         """Record a failed lookup. Returns for how many seconds the kernel may cache it."""
@@ -166,7 +152,6 @@ class StandingLeases:
         else:
             return 0
         if (earlier := self._drop((directory.id, name))) is not None:
-            self.tell_others(self.expiry.message(directory.id, name, earlier.node.id))
             self._invalidate(earlier.node)
         self._suspects.add((directory.id, name))
         lease_s = LONG_LEASE_S if missing.is_covered else self.held_s
@@ -243,8 +228,6 @@ class StandingLeases:
 
     def renamed(self, old: Slot, new: Slot, now: float) -> None:
         """Swap the entries of two names after the guest has renamed or exchanged them."""
-        self._expire_for_others(old)
-        self._expire_for_others(new)
         for slot, name in ((new, self._drop(old)), (old, self._drop(new))):
             if name is not None:
                 self._names[slot] = name
@@ -297,14 +280,6 @@ class StandingLeases:
             if not (is_kept and ((missing.is_covered and not is_full) or self._are_missing(directory, missing))):
                 del self._missing[directory]
 
-    def _report(self, key: Key | None) -> None:
-        for observer in self.observers.values():
-            observer(key)
-
-    def _expire_for_others(self, slot: Slot) -> None:
-        if (node_id := self.node_at(slot)) is not None:
-            self.tell_others(self.expiry.message(*slot, node_id))
-
     def _due_s(self) -> float:
         if self._has_lost_events:
             return 0.0
@@ -322,7 +297,7 @@ class StandingLeases:
     def _drop(self, slot: Slot) -> _Name | None:
         if (name := self._names.pop(slot, None)) is None:
             return None
-        self._report(None if name.node.kind == stat.S_IFDIR else name.node.key)
+        self.on_change(None if name.node.kind == stat.S_IFDIR else name.node.key)
         if self._covered.get(name.node.id) == slot:
             del self._covered[name.node.id]
             if self.reported is not None:
@@ -344,7 +319,7 @@ class StandingLeases:
         if status is not None and node.is_like(status):
             if name.ctime_ns != status.st_ctime_ns:
                 name.ctime_ns = status.st_ctime_ns
-                self._report(node.key)
+                self.on_change(node.key)
             if not node.told or node.told == self._facts_of(status):
                 return True
             if node.kind == stat.S_IFDIR or not self.expiry.has_expire_only:

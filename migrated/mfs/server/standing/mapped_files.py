@@ -15,7 +15,6 @@ from typing import Final
 
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
 from migrated.mfs.server.attr_leases import SETTLED_NS
 
 FILES_MAX: Final = 16384
@@ -67,6 +66,6 @@ class MappedForWriting:
 class SearchingOrder(InvalidationOrder):
     """The order of a shim that searches for mappings, and publishes the results in `mapped`."""
 
-    def __init__(self, believed_s: float, mapped: MappedForWriting, source: Shareables = BY_FORK) -> None:
-        super().__init__(believed_s, source)
+    def __init__(self, believed_s: float, mapped: MappedForWriting) -> None:
+        super().__init__(believed_s)
         self.mapped = mapped

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 from collections.abc import Iterator
 from typing import Final
 
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
 from migrated.mfs.server.standing.leases import LONG_LEASE_S
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 
@@ -18,14 +16,14 @@ _PATH_BYTES: Final = 4096
 class StandingOrder(SearchingOrder):
     """The server needs the descriptors `for_server`.  `renames` is readable when `take_renamed` has a path."""
 
-    def __init__(self, mapped: MappedForWriting, source: Shareables = BY_FORK) -> None:
-        super().__init__(LONG_LEASE_S, mapped, source)
-        self.renames, self._servers_end = source.socket_pair(socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    def __init__(self, mapped: MappedForWriting) -> None:
+        super().__init__(LONG_LEASE_S, mapped)
+        self.renames, self._servers_end = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.for_server = {self.asked, self.tell, self._servers_end.fileno()}
 
     def tell_renamed(self, path: bytes) -> None:
         """In the server: a directory that the host knows has got this path, or the path was removed."""
-        with contextlib.suppress(BlockingIOError, ConnectionError):  # the placer hangs, or has ended the link
+        with contextlib.suppress(BlockingIOError):  # the placer hangs
             self._servers_end.send(path)
 
     def take_renamed(self) -> Iterator[bytes]:
@@ -50,7 +48,4 @@ class CompilerOrder(StandingOrder):
         pass
 
     def announce(self) -> None:
-        """Another link may have read the events, and left their invalidations in this one's queue."""
-        if self.asked >= 0:
-            self.begins(1)
-            os.eventfd_write(self.asked, 1)
+        super().poll()

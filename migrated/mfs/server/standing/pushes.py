@@ -6,8 +6,8 @@
 * The kernel needs a directory's attributes for each path through it, and the outputs of all hosts keep invalidating
   them.  So they follow the invalidation.
 
-The usual operation is carried out once, and its messages go into the journal.  The server treats a pushed reply as
-cached by the kernel, so consistency and the undo logs need no rule of their own.  Only what gets a lease is pushed.
+The server carries out the usual operation, and from then on treats the reply as cached by the kernel.  Consistency and
+the undo logs therefore need no rule of their own.  Only what gets a lease is pushed.
 """
 
 from __future__ import annotations
@@ -23,15 +23,13 @@ from typing import Final
 
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, GETATTR_IN, Header
-from migrated.mfs.protocol.fuse_wire import invalidate_attributes, name_at
-from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.protocol.no_opens import CONTENTS, PUSHED_ATTRIBUTES, PUSHED_ENTRY, about_node
-from migrated.mfs.server.attr_leases import MISSING, Slot
-from migrated.mfs.server.lookup_prefetch import prefetch_target
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes
+from migrated.mfs.protocol.inode import Inode, Key
+from migrated.mfs.protocol.no_opens import PUSHED_ATTRIBUTES, PUSHED_ENTRY, about_node
 from migrated.mfs.server.session import FuseOperation, ServerSession
-from migrated.mfs.server.shared.journal import ENTRIES_MAX, JournalEntry
-from migrated.mfs.server.shared.tables import SharedTables
 from migrated.mfs.server.standing.compiler_caching import CompilerCaching
+from migrated.mfs.server.standing.leases import StandingLeases
+from migrated.mfs.server.standing.lookup_journal import RECORDS, JournaledName, LookupJournal
 
 _HEADER_OR_DIRECTORY: Final = re.compile(rb"[^.]+|.+\.(h|hh|hpp|hxx|H|inc|inl|ipp|tcc|def)")
 """Outside the system, only these names are shared.  A source or an output concerns one host."""
@@ -51,65 +49,39 @@ class Pushes:
     def __init__(
         self,
         session: ServerSession,
-        tables: SharedTables,
+        leases: StandingLeases,
         caching: CompilerCaching,
         look_up: FuseOperation,
         describe: FuseOperation,
     ) -> None:
-        assert session.host is not None
-        self._session, self._host, self._tables, self._caching = session, session.host, tables, caching
+        self._session, self._leases, self._caching = session, leases, caching
         self._look_up, self._describe = look_up, describe
-        self._journal, self._position = tables.journal, 0
-        self._contents: dict[int, bytes] = {}
-        """Of the file that is being looked up."""
-        caching.on_contents = lambda node, contents: self._contents.update({node.id: contents})
-        self._is_behind = False
-        """Whether the last lookup was of a system name that another host has just asked for."""
-        self._due: deque[Slot] = deque(maxlen=ENTRIES_MAX)
-        self._included: set[Slot] = set()
-        """Those of them that are looked up if the journal lacks them."""
-        self._waiting: dict[int, set[bytes]] = {}
+        self._journal, caching.on_contents = session.lookups or LookupJournal(), self._expect_includes
+        self._asked: JournaledName | None = None
+        self._due: deque[tuple[Key, bytes]] = deque(maxlen=RECORDS)
+        self._waiting: dict[Key, set[bytes]] = {}
         """By directory: the names that are due when the host uses it."""
-        self._visited: list[int] = []
+        self._visited: list[Key] = []
         self._busy: deque[int] = deque(maxlen=_BUSY_DIRECTORIES)
         """The last directories whose attributes the kernel has had to ask for."""
         self._changed: set[int] = set()
 
-    def look_up(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
-        """The operation LOOKUP."""
-        slot = header.nodeid, name_at(body)[0]
-        entry = self._look_up_once(header, slot, body)
-        self._visited += header.nodeid, ENTRY_HEAD.unpack(entry).nodeid
-        return entry
+    def looked_up(self, directory: int, name: bytes, entry: bytes) -> None:
+        """The kernel has asked for this name, and gets this reply."""
+        nodes, head = self._session.nodes, ENTRY_HEAD.unpack(entry)
+        if (parent := nodes.known(directory)) is None or parent.fd < 0:
+            return
+        self._visited += (node.key for node in (parent, nodes.known(head.nodeid)) if node is not None)
+        if head.entry_valid > 1:
+            with contextlib.suppress(OSError):  # its path is too long
+                is_system = _SYSTEM.match(os.readlink(b"%d" % parent.fd) + b"/") is not None
+                if is_system or _HEADER_OR_DIRECTORY.fullmatch(name):
+                    self._journal.add(record := JournaledName(parent.key, name, is_system))
+                    self._asked = record if is_system else None
 
-    def _look_up_once(self, header: Header, slot: Slot, body: memoryview) -> bytes:
-        """Carry out the usual operation, and journal its messages."""
-        session, start = self._session, len(self._session.after_reply)
-        self._contents.clear()
-        entry = self._look_up(session, header, body)
-        head, parent = ENTRY_HEAD.unpack(entry), session.nodes.known(slot[0])
-        contents = self._contents.pop(head.nodeid, b"")
-        includes = [(slot[0], name) for name in _INCLUDE.findall(contents)]
-        self._expect(includes)
-        if head.entry_valid <= 1 or (head.nodeid and head.attr_valid <= 1) or parent is None or parent.fd < 0:
-            return entry
-        self._tables.watch.distribute()
-        if (earlier := self._journal.get(slot)) is not None:
-            self._is_behind = earlier.is_system and self._host.number not in earlier.links
-            earlier.links.add(self._host.number)
-        elif (is_system := _is_system(parent)) or _HEADER_OR_DIRECTORY.fullmatch(slot[1]):
-            messages = about_node(CONTENTS, head.nodeid, contents) if contents else b""
-            messages += about_node(PUSHED_ENTRY, slot[0], slot[1] + b"\0" + entry) + session.after_reply[start:]
-            node = session.nodes.known(head.nodeid)
-            file = None if node is None else self._caching.copy_of(node)
-            found = slot, head.nodeid or MISSING, head.entry_valid
-            journaled = JournalEntry(*found, messages, is_system, file, includes, {self._host.number})
-            self._journal.add(journaled, time.monotonic())
-        return entry
-
-    def _expect(self, includes: list[Slot]) -> None:
-        self._due.extendleft(includes)
-        self._included.update(includes)
+    def _expect_includes(self, file: Inode, contents: bytes) -> None:
+        if file.parent is not None:
+            self._due.extendleft((file.parent.key, name) for name in _INCLUDE.findall(contents))
 
     def described(self, directory: int) -> None:
         """The kernel has asked for the attributes of this directory."""
@@ -139,87 +111,57 @@ class Pushes:
         return messages
 
     def _read_journal(self) -> None:
-        if self._is_behind and len(self._journal.after(self._position)) < _LEVEL_NAMES:
-            self._session.pause(_LEVEL_WAIT_S)
-        self._is_behind = False
-        self._tables.watch.distribute()
-        self._journal.drop_delivered({host.number for host in self._tables.watch.hosts}, time.monotonic())
-        if len(self._waiting) > ENTRIES_MAX:
+        records, asked, self._asked = list(self._journal.take()), self._asked, None
+        if len(records) < _LEVEL_NAMES and asked is not None and records.count(asked) > 1:
+            time.sleep(_LEVEL_WAIT_S)
+            records += self._journal.take()
+        if len(self._waiting) > RECORDS:
             self._waiting.clear()
-        for entry in self._journal.after(self._position):
-            self._position = entry.position
-            if entry.is_system:
-                self._due.append(entry.slot)
+        for record in records:
+            if record.is_system:
+                self._due.append((record.directory, record.name))
             else:
-                self._waiting.setdefault(entry.slot[0], set()).add(entry.slot[1])
+                self._waiting.setdefault(record.directory, set()).add(record.name)
 
     def _entries(self) -> bytes:
         self._read_journal()
         while self._visited:
-            directory = self._visited.pop()
-            self._due.extendleft((directory, name) for name in self._waiting.pop(directory, ()))
+            key = self._visited.pop()
+            self._due.extendleft((key, name) for name in self._waiting.pop(key, ()))
         messages: list[bytes] = []
         size = 0
         while self._due and len(messages) < _NAMES_MAX and size < _BYTES_MAX:
-            if (slot := self._due.popleft())[0] not in self._host.lookups:
-                self._waiting.setdefault(slot[0], set()).add(slot[1])
-                continue
-            with contextlib.suppress(OSError, ValueError):  # the kernel's own lookup will get the error
-                if message := self._entry(slot):
-                    messages.append(message)
-                    size += len(message)
-        if not self._due:
-            self._included.clear()
+            key, name = self._due.popleft()
+            if (directory := self._session.nodes.with_key(key)) is None:
+                self._waiting.setdefault(key, set()).add(name)
+            elif self._leases.node_at((directory.id, name)) is None:
+                with contextlib.suppress(OSError, ValueError):  # the kernel's own lookup will get the error
+                    if message := self._entry(directory, name):
+                        messages.append(message)
+                        size += len(message)
         return b"".join(messages)
 
-    def _entry(self, slot: Slot) -> bytes:
-        if (entry := self._journal.get(slot)) is not None:
-            return self._from_journal(entry)
-        if slot not in self._included or self._tables.leases.node_at(slot) == MISSING:
+    def _entry(self, directory: Inode, name: bytes) -> bytes:
+        session = self._session
+        if b"/" in name or not self._is_new_and_stable(directory, name):
             return b""
-        session, name = self._session, slot[1] + b"\0"
-        if not self._is_new_and_stable(session.nodes.get(slot[0]), slot[1]):
+        entry = self._look_up(session, _header(Opcode.LOOKUP, directory.id), memoryview(name + b"\0"))
+        if (head := ENTRY_HEAD.unpack(entry)).entry_valid <= 1:
+            session.nodes.forget(head.nodeid, 1)
+            self._caching.forget(head.nodeid)
             return b""
-        reply = self._look_up_once(_header(Opcode.LOOKUP, slot[0]), slot, memoryview(name))
-        if (head := ENTRY_HEAD.unpack(reply)).entry_valid <= 1:
-            session.forget(head.nodeid, 1)
-            return b""
-        return self._framed(PUSHED_ENTRY, slot[0], name + reply)
-
-    def _from_journal(self, entry: JournalEntry) -> bytes:
-        """Record what the usual operation would have, and return its messages.  Empty if the host needs none."""
-        session, host, node = self._session, self._host, self._session.nodes.known(entry.node_id)
-        if host.number in entry.links or entry.node_id in host.lookups:
-            return b""
-        is_current = node is None or entry.file is None or self._caching.can_adopt(node, entry.file)
-        if not (is_current and self._tables.leases.renew(entry.slot, entry.node_id, time.monotonic() + entry.lease_s)):
-            self._journal.drop_name(entry.slot)
-            return b""
-        entry.links.add(host.number)
-        if node is not None:
-            if entry.file is not None:
-                self._caching.adopt(node, entry.file)
-            elif node.kind == stat.S_IFLNK:
-                prefetch_target(session, node)
-            if session.credits is not None:
-                session.ahead += session.credits.withdrawal(node.key)
-            node.refs += 1
-            host.lookups[node.id] = 1
-        self._expect(entry.includes)
-        messages = bytes(session.ahead) + entry.messages
-        session.ahead.clear()
-        return messages
+        return self._framed(PUSHED_ENTRY, directory.id, name + b"\0" + entry)
 
     def _is_new_and_stable(self, directory: Inode, name: bytes) -> bool:
         """A lookup opens the file, which would cost a job that is writing it on another host its recovery point."""
+        nodes = self._session.nodes
         try:
-            status = os.stat(name, dir_fd=directory.fd, follow_symlinks=False)
+            status = os.stat(name, dir_fd=nodes.get(directory.id).fd, follow_symlinks=False)
         except FileNotFoundError:
             return True
         kind = stat.S_IFMT(status.st_mode)
-        node = self._session.nodes.with_key((status.st_dev, status.st_ino))
-        return (node is None or node.id not in self._host.lookups) and (
-            kind in _KINDS or (kind == stat.S_IFREG and self._tables.leases.shows_changes(status))
+        return not nodes.knows(status) and (
+            kind in _KINDS or (kind == stat.S_IFREG and self._leases.shows_changes(status))
         )
 
     def _framed(self, code: int, node_id: int, rest: bytes) -> bytes:
@@ -228,13 +170,6 @@ class Pushes:
         session.ahead.clear()
         session.after_reply.clear()
         return messages
-
-
-def _is_system(directory: Inode) -> bool:
-    try:
-        return _SYSTEM.match(os.readlink(b"%d" % directory.fd) + b"/") is not None
-    except OSError:  # its path is too long
-        return False
 
 
 def _header(opcode: int, node_id: int) -> Header:

@@ -18,7 +18,6 @@ from migrated.core.reasons.undoing import NotUndone
 from migrated.core.recovery.terms import SET_ASIDE_BYTES_MAX
 from migrated.mfs.protocol.cluster_paths import cluster_paths
 from migrated.mfs.protocol.inode import Key
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
 from migrated.mfs.server.undo.job_table import UndoJobTable
 from migrated.mfs.server.undo.other_users import used_by_others
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore
@@ -97,11 +96,11 @@ class UndoControl:
     `mount_point`: where this node has /mfs, if anywhere.
     """
 
-    def __init__(self, state_dir: Path, mount_point: str | None, source: Shareables = BY_FORK) -> None:
-        self.table = UndoJobTable(source)
+    def __init__(self, state_dir: Path, mount_point: str | None) -> None:
+        self.table = UndoJobTable()
         self.mount_points = cluster_paths(mount_point)
         self.is_in_cluster_files = False
-        self._channel, self.servers_end = source.socket_pair(socket.SOCK_SEQPACKET)
+        self._channel, self.servers_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._channel.setblocking(False)
         self._asking = asyncio.Lock()
         self._serial = 0

@@ -5,10 +5,10 @@ So neither wakes the other when a job starts or ends.  Each word has one writer.
 
 from __future__ import annotations
 
+import mmap
 from typing import Final
 
 from migrated.core.reasons.undoing import NotUndone
-from migrated.mfs.protocol.shareables import BY_FORK, Shareables
 
 SLOTS: Final = 4096
 _REASONS: Final = tuple(NotUndone)
@@ -19,8 +19,8 @@ _STATE_BITS: Final = 8
 class UndoJobTable:
     """Create it before the fork.  A job is a positive number, and needs the slot `job % SLOTS` to itself."""
 
-    def __init__(self, source: Shareables = BY_FORK) -> None:
-        words = memoryview(source.memory(8 * (2 * SLOTS + 2))).cast("q")
+    def __init__(self) -> None:
+        words = memoryview(mmap.mmap(-1, 8 * (2 * SLOTS + 2))).cast("q")
         self._jobs, self._states, self._ends = words[:SLOTS], words[SLOTS:-2], words[-2:-1]
         self._used_slots = words[-1:]
 

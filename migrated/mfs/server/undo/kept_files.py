@@ -29,7 +29,6 @@ class KeptFiles:
         self._marks: dict[Key, UseMark] = {}
         self._marked: dict[UseMark, Key] = {}
         self._spoiled: set[int] = set()
-        self._accessed: dict[Key, None] = {}
 
     def __contains__(self, key: Key) -> bool:
         return key in self._by_job
@@ -85,19 +84,8 @@ class KeptFiles:
                 if file.is_spoiled:
                     self._spoiled.add(job)
 
-    def note_access(self, key: Key) -> None:
-        """In any thread: another link of this server accesses the file.  `poll` takes that like a fanotify event."""
-        if key in self._marks:
-            self._accessed[key] = None
-
-    def close_watch(self) -> None:
-        """Call this after all files have been dropped."""
-        self._watch.close()
-
     def poll(self) -> None:
-        """Find out which files other processes and other links have used."""
-        while self._accessed:
-            self.note_use(self._accessed.popitem()[0])
+        """Find out which files other processes have used."""
         for mark in self._watch.used():
             if mark is None:
                 for key in self._by_job:

@@ -35,7 +35,6 @@ from migrated.mfs.server.undo.control import PACKET_BYTES, SOLE_JOB, UndoAction,
 from migrated.mfs.server.undo.inputs import Inputs
 from migrated.mfs.server.undo.kept_files import KeptFiles
 from migrated.mfs.server.undo.log import Afterwards, UndoLog
-from migrated.mfs.server.undo.peers import UndoPeers
 from migrated.mfs.server.undo.requests import MAY_FAIL_HALFWAY, announce, changed_node, last_opened
 from migrated.mfs.server.undo.rollback import Rollback
 
@@ -46,7 +45,7 @@ _NOTICED: Final = frozenset({Opcode.LOOKUP, Opcode.OPEN, Opcode.OPENDIR, Opcode.
 _OPENS: Final = frozenset({Opcode.OPEN, Opcode.CREATE})
 _CHECK_S, _CHECK_SHARE, _STANDING_SHARE = 1.0, 0.005, 0.0005
 """Logs are checked once a second, or less often if that would take more than this part of a processor.  A build has
-logs for each host."""
+a standing server for each host."""
 _VERIFIED_FROM_S: Final = 5.0
 """A younger log is verified only for a rollback, so that short jobs cost nothing."""
 _ALL_CACHED_S: Final = 15.0
@@ -56,22 +55,11 @@ _Perform = Callable[[Header, memoryview], bool]
 
 
 class UndoRecorder:
-    """Create it once the server has entered its export.  It starts the thread, which ends with the shim's channel.
+    """Create it once the server has entered its export.  It starts the thread, which ends with the process."""
 
-    A shared server gives its `peers`, and the `lock` that it takes before theirs.
-    """
-
-    def __init__(
-        self,
-        control: UndoControl,
-        session: ServerSession,
-        peers: UndoPeers | None = None,
-        lock: threading.RLock | None = None,
-    ) -> None:
+    def __init__(self, control: UndoControl, session: ServerSession) -> None:
         self._session, self._table, self._channel = session, control.table, control.servers_end
-        self._peers = peers or UndoPeers()
-        self._kept = self._peers.links[session] = KeptFiles()
-        session.on_access = partial(self._peers.note_use, session)
+        self._kept = KeptFiles()
         self._logs: dict[int, UndoLog] = {}
         self._prepared: dict[int, Rollback] = {}
         self._cached = Inputs()
@@ -87,7 +75,7 @@ class UndoRecorder:
         self._fenced: set[int] = set()
         self._open_at_point: dict[int, set[Key]] = {} if session.options.is_standing else {SOLE_JOB: set()}
         """By job.  One whose point is its exec has no entry."""
-        self._lock = lock or threading.RLock()
+        self._lock = threading.Lock()
         self._ends, self._check_at_s = 0, 0.0
         self._mount_points: set[tuple[Key, bytes]] = set()
         for path in map(os.fsencode, control.mount_points):
@@ -97,21 +85,10 @@ class UndoRecorder:
         self._is_in_cluster_files = False
         session.notes_origins = True
         if session.standing_leases is not None:
-            session.standing_leases.observers[session] = self._suspects.add
+            session.standing_leases.on_change = self._suspects.add
         if control.is_in_cluster_files:
             self._enters_cluster_files(SOLE_JOB)
-        self._thread = threading.Thread(target=self._serve_orders, name="undo orders", daemon=True)
-        self._thread.start()
-
-    def close(self) -> None:
-        """In a shared server, once the channel is shut down: wait for the last order, and drop all logs."""
-        self._thread.join()
-        with self._lock:
-            with self._peers.lock:
-                del self._peers.links[self._session]
-            for job in list(self._logs):
-                self._drop(job)
-            self._kept.close_watch()
+        threading.Thread(target=self._serve_orders, name="undo orders", daemon=True).start()
 
     @property
     def descriptors(self) -> int:
@@ -121,8 +98,6 @@ class UndoRecorder:
     def carry_out(self, header: Header, body: memoryview, perform: _Perform, *, changes: bool) -> bool:
         """Call `perform`, which returns whether the request has succeeded.  False if it is to be refused instead."""
         opcode, session = header.opcode, self._session
-        if opcode == Opcode.READ and (node := session.nodes.known(header.nodeid)) is not None:
-            session.on_access(node.key)
         if not changes and (opcode not in _NOTICED or (opcode == Opcode.LOOKUP and not self._is_entry(header, body))):
             perform(header, body)
             return True
@@ -145,12 +120,11 @@ class UndoRecorder:
 
     def has_changed(self, key: Key) -> bool:
         """Whether the log of any job has this file."""
-        return self._peers.has_changed(key)
+        return key in self._kept
 
     def opened_under_lease(self, job: int, node_id: int) -> None:
         """The job has opened a file for reading, without an OPEN that has reached the server."""
         if (node := self._session.nodes.known(node_id)) is not None:
-            self._session.on_access(node.key)
             with self._lock:
                 self._kept.note_use(node.key, job)
                 self._read(job, node.origin)
@@ -254,7 +228,6 @@ class UndoRecorder:
     def _used_by(self, job: int, node_id: int) -> None:
         """To fanotify, all jobs of this server are one process."""
         if (node := self._session.nodes.known(node_id)) is not None:
-            self._session.on_access(node.key)
             self._kept.note_use(node.key, job)
             self._void_spoiled()
 
@@ -343,7 +316,7 @@ class UndoRecorder:
     # The shim's orders.
 
     def _serve_orders(self) -> None:
-        with contextlib.suppress(ConnectionError):  # the shim or the link has ended
+        with contextlib.suppress(ConnectionError):  # the shim has ended, and so will this process
             while True:
                 packet, fds, _, _ = socket.recv_fds(self._channel, PACKET_BYTES, 1)
                 if not packet:
@@ -364,7 +337,6 @@ class UndoRecorder:
             case UndoAction.CHECK:
                 for key in order.used:
                     self._kept.note_use(key, is_writer=True)
-                self._note_open_elsewhere(job)
                 if (log := self._verified(job)) is not None:
                     answer.changed = [key for key, file in log.files.items() if not file.is_used]
                     answer.replaced = [key for key, file in log.files.items() if file.old_contents is not None]
@@ -376,24 +348,11 @@ class UndoRecorder:
             case UndoAction.ABORT:
                 self._abort(job)
 
-    def _note_open_elsewhere(self, job: int) -> None:
-        """The rules of `used_by_others`, which leaves out this process, for the files of its other links."""
-        self._void_used()
-        if (log := self._logs.get(job)) is not None:
-            unused = {key for key, file in log.files.items() if not file.is_used}
-            for key, is_written in self._peers.open_elsewhere(self._session, unused).items():
-                if is_written or log.files[key].old_contents is not None:
-                    self._kept.note_use(key, is_writer=True)
-
     def _mark(self, job: int, in_use: set[Key]) -> None:
         self._check_cached()
         self._drop(job)
         self._void_used()  # so that no old event counts against the new log
-        with self._peers.lock:
-            self._begin_log(job, in_use)
-
-    def _begin_log(self, job: int, in_use: set[Key]) -> None:
-        files = self._session.open_files()
+        files = list(self._session.files.values())
         if self._session.options.is_standing:
             files = [file for file in files if file.job == job or file.node.key in in_use]
         self._open_at_point = {one: keys for one, keys in self._open_at_point.items() if self._table.has(one)}
@@ -437,8 +396,6 @@ class UndoRecorder:
             self._fenced.add(job)
             try:
                 if (rollback := self._prepared.get(job)) is not None:
-                    for key in self._logs[job].files:
-                        self._session.on_access(key)
                     rollback.finish()
                     answer.common_logs = [path_of(file.fd) for file in rollback.common_logs[:_COMMON_LOGS_NAMED]]
             except OSError as failure:

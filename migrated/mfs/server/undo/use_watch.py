@@ -64,11 +64,6 @@ class UseWatch:
         """Stop watching a file.  If it is no longer readable, its events keep coming."""
         libc.fanotify_mark(mark.group, _REMOVE, _USES, _AT_FDCWD, b"%d" % fd)
 
-    def close(self) -> None:
-        """End all watches."""
-        while self._groups:
-            os.close(self._groups.pop())
-
     def used(self) -> Iterator[UseMark | None]:
         """The files that others have used since the last call; None if events were lost."""
         for group in self._groups:

@@ -14,39 +14,36 @@ import pytest
 from migrated.core.reasons.undoing import NotUndone
 from migrated.linux import fs_syscalls
 from migrated.mfs.client.held_requests import HeldRequests
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.inherited_paths import inherited_path
-from migrated.mfs.server.shared.process import SharedServer
+from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.leases import StandingLeases
 from migrated.mfs.server.undo.control import UndoControl
 from omlab.kernel import MS_SHARED
 from tests.io.migrated.mfs.test_standing import CHANGES, SETTLED_S, elsewhere, same_size_and_mtime, view, without_home
 from tests.io.migrated.mfs.test_undo import Jobs
-from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, compiler_server, in_lab, mounted
+from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, in_lab, mounted
 from tests.support.mfs_script import Script, picture
-from tests.support.undo_lab import contents, roll_back, sh
+from tests.support.undo_lab import STATE, contents, roll_back, sh
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
+COMPILER = ServerConfig(ServerMode.COMPILER)
 LIMIT_S = 30
 
 
 @contextlib.contextmanager
-def without_opens(
-    jobs: Jobs | None = None,
-    held: HeldRequests | None = None,
-    user: int = 0,
-    server: SharedServer | None = None,
-    **more: object,
-) -> Iterator[Lab]:
-    numbers, server = (jobs or Jobs()).numbers, server or compiler_server(user)
-    with mounted(server=server, jobs=numbers, held=held or HeldRequests(), **more) as lab:
+def without_opens(jobs: Jobs | None = None, held: HeldRequests | None = None, **more: object) -> Iterator[Lab]:
+    numbers = (jobs or Jobs()).numbers
+    with mounted(options=COMPILER, locks=Locks(), jobs=numbers, held=held or HeldRequests(), **more) as lab:
         yield lab
 
 
 @contextlib.contextmanager
 def with_undo_logs() -> Iterator[tuple[Lab, UndoControl, Jobs]]:
     jobs = Jobs()
-    with without_opens(jobs, user=USER, has_undo_logs=True) as lab:
-        yield lab, lab.undo, jobs
+    with contextlib.closing(UndoControl(STATE, None)) as undo, without_opens(jobs, undo=undo, user=USER) as lab:
+        undo.forked()
+        yield lab, undo, jobs
 
 
 @pytest.mark.parametrize("age_s", [0, SETTLED_S])

@@ -11,26 +11,26 @@ import pytest
 
 from migrated.core.reasons.undoing import NotUndone
 from migrated.linux import fs_syscalls
-from migrated.mfs.server.shared.journal import ENTRIES_MAX, KEPT_S, JournalEntry, ReplyJournal
-from migrated.mfs.server.shared.process import SharedServer
+from migrated.mfs.server.standing.lookup_journal import RECORDS, JournaledName, LookupJournal
+from migrated.mfs.server.undo.control import UndoControl
 from omlab.kernel import MS_SHARED
 from tests.io.migrated.mfs.test_no_opens import without_opens
 from tests.io.migrated.mfs.test_standing import CHANGES, IN_OPEN, SETTLED_S, view, without_home
 from tests.io.migrated.mfs.test_undo import Jobs
-from tests.support.mfs_lab import AWAY, HOME, USER, compiler_server, eventually, in_lab
-from tests.support.undo_lab import roll_back, sh
+from tests.support.mfs_lab import AWAY, HOME, USER, eventually, in_lab
+from tests.support.undo_lab import STATE, roll_back, sh
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 FIRST = Path("/mnt/first")
 
 
 @contextlib.contextmanager
-def on_the_first_host(user: int = 0) -> Iterator[SharedServer]:
+def on_the_first_host() -> Iterator[LookupJournal]:
     """The files have settled, and a further read changes no access time."""
     time.sleep(SETTLED_S)
     sh("find . -type f -exec cat {} + > /dev/null; find . -type l -exec readlink {} + > /dev/null", HOME)
-    with without_opens(away=FIRST, server=(server := compiler_server(user))):
-        yield server
+    with without_opens(away=FIRST, lookups=(lookups := LookupJournal())):
+        yield lookups
 
 
 def test_a_second_host_gets_programs_and_headers_but_no_sources(tmp_path: Path) -> None:
@@ -43,17 +43,16 @@ def test_a_second_host_gets_programs_and_headers_but_no_sources(tmp_path: Path) 
         sh("mkdir -p usr/lib usr/include/bits project; echo deep > usr/include/bits/deep.h", HOME)
         sh("echo library > real.so.1; ln -s real.so.1 link.so", HOME / "usr/lib")
         sh("echo own > own.h; echo > first.c; echo > second.c", HOME / "project")
-        with on_the_first_host() as server:
+        with on_the_first_host() as lookups:
             (FIRST / "project/first.c").read_text()
             job(FIRST)
-            watch = fs_syscalls.inotify_init(os.O_NONBLOCK)
-            for name in ("project/first.c", "project/own.h", "usr/include/bits/deep.h"):
-                fs_syscalls.inotify_add_watch(watch, str(HOME / name), IN_OPEN)
-            with without_opens(server=server) as lab:
-                (AWAY / "project/second.c").read_text()
-                with without_home(lab):
-                    job(AWAY)
-            assert not list(fs_syscalls.inotify_events(watch))
+        watch = fs_syscalls.inotify_init(os.O_NONBLOCK)
+        fs_syscalls.inotify_add_watch(watch, str(HOME / "project/first.c"), IN_OPEN)
+        with without_opens(lookups=lookups) as lab:
+            (AWAY / "project/second.c").read_text()
+            with without_home(lab):
+                job(AWAY)
+        assert not list(fs_syscalls.inotify_events(watch))
 
     in_lab(tmp_path, work)
 
@@ -79,8 +78,9 @@ def test_a_change_after_the_push_is_seen(tmp_path: Path) -> None:
         (HOME / "links").mkdir()
         for name in CHANGES:
             sh(f"mkdir '{name}'; cd '{name}'; printf old > file; touch witness", HOME)
-        with on_the_first_host() as server, without_opens(server=server) as lab:
+        with on_the_first_host() as lookups:
             before = {name: view(FIRST / name) for name in CHANGES if (FIRST / name / "witness").exists()}
+        with without_opens(lookups=lookups) as lab:
             for name, change in CHANGES.items():
                 assert not (AWAY / name / "source.c").exists()
                 with without_home(lab):
@@ -98,10 +98,11 @@ def test_a_pushed_file_is_an_input_once_it_is_read_and_is_let_go_when_removed(tm
 
     def work() -> None:
         sh("echo > used.h; echo > unused.h; echo > source.c", HOME)
-        jobs = Jobs()
-        with on_the_first_host(USER) as server, without_opens(jobs, server=server, has_undo_logs=True) as lab:
+        with on_the_first_host() as lookups:
             sh("cat used.h unused.h > /dev/null", FIRST)
-            undo = lab.undo
+        jobs, undo = Jobs(), UndoControl(STATE, None)
+        with contextlib.closing(undo), without_opens(jobs, undo=undo, user=USER, lookups=lookups) as lab:
+            undo.forked()
             for job in (1, 2):
                 undo.begin(job)
                 lab.before_job()
@@ -110,7 +111,6 @@ def test_a_pushed_file_is_an_input_once_it_is_read_and_is_let_go_when_removed(tm
             assert is_open(lab.server_pid, "unused.h")
             (HOME / "unused.h").unlink()
             lab.before_job()
-            eventually(lambda: not (FIRST / "unused.h").exists(), "the first host keeps the name")
             eventually(lambda: not is_open(lab.server_pid, "unused.h"), "the removed file keeps its space")
             assert roll_back(undo, 1) is None
             sh("echo edited > used.h", HOME)
@@ -155,16 +155,8 @@ def test_the_first_read_of_a_header_ends_no_lease(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
-def test_the_journal_keeps_the_newest_entries_that_are_valid() -> None:
-    journal = ReplyJournal()
-    entries = [JournalEntry((1, b"%d" % node_id), node_id, 60, b"reply") for node_id in range(ENTRIES_MAX + 2)]
-    for entry in entries:
-        journal.add(entry, 0.0)
-    journal.drop_node(2)
-    journal.drop_name((1, b"3"))
-    assert [journal.after(position) for position in (0, entries[-2].position)] == [entries[4:], entries[-1:]]
-    entries[4].links, entries[5].links = {1, 2}, {1}
-    journal.drop_delivered({1, 2}, KEPT_S)
-    assert journal.after(0) == entries[4:]
-    journal.drop_delivered({1, 2}, KEPT_S + 1)
-    assert journal.after(0) == entries[5:]
+def test_the_journal_keeps_the_newest_names() -> None:
+    journal, records = LookupJournal(), [JournaledName((1, 2), b"%d" % number, True) for number in range(RECORDS + 2)]
+    for record in (*records, JournaledName((1, 2), bytes(200), True)):
+        journal.add(record)
+    assert [list(journal.take()) for _ in range(2)] == [records[2:], []]
