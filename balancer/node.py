@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from balancer import cost, migration_cost, utilisability
 from balancer import load as node_load
+from balancer import migration_cost, utilisability
 from balancer.allowance import NO_USAGE, UNLIMITED, GuestUsage, Room
 from balancer.announcer import Announcer
 from balancer.decide import Decision, decide
@@ -152,13 +152,7 @@ class BalancerCore:
         queued = self.load() - self.departures.load() - max(1.0, self.settings.cpus)
         if started > 0:
             return queued + started > 0.5
-        return queued > 0.5 and self.steadiness.lasted_s(now) < NEW_CROWD_S and self._has_better_peer(now)
-
-    def _has_better_peer(self, now: float) -> bool:
-        """Whether another node would be less loaded with one more process than this one is."""
-        view = self.view(now)
-        here = cost.share(view.own.load, view.own.speed, view.own.cpus)
-        return any(cost.share(peer.load + 1, peer.speed, peer.cpus) < here for peer in view.peers)
+        return queued > 0.5 and self.steadiness.lasted_s(now) < NEW_CROWD_S
 
     def next_ask_id(self) -> int:
         """Return a new id for a lease request."""

@@ -142,14 +142,6 @@ def test_a_start_is_worth_a_tick_if_it_must_wait_for_a_cpu() -> None:
     assert [made.wants_tick(started, 1.1) for started in (0, 1, 2)] == [False, False, True]
 
 
-@pytest.mark.parametrize(("load", "is_wanted"), [(0.0, True), (2.0, False)])
-def test_a_new_crowd_is_worth_ticks_only_while_another_node_is_less_loaded(load: float, is_wanted: bool) -> None:
-    made = core(members=(2,))
-    made.handle(VectorReceived(2, ((msgspec.structs.replace(entry(2, 1), load=load), 0.0),)), 0.0)
-    made.handle(Tick(jobs(2, 0.02), 4 * GB, GB), 0.02)
-    assert made.wants_tick(0, 0.3) is is_wanted
-
-
 def test_an_idle_cpu_is_filled_although_the_loads_per_cpu_are_close() -> None:
     crowd = [process(10 + i, remaining_s=20.0, is_sure=True) for i in range(9)]
     for load, kind in ((7.0, MoveTo), (8.0, Stay)):
