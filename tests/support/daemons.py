@@ -60,6 +60,8 @@ class OneDaemon:
             f"seeds = {json.dumps([address_of(seed) for seed in seeds])}\n"
             f"discovery_port = 21334\ngossip_port = {GOSSIP_PORT}\npeer_port = 24660\n"
             "[hpc]\nenabled = false\n[mfs]\nenabled = false\n"
+            # A new catcher releases every waiting process of its PID namespace, which here includes other tests'.
+            "[balancing]\nplace_at_exec = false\n"
             f"[membership]\nsilent_periods = {60.0 if is_patient else 2.5}\n"
         )
 
