@@ -242,13 +242,12 @@ class Migration:
         progress: Progress,
         hints: Hints | None = None,
         *,
-        is_recall: bool = False,
-        is_again: bool = False,
+        rank: Rank | None = None,
     ) -> Mapping[str, Any]:
         """Move a process whose home is here, and return when it runs at the destination. Raises MosixError.
 
-        `hints` mark a request of a balancer, which yields to all other requests. A recall to another node ranks like
-        one to home. For `is_again` see `Rank.AGAIN`.
+        `hints` mark a request of a balancer, which yields to all other requests. Without a `rank`, that follows from
+        the hints and the destination.
         """
         by_balancer = hints is not None or to in ("balance", -1)
         advisor, is_here = self._advisor, self._current(pid) == self._node.number
@@ -261,8 +260,8 @@ class Migration:
             place = await advisor.place(pid) if is_here else Placed(self._current(pid))
             to, hints = place.node, msgspec.structs.replace(hints or NO_HINTS, ask_id=place.ask_id)
         target = self._target(to)
-        rank = Rank.BALANCER if by_balancer else Rank.HOME if is_recall or target == self._node.number else Rank.NODE
-        rank = Rank.AGAIN if is_again else rank
+        if rank is None:
+            rank = Rank.BALANCER if by_balancer else Rank.HOME if target == self._node.number else Rank.NODE
         attempt = Attempt.begin(pid, self._current(pid), target, by_balancer)
         try:
             async with self._turns.turn(self.service.root_of(pid), rank):
@@ -340,7 +339,7 @@ class Migration:
     async def _move_for_instruction(self, pid: int, to: int) -> Mapping[str, Any]:
         self.service.crossing.add(pid)
         try:
-            return await self.move(pid, to, _no_progress, is_recall=True)
+            return await self.move(pid, to, _no_progress, rank=Rank.HOME)
         finally:
             self.service.crossing.discard(pid)
 

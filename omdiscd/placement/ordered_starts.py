@@ -14,6 +14,7 @@ from migrated.catch.exec_events import markable
 from migrated.catch.waiting import wait_state
 from migrated.linux.procfs import status_fields
 from omdiscd.admin.evacuation import nobody_listens
+from omdiscd.migration.precedence import Rank
 from omdiscd.migration.service import Migration
 from omdiscd.placement.catcher import ORDER_S
 from omdiscd.placement.messages import CatchOrder, StartEvent, ToCatcher
@@ -98,6 +99,6 @@ class OrderedStarts:
                 async with asyncio.timeout(_RETURN_S):
                     while any(one.pid == pid and one.is_placed for one in self._migration.away()):
                         await asyncio.sleep(_RETURN_POLL_S)
-            await self._migration.move(pid, node, nobody_listens, is_again=True)
+            await self._migration.move(pid, node, nobody_listens, rank=Rank.AGAIN)
         except (MosixError, OSError) as error:
             log.info("placement.not_sent_again", extra={"pid": pid, "node": node, "why": str(error)})
