@@ -150,11 +150,11 @@ class DeputyChannel:
         """Make the deputy exit with status `code` (0-255)."""
         if not 0 <= code <= 255:
             raise ValueError(f"exit status {code} is not in 0-255")
-        self._send_command(_OP_EXIT, code)
+        self._send_order(_OP_EXIT, code)
 
     def die(self, signo: int, core_directory: str = "") -> None:
         """Make the deputy die of `signo`. If it can dump core in `core_directory`, its wait status reports a core."""
-        self._send_command(_OP_DIE, _checked(signo), f"{core_directory}\0".encode() if core_directory else b"")
+        self._send_order(_OP_DIE, _checked(signo), f"{core_directory}\0".encode() if core_directory else b"")
 
     def stop(self, signo: int) -> None:
         """Make the deputy stop by the default action of `signo`, so that its parent is notified.
@@ -166,7 +166,7 @@ class DeputyChannel:
         if _has_sigcont(self._buffered):
             return
         if self._last_pong == self._last_ping:
-            self._send_command(_OP_STOP, _checked(signo))
+            self._send_order(_OP_STOP, _checked(signo))
             return
         self._deferred_stop = _checked(signo)
         with contextlib.suppress(BlockingIOError):  # it has enough pings to answer
@@ -222,6 +222,11 @@ class DeputyChannel:
         number = self._last_ping % _PING_MAX + 1
         self._send_command(_OP_PING, number)
         self._last_ping = number
+
+    def _send_order(self, operation: int, argument: int, more: bytes = b"") -> None:
+        """The deputy can be killed at any moment.  It then needs no order, and its pidfd tells the caller."""
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+            self._send_command(operation, argument, more)
 
     def _send_command(self, operation: int, argument: int, more: bytes = b"") -> None:
         self._socket.send(struct.pack("=ii", operation, argument) + more, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)

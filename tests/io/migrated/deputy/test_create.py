@@ -205,6 +205,19 @@ def test_a_deputy_exits_as_commanded(originals: list[Original], threads: int, or
     channel.close()
 
 
+def test_an_order_for_a_deputy_that_has_just_been_killed_is_no_error(originals: list[Original]) -> None:
+    original = Original()
+    originals.append(original)
+    _, channel = original.make_deputy()
+    original.process.kill()
+    assert original.process.wait(20) == -signal.SIGKILL
+    channel.exit(0)
+    channel.die(signal.SIGTERM)
+    channel.stop(signal.SIGTSTP)
+    assert (channel.receive(), channel.ended) == ([], True)
+    channel.close()
+
+
 def test_a_deputy_stops_and_continues(originals: list[Original]) -> None:
     original = Original()
     originals.append(original)
