@@ -17,6 +17,7 @@ log = logging.getLogger(__name__)
 
 FILE_NAME: Final = "programs.json"
 _SEARCHED: Final = "/usr/local/bin:/usr/bin"
+_KNOWN: Final = (*COMPILERS, "javac")
 
 
 class _Stored(msgspec.Struct):
@@ -36,7 +37,7 @@ def load_programs(state_dir: Path) -> list[Executable]:
         stored = None
     if stored is not None:
         return stored.programs
-    compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in COMPILERS))
+    compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in _KNOWN))
     return [Executable(os.path.realpath(path)) for path in compilers]
 
 
