@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from migrated.core.errors import ProcessGone
 from migrated.probe.maps import read_threads
@@ -18,7 +20,9 @@ from migrated.probe.status import is_computing, read_schedstat, state_of
 
 _ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
 _IDLE_LOOKS = 4
-"""So many in a row must find no thread running: a guest's request for a file is a short sleep too."""
+"""So many in a row must find no thread busy, since the threads are not all seen at the same moment."""
+_FUSE_WAIT = re.compile("request_wait_answer|fuse_.*request")
+"""The kernel function in which a thread waits for a FUSE server, or the caller into which it is inlined."""
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
 
 
@@ -58,14 +62,21 @@ def until_asleep(pids: Iterable[int]) -> None:
 
 
 async def until_idle(pids: Callable[[], Iterable[int]]) -> None:
-    """Return once no thread of the processes `pids` has been seen running for some milliseconds."""
+    """Return once no thread of the processes `pids` has been seen busy for some milliseconds."""
     looks, pause_s = 0, _SHORTEST_PAUSE_S
-    while (looks := 0 if any(map(_has_running_thread, pids())) else looks + 1) < _IDLE_LOOKS:
+    while (looks := 0 if any(map(_has_busy_thread, pids())) else looks + 1) < _IDLE_LOOKS:
         pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         await asyncio.sleep(_SHORTEST_PAUSE_S if looks else pause_s)
 
 
-def _has_running_thread(pid: int) -> bool:
+def _has_busy_thread(pid: int) -> bool:
     with contextlib.suppress(ProcessGone):
-        return any(state_of(tid) == "R" for tid in read_threads(pid))
+        return any(map(_is_busy, read_threads(pid)))
+    return False
+
+
+def _is_busy(tid: int) -> bool:
+    """Whether the thread runs or waits for a file.  Such a wait ends by itself, however slow the file server is."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return state_of(tid) in "RD" or bool(_FUSE_WAIT.search(Path(f"/proc/{tid}/wchan").read_text()))
     return False

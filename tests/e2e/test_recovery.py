@@ -49,11 +49,23 @@ def test_a_job_is_recovered_from_its_first_point(rare: FaultLab) -> None:
         chain.move()
         chain.say("logged")
         chain.goes_on()
-        assert "It would repeat" in rare.home.run(["mosctl", "explain", str(chain.pid)]).stdout
+        said = rare.home.run(["mosctl", "explain", str(chain.pid)]).stdout
+        assert "It would repeat" in said, said
         crash_guests(rare.host)
         chain.until_home()
         chain.ends()
     assert losses(rare.home) == (recovered + 1, lost)
+
+
+def test_a_job_that_has_printed_keeps_its_point_while_it_waits_for_a_file(rare: FaultLab) -> None:
+    with Chain(rare.home, "stalled") as chain:
+        chain.move()
+        chain.goes_on()
+        server = str(rare.file_server(rare.home_shim(chain.pid)))
+        rare.home.run(["sh", "-c", 'kill -STOP "$0"; sleep 0.5; kill -CONT "$0"', server])
+        chain.goes_on()
+        assert outlook(rare.home, chain.pid)["why_lost"] == ""
+        chain.ends()
 
 
 @pytest.mark.parametrize("home", [3, 1], ids=["first point", "point from the host"])
