@@ -148,7 +148,7 @@ def test_criu_killed_leaves_it_at_home(lab: FaultLab, node: str, step: str) -> N
         program.ends()
 
 
-@pytest.mark.parametrize("step", [slow("home-frozen"), "home-committed"])
+@pytest.mark.parametrize("step", ["home-frozen", slow("home-committed")])
 def test_a_daemon_killed_in_the_middle_of_a_move_is_not_needed_for_it(lab: FaultLab, step: str) -> None:
     with Program(lab, step) as program:
         with held(lab.home, step) as reached:
@@ -156,6 +156,9 @@ def test_a_daemon_killed_in_the_middle_of_a_move_is_not_needed_for_it(lab: Fault
             reached()
             lab.home.kill_daemon()
             lab.host.kill_daemon()
+            if step == "home-frozen":
+                start_daemons(lab.home, lab.host)
+        if step == "home-committed":  # a copy that waits there for longer than its lease does not start
             start_daemons(lab.home, lab.host)
         assert mover.result().returncode != 0
         lab.home.wait_for(lambda: program.node() == 2, "the process on node 2")

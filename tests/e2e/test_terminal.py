@@ -116,10 +116,11 @@ def test_a_job_of_several_processes(home: Node, screen: Screen, back: bool) -> N
         before = switches(home, pid)
         screen.type(f"{way}\n")
         screen.expect("over )")
-    # At home the kernel continues the processes in turn: those after a fast reader miss the stop that it causes.
-    stopped = [pid] if back else tree
     home.wait_for(lambda: switches(home, pid) > before, "the background reader")
-    home.wait_for(lambda: {state(home, each) for each in stopped} == {"T"}, "the stop of a background reader")
+    home.wait_for(lambda: state(home, pid) == "T", "the stop of a background reader")
+    if back:  # at home the kernel continues the processes in turn: those after a fast reader miss the stop it causes
+        home.run(["bash", "-c", f"kill -TTIN -- -{shell}"])
+    home.wait_for(lambda: {state(home, each) for each in tree} == {"T"}, "the stop of all")  # or fg continues none
     screen.type("fg\n")
     screen.expect("over )")
     screen.type("?\n")
