@@ -12,6 +12,7 @@ import contextlib
 import signal
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from migrated.core import precopy_policy
 from migrated.core.commit_states import State
@@ -41,7 +42,7 @@ from migrated.probe.thread_activity import until_asleep
 from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.landlock import is_confined
+from migrated.ptrace.landlock import OutsiderFor, is_confined, outsiders
 from migrated.ptrace.parasite_pages import remove_parasites
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
@@ -144,10 +145,14 @@ async def _freeze_and_move(
             entering.exception()  # marks it as seen: if both have failed, the session's error is raised
         try:
             await entering
-            await home.at("home-accepted")
-            frozen_at = time.monotonic()
-            await progress(MoveProgress("freeze"))
-            await _take_frozen(home, freezer, precopy, streamed=session.streamed)
+            with outsiders() as outsider_for:
+                # Right after the other forks: after each, this process takes a fault for every page that it writes.
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the freeze finds that it has ended
+                    outsider_for(home.pid)
+                await home.at("home-accepted")
+                frozen_at = time.monotonic()
+                await progress(MoveProgress("freeze"))
+                await _take_frozen(home, freezer, precopy, outsider_for, streamed=session.streamed)
             source = FromOriginal(home, freezer, helper, precopy, progress)
             report = await hand_over(home, session, dispatch(session), source, freezer, frozen_at)
             await progress(MoveProgress("running"))
@@ -214,7 +219,9 @@ async def _commit(home: HomeState, session: HostSession, dispatcher: HomeDispatc
     await home.at("home-running")
 
 
-async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, streamed: bool) -> None:
+async def _take_frozen(
+    home: HomeState, freezer: Freezer, precopy: Precopy, outsider_for: OutsiderFor, *, streamed: bool
+) -> None:
     """Freeze the tree, and take over what it shares with other processes."""
     home.record.waits = await freeze_settled(home.pid, freezer, home.tree_locks)
     home.record.freezer = freezer.to_json()
@@ -231,7 +238,7 @@ async def _take_frozen(home: HomeState, freezer: Freezer, precopy: Precopy, *, s
         raise CannotMove(home.pid, reasons)
     if has_amx():
         _refuse_if(is_permitted, USES_AMX, pids, freezer)
-    _refuse_if(is_confined, Why.LANDLOCK(), pids, freezer)
+    _refuse_if(partial(is_confined, outsider_for), Why.LANDLOCK(), pids, freezer)
     home.tree_locks.hold(one.facts.pid for one in home.survey.members)
     home.descendants = Descendants.take(home.survey, home.tree_locks)
     home.record.members = home.descendants.start_ticks

@@ -24,29 +24,30 @@ from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
 _KCMP_VM, _SECBIT_NOROOT = 1, 1
 _PARENT, _START_TICKS = 1, 19
+OutsiderFor = Callable[[int], int]
+"""Returns the PID of a process outside any sandbox, with the real ids of a given thread."""
 
 
-def is_confined(pids: Sequence[int], freezer: Freezable) -> bool:
+def is_confined(outsider_for: OutsiderFor, pids: Sequence[int], freezer: Freezable) -> bool:
     """Whether a frozen process tree is in a sandbox.
 
+    Start the root's outsider first.  The seize must be short, because the tree dies if this process does.
     The tree is being frozen again on return; the caller must wait for that.  Raises ProcessGone, OSError, TimeoutError.
     """
-    with _outsiders() as outsider_for:
-        outsider_for(pids[0])  # before the seize, which must be short: the tree dies if this process does
-        tree = seize_tree(pids, freezer)
-        threads = [thread for one in tree.values() for thread in one]
-        try:
-            # Only root can confine a thread that lacks no_new_privs.  Such a sandbox is taken to cover its process.
-            asked = (one for one in threads if one.tid in tree or status_field(one.tid, "NoNewPrivs") == "1")
-            return not all(_may_inspect(one, outsider_for(one.tid)) for one in asked)
-        finally:
-            freezer.refreeze()
-            release_all(threads)
+    tree = seize_tree(pids, freezer)
+    threads = [thread for one in tree.values() for thread in one]
+    try:
+        # Only root can confine a thread that lacks no_new_privs.  Such a sandbox is taken to cover its process.
+        asked = (one for one in threads if one.tid in tree or status_field(one.tid, "NoNewPrivs") == "1")
+        return not all(_may_inspect(one, outsider_for(one.tid)) for one in asked)
+    finally:
+        freezer.refreeze()
+        release_all(threads)
 
 
 def is_process_confined(pid: int) -> bool:
     """Like `is_confined`, for one process that is not frozen.  If it is root's, it must have all capabilities."""
-    with _outsiders() as outsider_for:
+    with outsiders() as outsider_for:
         outsider = outsider_for(pid) if _owner_of(pid) else os.getpid()
         with stopped_transparently(pid) as main:
             return not _may_inspect(main, outsider)
@@ -69,8 +70,8 @@ def _owner_of(pid: int) -> int:
 
 
 @contextlib.contextmanager
-def _outsiders() -> Iterator[Callable[[int], int]]:
-    """Yield a function that returns the PID of a process outside any sandbox, with the real ids of a given thread."""
+def outsiders() -> Iterator[OutsiderFor]:
+    """The yielded function forks once for each pair of ids.  These processes end with the block."""
     with contextlib.ExitStack() as started:
 
         @functools.cache
