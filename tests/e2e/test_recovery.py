@@ -195,6 +195,17 @@ def test_a_job_that_has_opted_out_is_killed(rare: FaultLab) -> None:
     assert losses(rare.home) == (recovered, lost + 1)
 
 
+def test_a_job_with_a_semaphore_is_not_captured_for_a_point(lab: FaultLab) -> None:
+    home, script = lab.home, "import multiprocessing; lock = multiprocessing.Lock(); print(flush=True); input()"
+    with home.popen([PYTHON, "-c", script], user="om", stdin=PIPE, stdout=PIPE) as process:
+        process.stdout.read(1)
+        with held(home, "home-point-captured"):  # a capture would never get as far as the reason
+            ask(home, "migrate", pid=process.pid, to=2)
+            home.wait_for(lambda: "shared mapping of /dev/shm/" in outlook(home, process.pid)["why_lost"], "the reason")
+        process.communicate(b"\n")
+        assert process.returncode == 0
+
+
 def test_an_effect_that_is_not_known_voids_the_point_and_the_user_is_told(rare: FaultLab) -> None:
     script = "import os, signal; print('ready'); signal.sigwait({10}); os.kill(os.getppid(), 0); signal.pause()"
     blocked = f"import signal; signal.pthread_sigmask(0, {{10}}); {script}"

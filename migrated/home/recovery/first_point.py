@@ -15,7 +15,7 @@ from typing import Final
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.losing import WhyLost
 from migrated.deputy.pending_signals import PendingFilter
-from migrated.home.recovery.obstacles import NoPoint, check_contents, reason_of
+from migrated.home.recovery.obstacles import NoPoint, check_contents, check_mappings, reason_of
 from migrated.home.recovery.page_log import PageLog
 from migrated.home.recovery.pinned_files import PinnedFiles
 from migrated.home.recovery.saved_point import SavedPoint, SavedTree
@@ -72,6 +72,7 @@ def _save(home: HomeState, session: HostSession, freezer: Freezer) -> SavedTree:
     is_large = sum(one.facts.rss_bytes for one in processes) > FIRST_POINT_BYTES_MAX
     if is_large or home.tree.zombies or home.stopped_in_image:
         raise NoPoint(WhyLost.NO_POINT_YET())
+    check_mappings(pids)
     kin, forked = read_relations(set(pids)), read_forked_memory(pids)
     log = PageLog(Path(home.spec.state_dir), home.points.terms.max_bytes)
     with contextlib.closing(log), _stopped(pids, freezer) as snapshots:

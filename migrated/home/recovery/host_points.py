@@ -18,7 +18,7 @@ from migrated.home.dispatch import HomeDispatcher
 from migrated.home.migrate_back import capture
 from migrated.home.precopy import inspect_body, receive_rounds
 from migrated.home.receive_memory import receive_last_pass
-from migrated.home.recovery.obstacles import NoPoint, as_return, check_contents, check_restore
+from migrated.home.recovery.obstacles import NoPoint, as_return, check_contents, check_mappings, check_restore
 from migrated.home.recovery.page_log import PageLog, StoredPages
 from migrated.home.recovery.pinned_files import PinnedFiles
 from migrated.home.recovery.saved_point import SavedPoint, SavedTree
@@ -43,6 +43,7 @@ class HostPoints:
 
     async def prepare(self) -> None:
         """While the body runs: begin a log, unless the last one can be continued."""
+        check_mappings(self._home.deputies)
         if self._log is not None:
             return
         self.end()

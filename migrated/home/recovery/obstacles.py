@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+from collections.abc import Iterable
 
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
@@ -51,10 +52,15 @@ def reason_of(error: Exception) -> Reason:
     return WhyLost.POINT_FAILED(why=str(error).rstrip(".") or "it took too long")
 
 
+def check_mappings(pids: Iterable[int]) -> None:
+    """Raise NoPoint if an original or a deputy shares memory at home, as a semaphore.  Cheap: the tree may run."""
+    if what := next(filter(None, (lacking_mapping(one, None) for pid in pids for one in read_mappings(pid))), ""):
+        raise NoPoint(WhyLost.POINT_LACKS(what=what))
+
+
 def check_contents(home: HomeState, session: HostSession, states: list[BodyState]) -> None:
     """Raise NoPoint if the stopped tree has something whose state at home a recovery could not set back."""
     lacking = [lacking_in(states)]
-    lacking += [lacking_mapping(one, None) for pid in home.deputies for one in read_mappings(pid)]  # semaphores
     if _may_hold_lock(home, session, states):
         lacking.append("file lock")
     paths = [path for state in states for path in (state.cwd, *(file.link for file in state.files))]
