@@ -58,7 +58,7 @@ IMPORTING = "it is still importing modules, which is slow on another node"
 IMPORTING_S, IMPORTING_READS = 2.0, 20
 """A Python process is taken to import if it has used less CPU time, and made so many reads since its last sample."""
 PASS_S = 2.0
-"""The CPU time below which a compiler's pass is not moved: the same effort at home places a dozen compilers."""
+"""The CPU time below which a compiler's pass or a placed job is not moved: that effort places a dozen programs."""
 PASS_OF_PLACEABLE = "it has used little CPU time, and such programs are started on other nodes instead"
 NOT_SURVEYED = "the balancer has not examined it yet"
 CHILD_OF_GUEST = "it is a descendant of a guest, and moves only together with that guest"
@@ -169,7 +169,7 @@ class ProcessFactsOfHere:
                 sample.vetoes = (STARTING_WORKER,)
             elif sample.program and _is_importing(entry, names):
                 sample.vetoes = (IMPORTING,)
-            elif sample.program and entry.cpu_s < PASS_S and any(map(self.is_placeable, (entry.parent, entry.pid))):
+            elif entry.cpu_s < PASS_S and self._is_of_placed_program(entry, sample):
                 sample.vetoes = (PASS_OF_PLACEABLE,)
             elif guest is None and not exempt:
                 sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
@@ -201,6 +201,11 @@ class ProcessFactsOfHere:
         if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))):
             found.append(rest)
         return found, cure
+
+    def _is_of_placed_program(self, entry: Seen, sample: ProcessSample) -> bool:
+        if (guest := self._guests.get(entry.pid)) is not None:
+            return guest.is_placed  # it would move by way of its home
+        return bool(sample.program) and any(map(self.is_placeable, (entry.parent, entry.pid)))
 
     def _survey(self, pid: int) -> Sequence[str]:
         return self._migration.cantmove(pid) or self._migration.return_risks(pid)

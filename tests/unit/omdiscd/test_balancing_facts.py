@@ -224,6 +224,15 @@ def test_a_guest_keeps_the_lock_and_the_decay_it_has_at_home(bench: SimpleNamesp
     assert (sample.locked, sample.decay.name) == (True, "iojob")
 
 
+@pytest.mark.parametrize(("is_placed", "cpu_s", "stays"), [(True, 0.5, True), (True, 3.0, False), (False, 0.5, False)])
+def test_a_short_placed_job_stays_on_its_host(bench, is_placed: bool, cpu_s: float, stays: bool) -> None:
+    bench.migration.guest_list = [GuestHere(50, 3, 9, 1000, is_placed=is_placed)]
+    bench.facts.new_guests()
+    bench.sweep[:] = [dataclasses.replace(JOB, cpu_s=cpu_s)]
+    (sample,) = bench.facts.sample(0.0, 1, (2, 3))
+    assert sample.vetoes == ((facts_module.PASS_OF_PLACEABLE,) if stays else ())
+
+
 def test_a_deputy_is_no_load(bench: SimpleNamespace) -> None:
     bench.migration.away_list = [ProcessAway(50, 2)]
     assert bench.facts.sample(0.0, 1, (2, 3)) == []
