@@ -144,8 +144,9 @@ class GuestRecalls:
         """Hold a thread that enters a RecallMount at `path`."""
         action = f"use {path}" if cause is Cause.SYSTEM_CALL else ""
         try:
-            is_guest = self._listener >= 0 and tid > 0 and int(read_status(tid)["Tgid"]) in self._tree_pids()
-            tracer = is_guest and foreign_tracer(tid, int(read_status(tid)["TracerPid"]))
+            status = read_status(tid) if self._listener >= 0 and tid > 0 else None
+            is_guest = status is not None and int(status["Tgid"]) in self._tree_pids()
+            tracer = is_guest and status and foreign_tracer(tid, int(status["TracerPid"]))
             is_criu = not is_guest or (tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids())
             if is_criu and isinstance(end, PathQuestion) and end.answer_here(tid):
                 return

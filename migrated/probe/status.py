@@ -287,6 +287,14 @@ def is_32_bit(pid: int) -> bool:
     return bool(int.from_bytes(read_auxv(pid)[:8], "little") >> 32)
 
 
+def is_javac(tid: int) -> bool:
+    """Whether the thread runs Java's compiler.  False if it has ended."""
+    try:
+        return os.readlink(f"/proc/{tid}/exe").endswith("/bin/javac")
+    except OSError:
+        return False
+
+
 def read_auxv(pid: int) -> bytes:
     """The auxiliary vector that the process got at execve(2).  Raises OSError."""
     return read_proc(pid, "auxv")

@@ -36,6 +36,12 @@ import mmap, os
 module = open("m.gcm~", "w+"); module.truncate(2); pages = mmap.mmap(module.fileno(), 2); pages[:1] = b"a"
 print("mapped", flush=True); input(); pages[1:] = b"b"; pages.close(); print(open("m.gcm~").read())
 """
+READS_CGROUP = """
+import os
+name = next(one for one in ("/sys/fs/cgroup/cpu.stat", "/sys/fs/cgroup/unified/cpu.stat") if os.path.exists(one))
+before = open(name).read()
+print("read", flush=True); input(); print(open(name).read() == before, flush=True); input()
+"""
 CONNECTS = """
 import errno, socket
 client = socket.socket(); client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -86,6 +92,15 @@ def test_a_module_that_is_half_written_comes_home(home: Node) -> None:
         assert process.pid in jobs(home)
         home.run(["migrate", str(process.pid), "home"])
         assert ask(process, "") == "ab"
+
+
+@pytest.mark.parametrize(("name", "is_same"), [("javac", "True"), ("java", "False")])
+def test_only_javac_reads_a_file_of_a_cgroup_once(home: Node, name: str, is_same: str) -> None:
+    with placed_shell(home) as process:
+        assert ask(process, python_named(home, name, READS_CGROUP)[1]) == "read"
+        home.run([PYTHON, "-ISc", "import time; all(iter(lambda: time.process_time() < 0.05, False))"])
+        assert ask(process, "") == is_same
+        assert process.pid in jobs(home)
 
 
 def test_javac_comes_home_with_its_socket_when_it_uses_it(home: Node) -> None:

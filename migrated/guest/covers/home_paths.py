@@ -17,8 +17,11 @@ from migrated.jail.process_files import cover_process_files
 from migrated.jail.served_paths import PROCESS_FILES, STAND_INS, is_fetched, needs_home
 from migrated.mfs.protocol import fuse_structs
 from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
+from migrated.probe.status import is_javac
 
 _WRITING: Final = os.O_ACCMODE | os.O_TRUNC
+_REMEMBERED_MAX: Final = 256
+_Answer = Callable[[int, bytes], None]
 
 
 @dataclass(frozen=True)
@@ -30,7 +33,7 @@ class PathQuestion:
 
     path: str
     is_read: bool
-    answer: Callable[[int, bytes], None]
+    answer: _Answer
     fail: Callable[[int], None]
 
     def __call__(self, error: int) -> None:
@@ -55,19 +58,20 @@ class HomePaths(RecallMount):
     def __init__(self, on_enter: Enter) -> None:
         super().__init__(on_enter)
         self._contents: dict[int, bytes] = {}
+        self._read_by_javac: dict[tuple[int, Path], bytes] = {}
         self._handles = itertools.count(1)
 
     def _handle(self, head: fuse_structs.Header, body: memoryview) -> None:
         path, mode = self._nodes[head.nodeid - 1]
         flags = int.from_bytes(body[:4], "little")
         if head.opcode == Opcode.OPEN and is_fetched(_at_home(path)) and not flags & _WRITING:
-            self._ask(head, path, partial(self._opened, head.unique), is_read=True)
+            self._fetch(head, path, partial(self._opened, head.unique))
         elif head.opcode == Opcode.READ:
             args = fuse_structs.READ_IN.unpack(body)
             if args.offset and args.fh in self._contents:
                 self._reply(head.unique, self._contents[args.fh][args.offset : args.offset + args.size])
             else:  # the kernel too makes the text anew for each read from the start
-                self._ask(head, path, partial(self._read, head.unique, args.fh, args.offset, args.size), is_read=True)
+                self._fetch(head, path, partial(self._read, head.unique, args.fh, args.offset, args.size))
         elif head.opcode == Opcode.RELEASE:
             self._contents.pop(int.from_bytes(body[:8], "little"), None)
             self._reply(head.unique)
@@ -89,9 +93,27 @@ class HomePaths(RecallMount):
     def _hold(self, head: fuse_structs.Header, path: Path) -> None:
         super()._hold(head, Path(_at_home(path)))
 
-    def _ask(
-        self, head: fuse_structs.Header, path: Path, answer: Callable[[int, bytes], None], *, is_read: bool
-    ) -> None:
+    def _fetch(self, head: fuse_structs.Header, path: Path, answer: _Answer) -> None:
+        """A thread of javac gets each file of a cgroup from home only once.
+
+        Its virtual machine reads the memory limit every 20 ms, and only to choose the number of its JIT threads.
+        """
+        key = head.pid, path
+
+        def remember(mode: int, content: bytes) -> None:
+            if len(self._read_by_javac) >= _REMEMBERED_MAX:
+                self._read_by_javac.clear()
+            self._read_by_javac[key] = content
+            answer(mode, content)
+
+        if not (path.is_relative_to("/sys/fs/cgroup") and is_javac(head.pid)):
+            self._ask(head, path, answer, is_read=True)
+        elif (known := self._read_by_javac.get(key)) is None:
+            self._ask(head, path, remember, is_read=True)
+        else:
+            answer(0, known)
+
+    def _ask(self, head: fuse_structs.Header, path: Path, answer: _Answer, *, is_read: bool) -> None:
         question = PathQuestion(_at_home(path), is_read, answer, partial(self._fail, head.unique))
         is_of_host = question.path.startswith("/proc/sys/") and not needs_home(question.path)
         if not (is_of_host and question.answer_here(head.pid)):

@@ -6,12 +6,12 @@ such a socket causes a recall.  This kind also reports on the job's other socket
 
 from __future__ import annotations
 
-import os
 import socket
 from typing import Final
 
 from migrated.core.compatibility import COMPILERS_REVISION
 from migrated.linux.seccomp_notify import InterceptedCall, answer
+from migrated.probe.status import is_javac
 from migrated.resources.inet.guest_side import GuestInet
 from migrated.resources.inet.home_interfaces import SOCKET
 
@@ -25,14 +25,7 @@ class PlacedInet(GuestInet):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         family, kind, protocol = call.integer(0), call.integer(1) & _SOCKET_TYPE, call.integer(2)
         is_tcp = family in (socket.AF_INET, socket.AF_INET6) and kind == socket.SOCK_STREAM and not protocol
-        is_allowed = is_tcp and self.guest.home_revision >= COMPILERS_REVISION and _is_javac(call.tid)
+        is_allowed = is_tcp and self.guest.home_revision >= COMPILERS_REVISION and is_javac(call.tid)
         if is_allowed:
             answer(listener, call, None)
         return is_allowed
-
-
-def _is_javac(tid: int) -> bool:
-    try:
-        return os.readlink(f"/proc/{tid}/exe").endswith("/bin/javac")
-    except OSError:  # it has ended
-        return False

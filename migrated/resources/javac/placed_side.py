@@ -12,6 +12,7 @@ from typing import Final
 
 from migrated.core.x86 import Call
 from migrated.linux.seccomp_notify import OPENAT, InterceptedCall, answer
+from migrated.probe.status import is_javac
 from migrated.resources.interface.guest_side import GuestSide
 
 _COUNTERS: Final = "/tmp/hsperfdata_"  # HotSpot ignores TMPDIR
@@ -21,7 +22,7 @@ class PlacedJavac(GuestSide):
     syscalls = (OPENAT, Call.FLOCK)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if not _link(call, "exe").endswith("/bin/javac"):
+        if not is_javac(call.tid):
             return False
         if call.number == OPENAT and call.integer(2) & os.O_CREAT and _link(call, "cwd").startswith(_COUNTERS):
             answer(listener, call, errno.EROFS)
