@@ -51,6 +51,8 @@ FIRST_PID, PID_STEP = 20_000, 50
 """Plain CRIU needs the PID to be free on the other node, so each job gets a new high PID."""
 _FUNCTION = "int f{0}(int *a, int n) {{ int s = 0; while (n--) s += a[n] * {0} % (s | 1); return s; }}\n"
 _POLL_S = 0.001
+_LASTING = {"catcher", "mfs-client", "mfs-server"}
+"""One of these that started during a move would be waited for as a helper of that move."""
 
 
 @dataclass(frozen=True)
@@ -208,7 +210,7 @@ def prepare(cluster: Cluster) -> None:
         node.path_of(SOURCE).write_text("".join(map(_FUNCTION.format, range(3000))))
     for node in cluster.nodes.values():
         wait_for_map(node, len(cluster.nodes))
-        node.wait_for(lambda node=node: any(one.name == "catcher" for one in helpers_of(node).values()), "the catcher")
+        node.wait_for(lambda node=node: {one.name for one in helpers_of(node).values()} >= _LASTING, "its helpers")
 
 
 def main() -> int:
