@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SCRIPT = """
 trap : {signo}; echo ready; n=0
 until [ -e stop ]; do
-    n=$((n + 1)); word=$({command}); [ "$? $word" = "0 text $n" ] || {{ echo "wrong: '$word' in turn $n"; exit 1; }}
+    n=$((n + 1)); word={command}; [ "$? $word" = "0 text $n" ] || {{ echo "wrong: '$word' in turn $n"; exit 1; }}
     echo $n >> log
 done
 {{ trap '' {signo}; :; }} 2> /dev/null  # bash warns if the signal is pending
@@ -39,8 +39,9 @@ COMMANDS = {
     "calls": ["/tmp/restless"],
     "threads": ["/tmp/restless", "threads"],
     "children": ["/tmp/restless", "children"],
-    "dash": ["dash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="echo text $n")],
-    "bash": ["bash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="/bin/echo text $n | cat")],
+    "dash": ["dash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="$(echo text $n)")],
+    # bash 5.2 reports a syntax error in the trap if the signal arrives while it parses a $(...), on any machine.
+    "bash": ["bash", "-c", SCRIPT.format(signo=int(signal.SIGRTMIN), command="`/bin/echo text $n | cat`")],
 }
 MOVES = -(-int(os.environ.get("OPENMOSIX_STRESS_MOVES", "25")) // len(COMMANDS))
 MOVES_PER_RUN, RUNS_AT_ONCE = 20, 4
