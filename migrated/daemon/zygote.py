@@ -25,6 +25,7 @@ import msgspec
 from migrated.clusterfs import client_main, server_main
 from migrated.daemon import suspend_main
 from migrated.daemon.preload import use_huge_pages, warm_up
+from migrated.deputy.process_lock import ProcessLocked
 from migrated.guest import main as guest_main
 from migrated.guest.standing import main as standing_main
 from migrated.home import main as home_main
@@ -98,7 +99,8 @@ def _become(name: str, requests: socket.socket, descriptors: list[int]) -> None:
         sys.stdout = os.fdopen(1, "w", closefd=False)
         status = SHIMS[name]()
     except BaseException as error:
-        logging.getLogger(__name__).exception("shim.failed", extra={"shim": name})
+        if not isinstance(error, ProcessLocked):  # an ordinary refusal, which the daemon logs
+            logging.getLogger(__name__).exception("shim.failed", extra={"shim": name})
         if isinstance(error, MosixError):
             print(REFUSED, json.dumps(error.to_wire()), flush=True)
     finally:
