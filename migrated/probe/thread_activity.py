@@ -12,16 +12,16 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterable
-from pathlib import Path
 
 from migrated.core.errors import ProcessGone
+from migrated.linux.procfs import read_proc
 from migrated.probe.maps import read_threads
 from migrated.probe.status import is_computing, read_schedstat, state_of
 
 _ASLEEP_S, _ASLEEP_LOOK_S = 1.0, 0.001
 _IDLE_LOOKS = 4
 """So many in a row must find no thread busy, since the threads are not all seen at the same moment."""
-_FUSE_WAIT = re.compile("request_wait_answer|fuse_.*request")
+_FUSE_WAIT = re.compile(b"request_wait_answer|fuse_.*request")
 """The kernel function in which a thread waits for a FUSE server, or the caller into which it is inlined."""
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
 
@@ -78,5 +78,5 @@ def _has_busy_thread(pid: int) -> bool:
 def _is_busy(tid: int) -> bool:
     """Whether the thread runs or waits for a file.  Such a wait ends by itself, however slow the file server is."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        return state_of(tid) in "RD" or bool(_FUSE_WAIT.search(Path(f"/proc/{tid}/wchan").read_text()))
+        return state_of(tid) in "RD" or bool(_FUSE_WAIT.search(read_proc(tid, "wchan")))
     return False
