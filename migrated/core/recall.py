@@ -43,6 +43,8 @@ class Cause(enum.StrEnum):
     """No call waits, but the tree is frozen."""
     INSTRUCTION = "instruction"
     """The name is the address of the instruction."""
+    HOME_PATH = "home-path"
+    """Of a local guest only, whose /proc and /dev/pts are its own."""
     NATIVE = "native"
     """The name is the argument of the new program."""
 
@@ -99,6 +101,7 @@ RULES: Final = {
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
+    Cause.HOME_PATH: RecallRule("it was about to {name}", RUNS_AWAY, False, needs_place=True),
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()

@@ -19,6 +19,7 @@ from migrated.core.syscall_rules import (
     HOOK_MARK,
     HOOK_PAGE_OFFSET,
     INT,
+    OWN_CODE,
     PASS_MARK,
     ByArgument,
     ByOption,
@@ -42,10 +43,11 @@ _IDS_MAX: Final = 200
 _NUMBERS: Final = {name: number for number, (name, _) in TABLE.items()}
 _PASSED_IF_INJECTED: Final = (
     "open stat sendmsg ioctl fcntl flock epoll_ctl madvise userfaultfd semop semctl timer_create prctl arch_prctl exit "
-    "set_tid_address get_robust_list prlimit64 setpriority kcmp kill rt_sigaction rt_sigqueueinfo rt_tgsigqueueinfo"
+    "set_tid_address get_robust_list prlimit64 setpriority kcmp kill rt_sigaction rt_sigqueueinfo rt_tgsigqueueinfo "
+    "execve"
 )
 """The calls that PASS_MARK lets pass.  A guest can set the mark too, so none may reach beyond the jail's namespaces."""
-_PASSED_IF_HOOKED: Final = "stat fstat lstat newfstatat statx rt_sigaction"
+_PASSED_IF_HOOKED: Final = "stat fstat lstat newfstatat statx rt_sigaction openat2"
 """The calls that HOOK_MARK lets pass."""
 Entries = Callable[[int], tuple[str, Rule]]
 """Gives the name and rule of a system call by its number."""
@@ -113,11 +115,19 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     for number in range(max(TABLE) + 1):
         code = _compile(entries(number)[1], options)
         if number in LOOKUPS and STATS_OPTION in options and code != _INTERCEPTED:
-            code = (*_if_equal(_ADDRESS_AT + 4, 0, _INTERCEPTED), *code)
+            code = (*_intercept_own_code(), *code)
         if not runs or runs[-1][1] != code:
             runs.append((number, code))
     runs.append((max(TABLE) + 1, _compile(RECALL, options)))
     return (_Instruction(_LOAD, _NUMBER_AT), *_search(runs))
+
+
+def _intercept_own_code() -> _Code:
+    """Intercept a call that comes from OWN_CODE; otherwise fall through."""
+    code = [_Instruction(_LOAD, _ADDRESS_AT + 4)]
+    for part in OWN_CODE:
+        code += [_Instruction(_IF_AT_LEAST, part.start, 0, 2), _Instruction(_IF_AT_LEAST, part.stop, 1), *_INTERCEPTED]
+    return tuple(code)
 
 
 def _search(runs: Sequence[tuple[int, _Code]]) -> _Code:

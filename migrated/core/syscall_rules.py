@@ -23,6 +23,12 @@ A signal handler inherits the register, so this mark counts only at the hooks' o
 """
 HOOK_PAGE_OFFSET: Final = 0x41F
 """Where that instruction ends in its page.  Hooks move between releases, so this and HOOK_MARK cannot change."""
+QUESTION_FLAGS: Final = 0x6F4D_3F3F
+"""With these invalid flags, a newfstatat(2) of the hooks has the guest shim examine a path.  The third argument is the
+number of the call that has looked it up, and the fifth has the flags of an open."""
+OWN_CODE: Final = (range(1), range(0x5555, 0x6600))
+"""The upper halves of the addresses at which Linux loads a program, but no library: one that has a fixed address, and
+one that is position independent and has a loader.  Source: ELF_ET_DYN_BASE, with up to 32 random bits."""
 SCRATCH_MARK: Final = 0xEF4D_6F73
 """The descriptor argument of an injected mmap(2) of anonymous memory, whose sixth argument cannot be PASS_MARK."""
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from migrated.core.inet_options import SETTABLE
 from migrated.core.recall import Cause
-from migrated.core.syscall_rules import INT, ByArgument, ByOption, ByProcess, Recall, Rule, Works
+from migrated.core.syscall_rules import INT, QUESTION_FLAGS, ByArgument, ByOption, ByProcess, Recall, Rule, Works
 from omprotocol.home_marker import MARKER_PID
 
 FOREIGN: Final = -1
@@ -23,9 +23,9 @@ PRIVILEGED_PID: Final = MARKER_PID + 2
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
 LOCAL_OPTION: Final = "local"
-LOOKUPS: Final = (257, 262, 267, 269, 332, 439)
-"""The calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever they come from
-the first 4 GiB.  Only a program's own code is there, and in Go that makes all system calls."""
+LOOKUPS: Final = (59, 257, 262, 267, 269, 332, 439)
+"""execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
+they come from OWN_CODE, which in Go makes all system calls."""
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -189,6 +189,7 @@ def _open(flags: int) -> Rule:
 
 
 _STAT: Final = ByOption(STATS_OPTION, AT_HOME)
+_STAT_AT: Final = ByOption(STATS_OPTION, ByArgument(3, {(QUESTION_FLAGS,): ByOption(LOCAL_OPTION, AT_HOME)}, AT_HOME))
 _POLL: Final = ByOption(POLLS_OPTION, ANYWHERE)
 _AIO: Final = Recall(Cause.SYSTEM_CALL, "use Linux AIO")
 _SIGNAL_DRIVEN: Final = Recall(Cause.SYSTEM_CALL, "ask for signals about a descriptor")
@@ -538,7 +539,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     259: ("mknodat", AT_HOME),
     260: ("fchownat", AT_HOME),
     261: ("futimesat", AT_HOME),
-    262: ("newfstatat", _STAT),
+    262: ("newfstatat", _STAT_AT),
     263: ("unlinkat", AT_HOME),
     264: ("renameat", AT_HOME),
     265: ("linkat", AT_HOME),

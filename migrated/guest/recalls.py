@@ -116,12 +116,15 @@ class GuestRecalls:
             self.has_used_landlock |= call.number == _LANDLOCK_RESTRICT_SELF
             answer(listener, call, None)
 
-    def hold(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
-        """Hold a call that a resource kind cannot carry out, and ask home.  Raises ProcessGone."""
-        if self._listener < 0:
+    def hold(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", path: str = "") -> None:
+        """Hold a call that a resource kind cannot carry out, and ask home.  Raises ProcessGone.
+
+        `path`: the call fails without a recall if home lacks this path.
+        """
+        if self._listener < 0 or (cause is Cause.HOME_PATH and self._home_revision < PATHS_REVISION):
             answer(listener, call, None)
         else:
-            self._hold(recall_request(call.tid, cause, name), partial(self._end_call, call))
+            self._hold(self._about(path, recall_request(call.tid, cause, name)), partial(self._end_call, call))
 
     def hold_thread(self, tid: int, cause: Cause, name: str, end: Callable[[int], None]) -> None:
         """Ask home about a thread that its tracer holds.  See `on_host.AskHome`.  Raises ProcessGone."""
@@ -156,8 +159,8 @@ class GuestRecalls:
         if wanted is None:
             end(errno.ENOENT)
             return
-        if isinstance(end, PathQuestion) and self._home_revision >= PATHS_REVISION:
-            wanted = msgspec.structs.replace(wanted, path=os.fsencode(path), is_read=end.is_read)
+        if isinstance(end, PathQuestion):
+            wanted = self._about(path, wanted, is_read=end.is_read)
         self._hold(wanted, end, is_in_mount=True)
 
     def declined(self, message: RecallDeclined) -> None:
@@ -192,6 +195,11 @@ class GuestRecalls:
         if any(wanted in self._in_mounts for wanted in self._held):
             freeze()
             self.restart(for_a_move=True)
+
+    def _about(self, path: str, wanted: RecallWanted, *, is_read: bool = False) -> RecallWanted:
+        if self._home_revision < PATHS_REVISION:
+            return wanted
+        return msgspec.structs.replace(wanted, path=os.fsencode(path), is_read=is_read)
 
     def _report_long_freeze(self) -> None:
         """Called every few milliseconds while a freeze is pending.  Home may be what the freeze waits for."""

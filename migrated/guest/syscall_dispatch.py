@@ -18,9 +18,9 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
 from migrated.core.syscall_table import STATS_OPTION
+from migrated.guest.covers.examined_lookups import examine, is_examined, is_question
 from migrated.guest.covers.kernel_mounts import KernelMounts
 from migrated.guest.covers.recall_mount import RecallMount
-from migrated.guest.covers.unhooked_lookups import is_unhooked_lookup, path_of_home
 from migrated.guest.state import GuestState
 from migrated.jail.interface import TreeJail
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
@@ -113,7 +113,7 @@ class GuestCalls:
 
     def _on_notification(self) -> None:
         call = next_call(self._listener)
-        if call is not None and is_unhooked_lookup(call):
+        if call is not None and is_examined(call):
             self._lookups.add(task := asyncio.create_task(self._examine_lookup(call), name="lookup"))
             task.add_done_callback(self._lookups.discard)
         elif call is not None:
@@ -122,13 +122,16 @@ class GuestCalls:
             self.close()
 
     async def _examine_lookup(self, call: InterceptedCall) -> None:
-        path = await asyncio.to_thread(path_of_home, call)
+        is_local = self._guest.spec.root == "local"
+        need = await asyncio.to_thread(examine, call, is_local=is_local)
         if self._listener < 0:
             return  # the jail has ended
-        if path:
+        rule = self._guest.call_table(call.number)[1]
+        if need is not None:
+            cause = Cause.HOME_PATH if is_local else Cause.SYSTEM_CALL
             with contextlib.suppress(ProcessGone):
-                self.recalls.hold(self._listener, call, Cause.SYSTEM_CALL, f"use {path}")
-        elif is_intercepted(decide(self._guest.call_table(call.number)[1], call.words, (), [STATS_OPTION])):
+                self.recalls.hold(self._listener, call, cause, need.action, need.missing)
+        elif not is_question(call) and is_intercepted(decide(rule, call.words, (), [STATS_OPTION])):
             self._dispatch(call)
         else:
             answer(self._listener, call, None)

@@ -1,7 +1,8 @@
 """Shows a guest the mounts, cgroups and network of its home in /proc/PID, in place of the jail's.
 
-/proc has these entries once for each process.  So stand-ins are mounted on them for each process that arrives or starts
-a program.  The kernel removes these mounts when the process is reaped.
+/proc has these entries once for each process and thread.  So stand-ins are mounted on them for each process that
+arrives or starts a program, and for the others when an examined lookup reaches them.  The kernel removes these mounts
+when the process is reaped.
 """
 
 from __future__ import annotations
@@ -27,17 +28,20 @@ def cover_new_program(pid: int) -> None:
         cover_process_files(pid)
 
 
-def cover_process_files(tid: int) -> None:
-    """Cover the entries of the process of a thread in a jail.  Idempotent.  May block on home.  Raises OSError."""
-    pid_in_jail = status_field(tid, "NStgid").split()[-1]
+def cover_process_files(tid: int, directory: str = "") -> None:
+    """Cover the entries in the jail of a thread: those of its process, or in `directory`.
+
+    Idempotent.  May block on home.  Raises OSError.
+    """
+    directory = directory or f"/proc/{status_field(tid, 'NStgid').split()[-1]}"
     with open(f"/proc/{tid}/ns/mnt", "rb", buffering=0) as namespace, ThreadPoolExecutor(1) as own_thread:
-        own_thread.submit(_mount, namespace.fileno(), f"/proc/{pid_in_jail}").result()
+        own_thread.submit(_mount, namespace.fileno(), directory).result()
 
 
 def _mount(namespace: int, directory: str) -> None:
     """The calling thread stays in the jail's mount namespace."""
     syscalls.unshare(_CLONE_FS)
     syscalls.set_namespace(namespace, syscalls.CLONE_NEWNS)
-    if stat_cached(f"{directory}/{PROCESS_FILES[-1]}").st_dev == stat_cached(directory).st_dev:
+    if stat_cached(f"{directory}/{PROCESS_FILES[-1]}").st_dev == stat_cached("/proc").st_dev:
         for name in PROCESS_FILES:
             syscalls.mount(f"{STAND_INS}/proc/self/{name}", f"{directory}/{name}", None, syscalls.MS_BIND)

@@ -42,7 +42,7 @@ _SYS_PIDFD_GETFD = 438
 _AT_FDCWD = -100
 _SYS_SECCOMP = 317
 _SYS_NEWFSTATAT, _SYS_STATX, _SYS_OPENAT2 = 262, 332, 437
-_AT_EMPTY_PATH, _RESOLVE_BENEATH, _RESOLVE_IN_ROOT = 0x1000, 0x8, 0x10
+_AT_EMPTY_PATH, _RESOLVE_NO_XDEV, _RESOLVE_BENEATH, _RESOLVE_IN_ROOT = 0x1000, 0x1, 0x8, 0x10
 _HANDLE_BYTES = 128
 _SYS_SETGROUPS, _SYS_SETRESUID, _SYS_SETRESGID = 116, 117, 119
 _SYS_RT_SIGQUEUEINFO = 129
@@ -163,6 +163,11 @@ def open_in_root(root_fd: int, path: bytes, flags: int) -> int:
 def open_beneath(directory: int, path: bytes, flags: int) -> int:
     """Open `path` in `directory`.  Fails with EXDEV if it leads out of that (RESOLVE_BENEATH)."""
     return _openat2(directory, path, flags, _RESOLVE_BENEATH)
+
+
+def open_on_mount(start: int, path: bytes, flags: int) -> int:
+    """Open `path` from `start`, which is the root of an absolute one.  Fails with EXDEV if it leaves that mount."""
+    return _openat2(start, path, flags, _RESOLVE_NO_XDEV | (_RESOLVE_IN_ROOT if path.startswith(b"/") else 0))
 
 
 def _openat2(directory: int, path: bytes, flags: int, resolve: int) -> int:

@@ -22,10 +22,12 @@ from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ANSWERS = 'echo ready; while read line; do eval "$line" 2>&1 | xargs; done'
 WHERE = "grep -q '^Seccomp:.0' /proc/self/status && echo home || echo away"
+IS_IN_JAIL = "'Seccomp:\\t0' not in open('/proc/self/status').read()"
 UNHOOKED_STAT = bytes.fromhex("b8040000000f05c3")  # mov eax, 4; syscall; ret
 ODD_FILES = """cp /usr/bin/true /run/program; mkdir /read-only; mount -t tmpfs none /read-only
 install -m 666 /dev/null /read-only/file; mknod -m 666 /read-only/zero c 1 5; mount -o remount,ro /read-only
 mkdir /later; mount -t tmpfs none /later"""
+LINKS = "ln -sfn {terminal} /tmp/terminal-{pid}; ln -sfn /proc/{pid} /tmp/process-{pid}"
 HOLDER = "import os; print('ready', os.ttyname(os.openpty()[1]), sep='\\n', flush=True); input()"
 NET_RAW = struct.pack("<5I", 0x2000001, 1 << 13, 0, 0, 0)
 
@@ -69,6 +71,26 @@ def shell(home, request):
 
 def at_home(home, command):
     return home.run(["sh", "-c", f"cd /tmp; {{ {command}; }} 2>&1 | xargs"], user="om").stdout.strip()
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.slow)
+
+
+def with_links(home, other, command):
+    """Fills in the PID and the terminal of a HOLDER, and makes the LINKS to them."""
+    names = {"pid": other.pid, "terminal": read_line(other)}
+    home.run(["sh", "-ec", LINKS.format(**names)], user="om")
+    return command.format(**names)
+
+
+@contextlib.contextmanager
+def local_guest(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        ask(process, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
+        migrate(home, process, "home")
+        yield process
 
 
 def test_the_usual_paths_cause_no_recall(home, shell):
@@ -134,12 +156,45 @@ def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
         ("moved", "ls /dev/pts"),
         ("placed", "env -C /proc cat {pid}/comm"),
         ("moved", "env -C /dev/pts stat -c %U ./$(basename {terminal})"),
+        ("moved", "cat /tmp/../proc/{pid}/comm"),
+        ("placed", "cat /tmp/process-{pid}/comm"),
+        slow("moved", "stat -L -c %U /tmp/terminal-{pid}"),
+        slow("placed", "env -C / cat proc/{pid}/comm"),
+        slow("moved", "env -C /proc/{pid} cat comm"),
+        slow("placed", "env -C /proc ls . | grep -x {pid}"),
     ],
 )
 def test_the_other_processes_and_terminals_of_home_exist(home, way, command):
     with start(home, PYTHON, "-c", HOLDER, user="om") as other, shell_away(home, way) as shell:
-        command = command.format(pid=other.pid, terminal=read_line(other))
+        command = with_links(home, other, command)
         assert ask(shell, command) == at_home(home, command)
+
+
+@pytest.mark.parametrize("expression", ["'{pid}' in os.listdir('/proc')", slow("os.path.exists('/proc/{pid}/fd')")])
+def test_a_local_guest_finds_the_other_processes_of_home(home, expression):
+    with start(home, PYTHON, "-c", HOLDER, user="om") as other, local_guest(home) as process:
+        assert (ask(process, "os.path.exists('/proc/4000000')"), ask(process, IS_IN_JAIL)) == ("False", "True")
+        assert (ask(process, expression.format(pid=other.pid)), ask(process, IS_IN_JAIL)) == ("True", "False")
+
+
+def test_each_thread_and_forked_child_has_the_mounts_and_cgroups_of_home(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        ask(process, "(read := lambda top: [open(f'{top}/{name}').read() for name in ('mountinfo', 'cgroup')])")
+        ask(process, "(wanted := read('/proc/self')), (pool := __import__('concurrent.futures').futures)")
+        migrate(home, process, 2)
+        for expression in (
+            "read('/proc/thread-self') == wanted",
+            "pool.ThreadPoolExecutor(1).submit(lambda: read(f'/proc/self/task/{libc.gettid()}')).result() == wanted",
+            "not os.waitpid(os.fork() or os._exit(read('/proc/self') != wanted), 0)[1]",
+        ):
+            assert (ask(process, expression), where(home, process)) == ("True", 2)
+
+
+def test_an_open_file_of_sysfs_keeps_its_name(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        fd = ask(process, "os.open('/sys/kernel/uevent_seqnum', 0)")
+        migrate(home, process, 2)
+        assert ask(process, f"os.readlink('/proc/self/fd/{fd}') == '/sys/kernel/uevent_seqnum'") == "True"
 
 
 def test_a_name_that_home_lacks_causes_no_recall(home, shell):
@@ -271,6 +326,7 @@ def programs(lab):
         "dynamic": ["interrupted.c", "-pthread"],
         "static": ["interrupted.c", "-pthread", "-static"],
         "no-library": ["no_library.c", "-static", "-nostdlib"],
+        "no-library-pie": ["no_library.c", "-pie", "-fPIE", "-nostdlib"],
     }
     for name, (source, *options) in builds.items():
         built = lab.nodes[1].path_of(f"/tmp/{name}")
@@ -330,28 +386,36 @@ def test_a_program_without_hooks_stays_at_home_with_a_handler_that_interrupts(ho
 
 
 @pytest.mark.parametrize(
-    ("way", "command"),
+    ("way", "name", "command"),
     [
-        ("placed", "open /proc/{pid}/comm"),
-        ("placed", "open ../proc"),
-        ("placed", "open /proc/self/net/dev"),
-        ("moved", "stat {terminal}"),
+        ("placed", "no-library-pie", "open /proc/{pid}/comm"),
+        ("placed", "no-library", "open ../proc"),
+        ("placed", "no-library", "open /proc/self/net/dev"),
+        ("moved", "no-library", "stat {terminal}"),
+        ("moved", "no-library-pie", "open /read-only/zero"),
+        slow("moved", "no-library-pie", "open process-{pid}/comm"),
+        slow("placed", "no-library", "open /proc/thread-self/net/dev"),
     ],
 )
-def test_a_program_without_hooks_finds_the_other_processes_and_terminals_of_home(home, programs, way, command):
-    with start(home, PYTHON, "-c", HOLDER, user="om") as other, program_away(home, way, "no-library") as process:
-        harmless = "open /etc/passwd", f"open /proc/{process.pid}/comm", "stat /proc", "open /proc/self/nothing"
-        assert [ask(process, one) for one in harmless] == ["done", "done", "done", "failed"]
+def test_a_program_without_hooks_finds_the_processes_and_devices_of_home(home, programs, way, name, command):
+    with start(home, PYTHON, "-c", HOLDER, user="om") as other, program_away(home, way, name) as process:
+        harmless = "open /etc/passwd", f"open /proc/{process.pid}/comm", "stat /proc"
+        missing = "open /proc/self/nothing", "open /proc/4000000/comm", "exec /etc/passwd"
+        assert [ask(process, one) for one in (*harmless, *missing)] == ["done"] * 3 + ["failed"] * 3
         assert where(home, process) == 2
-        assert ask(process, command.format(pid=other.pid, terminal=read_line(other))) == "done"
+        assert ask(process, with_links(home, other, command)) == "done"
         assert "because it was about to use /" in why_it_came(home, process)
 
 
+def test_a_program_without_hooks_starts_one_that_it_may_not_read(home, programs):
+    home.run(["install", "-m", "711", "/tmp/no-library", "/tmp/unreadable"])
+    with program_away(home, "moved", "no-library-pie") as process:
+        assert (ask(process, "exec /tmp/no-library"), where(home, process)) == ("ready", 2)
+        assert ask(process, "exec /tmp/unreadable") == "ready"
+
+
 def test_a_new_program_of_a_local_guest_gets_no_false_eintr(home, programs):
-    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
-        migrate(home, process, 2)
-        ask(process, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
-        migrate(home, process, "home")
+    with local_guest(home) as process:
         assert ask(process, f"shell({WHERE!r}), shell('echo storm | /tmp/dynamic')") == "('away (0)', 'ready (0)')"
 
 

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from migrated.guest.covers.recall_mount import Enter, RecallMount
+from migrated.guest.covers.recall_mount import Enter, RecallMount, is_own_thread
 from migrated.jail.process_files import cover_process_files
 from migrated.jail.served_paths import PROCESS_FILES, STAND_INS, is_fetched, needs_home
 from migrated.mfs.protocol import fuse_structs
@@ -77,7 +77,7 @@ class HomePaths(RecallMount):
             self._reply(head.unique)
         elif head.opcode == Opcode.ACCESS and not flags & ~(mode & ~os.W_OK if is_fetched(_at_home(path)) else 0):
             self._reply(head.unique)
-        elif head.opcode == Opcode.READLINK and path.name in PROCESS_FILES:
+        elif head.opcode == Opcode.READLINK and path.name in PROCESS_FILES and not is_own_thread(head.pid):
             self._loop.call_soon_threadsafe(self._follow_link, head, path)
         else:
             super()._handle(head, body)

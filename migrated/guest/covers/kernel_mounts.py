@@ -4,9 +4,8 @@
 entries is covered by its *stand-in*, an inode of the same type below STAND_INS in the mount on /dev.  The paths that
 the host serves are mounted again on top, where they cost no request.
 
-No mount can cover a PID that the jail lacks.  So the hooks (resources/identity/) look up a stand-in when a name is
-missing in /proc or /dev/pts, when one of the two is listed, and when a device file outside /dev is opened.  A home shim
-of an earlier release answers no questions, and recalls the process instead.
+No mount can cover a PID that the jail lacks; see examined_lookups.py.  A home shim of an earlier release answers no
+questions, and recalls the process instead.
 """
 
 from __future__ import annotations
@@ -22,8 +21,6 @@ from migrated.guest.covers.recall_mount import Enter, in_jail
 from migrated.jail.served_paths import PROCESS_FILES, SERVED, STAND_INS, needs_home
 from migrated.linux import fs_syscalls
 
-_PROGRAM: Final = "/execute-only-program"
-"""The stand-in that the hooks open for a program that may be executed but not read."""
 _TO_LAST_PID: Final = ("/proc/sys/kernel", "/proc/sys/kernel/ns_last_pid")
 """The subreaper writes this file before it forks CRIU."""
 
@@ -43,7 +40,7 @@ class KernelMounts:
     async def cover(self, init_pid: int, *, has_proc: bool) -> None:
         """Cover /dev and /sys in the jail of `init_pid`.  With `has_proc`, `cover_proc` follows.  Raises OSError."""
         of_processes = [f"/proc/self/{name}" for name in PROCESS_FILES]
-        modes = dict.fromkeys(("", "/dev", "/dev/pts", "/proc", "/proc/self", _PROGRAM), stat.S_IFDIR | 0o555)
+        modes = dict.fromkeys(("", "/proc", "/proc/self"), stat.S_IFDIR | 0o555)
         modes |= {
             path: os.lstat(path).st_mode
             for path in (*proc_covers(), *of_processes, *(_TO_LAST_PID if has_proc else ()))

@@ -170,7 +170,7 @@ class RecallMount:
         self._enter(head.pid, partial(self._fail, head.unique), str(path))
 
     def _enter(self, tid: int, end: Callable[[int], None], path: str) -> None:
-        if os.path.exists(f"/proc/self/task/{tid}"):
+        if is_own_thread(tid):
             end(errno.EREMOTE)  # the shim emulates a call, and now leaves it to the guest
         else:
             self._loop.call_soon_threadsafe(self._on_enter, tid, end, path)
@@ -189,6 +189,11 @@ class RecallMount:
             except OSError as error:
                 if error.errno not in _GONE:
                     raise
+
+
+def is_own_thread(tid: int) -> bool:
+    """Whether a request comes from the shim itself."""
+    return os.path.exists(f"/proc/self/task/{tid}")
 
 
 async def in_jail(init_pid: int, work: Callable[[], None]) -> None:

@@ -28,10 +28,10 @@ def _numbers(names: str) -> frozenset[int]:
 
 
 ANY_NUMBER: Final = -1
-REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|mmap|f?access(at2?)?|readlink(at)?")})
+REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|mmap|f?access(at2?)?|readlink(at)?|chdir")})
 """The calls that translate.c makes in place of the library."""
 OPENS: Final = _numbers("open(at)?|execve")
-"""The calls whose failure translate.c examines, since its cause may be the jail."""
+"""The calls whose result translate.c examines, since it may be the jail's."""
 MAY_BLOCK: Final = _numbers(
     r"open(at2?)?|creat|ioctl|fcntl|flock|connect|send(to|m?msg)|sem(timed)?op|msg(snd|rcv)|mq_timed.*"
     r"|io_.*(getevents|enter)|futex_wait|syslog|request_key|execve"

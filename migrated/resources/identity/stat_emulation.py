@@ -16,13 +16,13 @@ from typing import Final, NamedTuple
 
 from migrated.core.devices import Identities
 from migrated.core.errors import ProcessGone
+from migrated.jail.path_walk import Unresolved, open_descriptor, open_path
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import FSTAT, LSTAT, NEWFSTATAT, STAT, STATX, InterceptedCall, answer, still_waits
 from migrated.relay.emulated_syscalls import AT_FDCWD, read_path
 from migrated.relay.pending_syscalls import PendingSyscalls
-from migrated.resources.identity.path_walk import Unresolved, open_descriptor, open_path
 
 Translate = Callable[[int, int, int, int, int], tuple[int, int, int]]
 """(descriptor, device, inode, atime in seconds, mode) -> the device, inode and atime to report.  May block."""

@@ -20,10 +20,8 @@ _IS_EINTR: Final = bytes.fromhex("83f8fc")  # cmp eax, -EINTR
 _IS_IN_BITMAP: Final = struct.pack("=2sI", b"\x48\x3d", BITMAP_BYTES * 8)  # cmp rax, a constant
 _TEST_BIT: Final = b"\x0f\xa3\x05"  # bt [rip+...], eax
 _LOAD_CANCELLABLE_NUMBER: Final = bytes.fromhex("488b442420")  # mov rax, [rsp+32]
-_IS_UP_TO_EACCES: Final = bytes.fromhex("83f8f3")  # cmp eax, -EACCES; no carry for the errors from EPERM to that
 _SAVE_RESULT, _LOAD_RESULT = bytes.fromhex("4989c3"), bytes.fromhex("4c89d8")  # mov r11, rax; mov rax, r11
 _IF_NOT, _IF_NO_CARRY, _SHORT_IF_NOT, _SHORT_IF_NO_CARRY, _SHORT_JUMP = b"\x0f\x85", b"\x0f\x83", 0x75, 0x73, 0xEB
-_SHORT_IF_CARRY: Final = 0x72
 _SHORT: Final = struct.Struct("=Bb")
 
 
@@ -40,10 +38,12 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
         code += relative(_IF_NOT, at + len(code), behind) + site.call[:JUMP_BYTES]
         to_syscall = len(site.call) - len(SYSCALL_INSTRUCTION) - len(code) - _SHORT.size
         return site.address, code + _SHORT.pack(_SHORT_JUMP, to_syscall)
-    may_open = site.number in (ANY_NUMBER, *OPENS)
-    test, unless_failed = (_IS_UP_TO_EACCES, _SHORT_IF_CARRY) if may_open else (_IS_EINTR, _SHORT_IF_NOT)
-    again = _after_failure(site, at + len(test) + _SHORT.size, bitmap)
-    code = test + _SHORT.pack(unless_failed, len(again)) + again + site.check
+    if site.number in (ANY_NUMBER, *OPENS):
+        code = _after_call(site, at, bitmap)
+    else:
+        again = _after_call(site, at + len(_IS_EINTR) + _SHORT.size, bitmap)
+        code = _IS_EINTR + _SHORT.pack(_SHORT_IF_NOT, len(again)) + again
+    code += site.check
     return behind, code + relative(JUMP, at + len(code), behind + len(site.check))
 
 
@@ -60,7 +60,7 @@ def _instead_of_call(site: Site, at: int, bitmap: int) -> bytes:
     return code + relative(JUMP, at + len(code), site.address + len(site.call))
 
 
-def _after_failure(site: Site, at: int, bitmap: int) -> bytes:
+def _after_call(site: Site, at: int, bitmap: int) -> bytes:
     """Repeats the call in the library, or falls through with the result that translate.c has decided on."""
     if site.number == ANY_NUMBER:
         load = _LOAD_CANCELLABLE_NUMBER

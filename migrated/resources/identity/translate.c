@@ -1,6 +1,6 @@
 /* Runs inside a process. It gives each file the identity that it has at home, in place of the stat(2) system calls, and
  * repeats the calls that have failed with EINTR only because they were intercepted. It also applies the flags of home's
- * mounts, and asks for a recall at those paths that no mount in the jail can cover.
+ * mounts, and has the guest shim examine the lookups that no mount in the jail can cover.
  *
  * Freestanding and position independent. call_hooks.py redirects the calls here and writes the table, which is empty at
  * home. `translate` does what Identities.at_home in core/devices.py does. The code takes no lock and preserves the
@@ -11,25 +11,27 @@ enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 1
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, GETSOCKOPT = 55, SENDMMSG = 307 };
 enum { SEMOP = 65, MSGSND = 69, MSGRCV = 70, SEMTIMEDOP = 220, IPC_NOWAIT = 04000 };
-enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439 };
-enum { EPERM = 1, ENOENT = 2, EINTR = 4, EAGAIN = 11, EACCES = 13, EROFS = 30, ENOMSG = 42 };
-enum { FUSE_MAGIC = 0x65735546, PROC_MAGIC = 0x9FA0, DEVPTS_MAGIC = 0x1CD1, ST_RDONLY = 1, ST_NOEXEC = 8 };
+enum { MMAP = 9, ACCESS = 21, READLINK = 89, READLINKAT = 267, FACCESSAT = 269, FACCESSAT2 = 439, CHDIR = 80, OPENAT2 = 437 };
+enum { RESOLVE_NO_XDEV = 1, RESOLVE_NO_SYMLINKS = 4, RESOLVE_CACHED = 0x20, O_CREAT = 0100, PROC_BLOCK_BYTES = 1024 };
+enum { EPERM = 1, ENOENT = 2, EINTR = 4, EAGAIN = 11, EACCES = 13, EXDEV = 18, EROFS = 30, ELOOP = 40, ENOMSG = 42 };
+enum { FUSE_MAGIC = 0x65735546, ST_RDONLY = 1, ST_NOEXEC = 8 };
 enum { X_OK = 1, W_OK = 2, R_OK = 4, PROT_EXEC = 4, MAP_ANONYMOUS = 0x20, AT_SYMLINK_NOFOLLOW = 0x100, O_NOFOLLOW = 0400000 };
 enum { O_DIRECTORY = 0200000, O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
 enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_OFD_SETLKW = 38, LOCK_NB = 4 };
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, SOL_SOCKET = 1, SO_DOMAIN = 39, AF_UNIX = 1 };
 enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TCSETSF2 = 0x542D };
-enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, CHARACTER = 0020000, BLOCK = 0060000, REGULAR = 0100000 };
+enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
-#define STAND_INS "/dev/.home"                                /* as in jail/served_paths.py */
+#define KERNEL_DIRECTORY "/.openmosix-kernel/"                /* as in core/fuse_root.py */
+#define QUESTION_FLAGS 0x6F4D3F3F                             /* as in core/syscall_rules.py */
 #define HOOK_MARK 0x6F4D6F7370617373                          /* as in core/syscall_rules.py */
 
 typedef unsigned long word;
 struct row { word device, inode, home_device, home_inode; };
 struct table { word generation, served, asks, count; struct row rows[]; };
 struct registers { long rax, rdi, rsi, rdx, r10, r8, r9, r11; };
-struct stat { word device, inode, links; unsigned mode, owners[3]; word sizes[4]; long atime, rest[8]; };
+struct stat { word device, inode, links; unsigned mode, owners[3]; word special, bytes, block_bytes, blocks; long atime, rest[8]; };
 struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[8]; unsigned major, minor; };
 struct statfs { long type, sizes[9], flags, spare[4]; };
 struct sembuf { short number, change, flags; };
@@ -98,21 +100,6 @@ static long file_system_as_at_home(const struct registers *asked) {
     return result;
 }
 
-/* Returns at home, since a stand-in cannot be listed. */
-static void recall_for(const char *stand_in) { promptly(OPEN, (long)stand_in, O_CLOEXEC, 0); }
-
-/* opendir(3) calls fstat(2). Only home can list its processes and terminals. */
-static void recall_before_listing(const struct registers *asked) {
-    const struct stat *status = (void *)(asked->rax == FSTAT ? asked->rsi : asked->rdx);
-    struct statfs system = {0};
-    if (asked->rax != FSTAT && (asked->rax != NEWFSTATAT || (asked->rsi && *(const char *)asked->rsi))) return;
-    if (status->inode != 1 || status->device == table.served) return;
-    if ((promptly(FCNTL, asked->rdi, F_GETFL, 0) & (O_DIRECTORY | O_PATH)) != O_DIRECTORY) return;
-    promptly(FSTATFS, asked->rdi, (long)&system, 0);
-    if (system.type == PROC_MAGIC) recall_for(STAND_INS "/proc");
-    if (system.type == DEVPTS_MAGIC) recall_for(STAND_INS "/dev/pts");
-}
-
 static long status_as_at_home(const struct registers *asked) {
     long result;
     word generation;
@@ -120,7 +107,6 @@ static long status_as_at_home(const struct registers *asked) {
         generation = table.generation;
         result = call(asked, HOOK_MARK);
         if (result || !(table.count || table.asks)) continue;
-        recall_before_listing(asked);
         if (asked->rax == STATFS) result = file_system_as_at_home(asked);
         else if (!translate_result(asked)) result = call(asked, 0);
     } while (result == -EINTR || generation != table.generation);
@@ -221,6 +207,7 @@ static const char *path_of(const struct registers *asked, long *directory) {
     long number = asked->rax;
     *directory = AT_FDCWD;
     if (number == OPEN || number == STAT || number == LSTAT || number == ACCESS || number == READLINK) return (char *)asked->rdi;
+    if (number == EXECVE || number == CHDIR) return (char *)asked->rdi;
     *directory = asked->rdi;
     if (number == OPENAT || number == NEWFSTATAT || number == STATX || number == READLINKAT) return (char *)asked->rsi;
     return number == FACCESSAT || number == FACCESSAT2 ? (char *)asked->rsi : 0;
@@ -233,64 +220,69 @@ static int prefix_length(const char *text, const char *prefix) {
     return length;
 }
 
-/* Whether `path` leads through a name in /proc or /dev/pts. If the jail lacks that name, looks up its stand-in, which
- * causes a recall if home has it. */
-static int ask_home_for_name(const char *path) {
-    char stand_in[64] = STAND_INS, *name = stand_in + sizeof STAND_INS - 1;
-    unsigned start = prefix_length(path, "/proc/") + prefix_length(path, "/dev/pts/");
-    if (!start) return 0;
-    for (unsigned at = 0; path[at] && (at < start || path[at] != '/') && at < sizeof stand_in - sizeof STAND_INS; at++)
-        name[at] = path[at];
-    if (table.count && promptly(ACCESS, (long)name, 0, 0) == -ENOENT) promptly(ACCESS, (long)stand_in, 0, 0);
-    return 1;
+static int is_name(const char *rest, const char *name) {
+    int length = prefix_length(rest, name);
+    return length && (!rest[length] || rest[length] == '/');
 }
 
-/* The same for a relative path that begins with a number, if `directory` is /proc or /dev/pts. */
-static int ask_home_for_relative_name(long directory, const char *path) {
-    char absolute[24];
+/* What the names in a path suggest. It is only a hint, and costs no system call. */
+enum { IN_PROC_OR_PTS = 1, NUMBERED = 2, PROCESS_FILE = 4 };
+static int hints_in(const char *rest) {
+    static const char process_files[][10] = {"mounts", "mountinfo", "cgroup", "net", "mtab"}; /* see served_paths.py */
+    int hints = 0, is_first = *rest != '/';
+    while (*rest) {
+        const char *name = rest;
+        if (is_name(name, "proc") || is_name(name, "pts")) hints |= IN_PROC_OR_PTS;
+        for (unsigned at = 0; at < sizeof process_files / sizeof *process_files; at++)
+            if (is_name(name, process_files[at])) hints |= PROCESS_FILE;
+        while (*rest >= '0' && *rest <= '9') rest++;
+        if (rest > name && (!*rest || *rest == '/') && (is_first || hints & IN_PROC_OR_PTS)) hints |= NUMBERED;
+        is_first &= *name == '.';
+        while (*rest && *rest++ != '/') continue;
+    }
+    return hints;
+}
+
+static long resolve(long directory, const char *path, word restrictions) {
+    word how[] = {O_PATH | O_CLOEXEC, 0, restrictions};
+    long fd = call(&(struct registers){OPENAT2, directory, (long)path, (long)how, sizeof how, 0, 0, 0}, HOOK_MARK);
+    if (fd >= 0) call(&(struct registers){.rax = CLOSE, .rdi = fd}, 0);
+    return fd;
+}
+
+/* Whether a path that was just looked up has a symbolic link and leaves MFS. Without a link that costs no request. */
+static int is_led_away(long directory, const char *path) {
+    return table.count && resolve(directory, path, RESOLVE_CACHED | RESOLVE_NO_SYMLINKS) == -ELOOP &&
+           resolve(directory, path, RESOLVE_NO_XDEV) == -EXDEV;
+}
+
+/* Whether `fd` is the root of /proc or /dev/pts, or one of the files in which /proc describes the jail. */
+static int has_opened_jail(long fd, const char *path, long flags) {
+    int hints = hints_in(path);
     struct stat status;
-    while (prefix_length(path, "./")) path += 2;
-    status.inode = 0;
-    if (*path < '0' || *path > '9') return 0;
-    promptly(NEWFSTATAT, directory, (long)".", (long)&status);
-    if (status.inode != 1 || status.device == table.served) return 0;
-    const char *top = "/proc/";
-    if (promptly(FACCESSAT, directory, (long)"self", 0)) top = "/dev/pts/";
-    if (top[1] == 'd' && promptly(FACCESSAT, directory, (long)"ptmx", 0)) return 0;
-    unsigned at = 0;
-    while (*top) absolute[at++] = *top++;
-    while (*path && at < sizeof absolute - 1) absolute[at++] = *path++;
-    absolute[at] = 0;
-    return ask_home_for_name(absolute);
+    if (flags & (O_WRONLY | O_RDWR | O_CREAT)) return 0;
+    if (!(hints & (IN_PROC_OR_PTS | PROCESS_FILE)) && !(flags & O_DIRECTORY && table.count)) return 0;
+    if (promptly(FSTAT, fd, (long)&status, 0) || status.device == table.served || status.device & 0xfff00) return 0;
+    return status.block_bytes == PROC_BLOCK_BYTES && (status.inode == 1 || (hints & PROCESS_FILE && !status.bytes));
 }
 
-/* Whether `path` is a device, which only home can open: MFS is mounted nodev. */
-static int recall_for_device(long directory, const char *path) {
-    struct stat status;
-    status.mode = 0;
-    promptly(NEWFSTATAT, directory, (long)path, (long)&status);
-    if ((status.mode & TYPE) != CHARACTER && (status.mode & TYPE) != BLOCK) return 0;
-    if (table.count && status.device == table.served) recall_for(STAND_INS "/dev");
-    return 1;
-}
-
-/* Whether `path` may be executed but not read. Only home can do that, since its file server has the user's rights. */
-static int recall_for_program(long path) {
-    if (promptly(ACCESS, path, X_OK, 0) || promptly(ACCESS, path, R_OK, 0) != -EACCES) return 0;
-    if (table.count) recall_for(STAND_INS "/execute-only-program");
-    return 1;
-}
-
-/* Returns the result of a call that has failed with `failure`. Repeats it if the cause may have been the jail. */
-static long after_failure(const struct registers *asked, long failure) {
-    long directory;
+/* Returns the result of a call that has returned `result`. If that may be the jail's, the guest shim examines the path
+ * (guest/covers/examined_lookups.py), and the call is repeated, perhaps at home. */
+static long after_lookup(const struct registers *asked, long result) {
+    long directory, number = asked->rax, flags = number == OPEN ? asked->rsi : asked->rdx;
     const char *path = path_of(asked, &directory);
-    int is_open = asked->rax == OPEN || asked->rax == OPENAT;
-    if (path && failure == -ENOENT && (ask_home_for_name(path) || ask_home_for_relative_name(directory, path)))
-        return translated_call(asked);
-    if (failure != -EACCES) return failure;
-    int needs_home = is_open ? recall_for_device(directory, path) : asked->rax == EXECVE && recall_for_program(asked->rdi);
-    return needs_home ? translated_call(asked) : failure;
+    int is_open = number == OPEN || number == OPENAT, is_in_doubt = 0;
+    if (!path) return result;
+    if (result == -ENOENT) is_in_doubt = hints_in(path) & NUMBERED || is_led_away(directory, path);
+    else if (result == -EACCES) is_in_doubt = is_open || number == EXECVE;
+    else if (is_open) is_in_doubt = result >= 0 && has_opened_jail(result, path, flags);
+    else if ((number == READLINK || number == READLINKAT) && result >= (long)sizeof KERNEL_DIRECTORY)
+        is_in_doubt = prefix_length((char *)(number == READLINK ? asked->rsi : asked->rdx), KERNEL_DIRECTORY);
+    if (!is_in_doubt) return result;
+    if (is_open && result >= 0) call(&(struct registers){.rax = CLOSE, .rdi = result}, 0);
+    struct registers question = {NEWFSTATAT, directory, (long)path, number, QUESTION_FLAGS, flags, 0, 0};
+    while (call(&question, 0) == -EINTR) continue;
+    return translated_call(asked);
 }
 
 /* Those of `flags` that the mount of a file has at home. ST_NOEXEC concerns only regular files. */
@@ -327,11 +319,11 @@ __attribute__((used)) static long call_as_at_home(const struct registers *asked)
     if (maps_code && table.count && mount_flags(asked->r8, ST_NOEXEC)) return -EPERM;
     long result = translated_call(asked);
     if (!result && (number == ACCESS || number == FACCESSAT || number == FACCESSAT2)) return access_as_at_home(asked);
-    return result < 0 ? after_failure(asked, result) : result;
+    return after_lookup(asked, result);
 }
 
 __attribute__((used)) static long after_call_in_library(const struct registers *asked) {
-    return after_failure(asked, asked->r11 == -EINTR ? repeat_unless_blocked(asked) : asked->r11);
+    return after_lookup(asked, asked->r11 == -EINTR ? repeat_unless_blocked(asked) : asked->r11);
 }
 
 /* The caller has stepped over the red zone. */
@@ -343,5 +335,5 @@ __attribute__((used)) static long after_call_in_library(const struct registers *
 /* Called in place of the instruction `syscall`. */
 __attribute__((naked)) void make_call(void) { WITH_REGISTERS(call_as_at_home); }
 
-/* Called after a system call that has failed, with its number in rax and its result in r11. */
+/* Called after an open, or a system call that has failed, with its number in rax and its result in r11. */
 __attribute__((naked)) void failed(void) { WITH_REGISTERS(after_call_in_library); }

@@ -1,7 +1,7 @@
 /* A program without a C library. For each line it installs a signal handler, and answers "done".
  *
  * "restart": for SIGALRM, with SA_RESTART. "interrupt": for SIGALRM, without. "fault": for SIGSEGV, without.
- * "open PATH" and "stat PATH" use that path instead, and answer "failed" if they fail.
+ * "open PATH", "stat PATH" and "exec PATH" use that path instead, and answer "failed" if they fail.
  */
 #include <asm/signal.h>
 #include <asm/unistd.h>
@@ -21,6 +21,12 @@ __attribute__((force_align_arg_pointer)) void _start(void) {
     call(__NR_write, 1, "ready\n", 6, 0);
     while ((bytes = call(__NR_read, 0, line, sizeof line, 0)) > 0) {
         line[bytes - 1] = 0;
+        if (line[0] == 'e') {
+            const char *arguments[] = {line + 5, 0};
+            call(__NR_execve, (long)arguments[0], arguments, 0, 0);
+            call(__NR_write, 1, "failed\n", 7, 0);
+            continue;
+        }
         if (line[0] == 'o' || line[0] == 's') {
             long result = line[0] == 'o' ? call(__NR_openat, AT_FDCWD, line + 5, 0, 0)
                                          : call(__NR_newfstatat, AT_FDCWD, line + 5, (long)status, 0);

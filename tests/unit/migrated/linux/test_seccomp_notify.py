@@ -105,7 +105,10 @@ def test_calls_that_may_recall_are_intercepted_only_with_the_relevant_arguments(
 @pytest.mark.parametrize("stats", [False, True])
 def test_a_lookup_in_a_program_s_own_code_is_intercepted(stats: bool) -> None:
     program = filter_program([40], range(1000, 2000), stats=stats)
-    assert verdict(program, OPENAT, address=0x40_1000) == (NOTIFY if stats else ALLOW)
+    for address in (0x40_1000, 0x5555_5555_4000, 0x6555_5555_4000):
+        assert verdict(program, OPENAT, address=address) == (NOTIFY if stats else ALLOW)
+    for of_library in (0x1555_0000_0000, 0x2AAA_AAAA_B000, 0x6FFF_0000_0000):
+        assert verdict(program, OPENAT, address=of_library) == ALLOW
     assert (verdict(program, OPENAT), verdict(program, WRITE, address=0x40_1000)) == (ALLOW, ALLOW)
 
 
@@ -142,14 +145,15 @@ def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
     rules = {call: childless_entry_for(call)[1] for call in Call}
     intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
     not_into_guests = {Call.CLONE, Call.VFORK, Call.PIPE2, Call.SOCKETPAIR, Call.SCHED_SETSCHEDULER}
-    of_the_spawner = {STAT, SENDMSG}
+    of_the_spawner = {STAT, SENDMSG, EXECVE}
     with_allowed_arguments = {Call.MMAP, Call.UNSHARE}
     assert passed_with(PASS_MARK) == intercepted - not_into_guests - with_allowed_arguments | of_the_spawner
     assert passed_with(PASS_MARK ^ 1) == passed_with(PASS_MARK ^ 1 << 40) == set()
 
 
 def test_the_mark_of_the_hooks_counts_only_at_their_instruction():
-    assert passed_with(HOOK_MARK, 0x7F12_3456_7000 + HOOK_PAGE_OFFSET) == {*STATS, Call.RT_SIGACTION}
+    openat2 = 437
+    assert passed_with(HOOK_MARK, 0x7F12_3456_7000 + HOOK_PAGE_OFFSET) == {*STATS, Call.RT_SIGACTION, openat2}
     assert passed_with(HOOK_MARK, 0x7F12_3456_7001 + HOOK_PAGE_OFFSET) == set()
     assert passed_with(HOOK_MARK ^ 1, HOOK_PAGE_OFFSET) == set()
     assert CODE[: HOOK_PAGE_OFFSET - 1024].endswith(b"\x0f\x05")

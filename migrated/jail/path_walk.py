@@ -11,13 +11,14 @@ import errno
 import functools
 import os
 import stat
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.maps import own_id, read_status
-from migrated.relay.emulated_syscalls import AT_FDCWD
 
+AT_FDCWD: Final = -100
 _LINKS_MAX: Final = 40
 _ONLY_PATH: Final = os.O_PATH | os.O_CLOEXEC
 
@@ -31,15 +32,27 @@ def open_descriptor(tid: int, fd: int) -> int:
     return os.open(f"/proc/{tid}/cwd" if fd == AT_FDCWD else f"/proc/{tid}/fd/{fd}", _ONLY_PATH)
 
 
-def open_path(tid: int, start: int, path: bytes, proc_device: int, *, follows: bool) -> int:
+def user_of(status: Mapping[str, str]) -> Credentials:
+    """The ids with which a thread uses files, from its `read_status`."""
+    groups = tuple(map(int, status["Groups"].split()))
+    return Credentials(int(status["Uid"].split()[3]), int(status["Gid"].split()[3]), groups)
+
+
+def open_path(
+    tid: int,
+    start: int,
+    path: bytes,
+    proc_device: int,
+    *,
+    follows: bool,
+    on_step: Callable[[int, bytes], None] = lambda directory, name: None,
+) -> int:
     """An O_PATH descriptor for `path`, looked up with the thread's rights from the descriptor `start` of this process.
 
-    `proc_device`: that of the jail's /proc.  `follows`: a symbolic link at the end is followed.  Raises the OSError
-    that the thread would get, Unresolved, or ProcessGone.
+    `proc_device`: that of the jail's /proc.  `follows`: a symbolic link at the end is followed.  `on_step` is
+    called before each name is looked up.  Raises the OSError that the thread would get, Unresolved, or ProcessGone.
     """
     status = read_status(tid)
-    groups = tuple(map(int, status["Groups"].split()))
-    user = Credentials(int(status["Uid"].split()[3]), int(status["Gid"].split()[3]), groups)
     process, thread = own_id(status, "NStgid"), own_id(status, "NSpid")
     own_names = {b"self": b"%d" % process, b"thread-self": b"%d/task/%d" % (process, thread)}
     status_of = functools.cache(_status)  # no descriptor is closed during the walk
@@ -55,7 +68,7 @@ def open_path(tid: int, start: int, path: bytes, proc_device: int, *, follows: b
         except OSError as error:
             raise Unresolved from error
         here, left, links = root if path.startswith(b"/") else start, _names(path), 0
-        with acting_as(user):
+        with acting_as(user_of(status)):
             while left:
                 name, is_in_proc = left.pop(), status_of(here)[0] == proc_device
                 if is_in_proc and name in own_names:
@@ -64,6 +77,7 @@ def open_path(tid: int, start: int, path: bytes, proc_device: int, *, follows: b
                         continue
                 elif name == b".." and status_of(here) == status_of(root):
                     name = b"."
+                on_step(here, name)
                 try:
                     found = enter(name, here, os.O_NOFOLLOW)
                     if not (stat.S_ISLNK(status_of(found)[2]) and (left or follows)):

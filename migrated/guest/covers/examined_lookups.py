@@ -1,0 +1,160 @@
+"""Finds out whether a lookup needs home, in the cases that no mount in the jail can cover.
+
+These are a name that the jail's /proc or /dev/pts lacks, a listing of one of the two, a device outside /dev (MFS is
+mounted nodev), a program that may be executed but not read (the file server has the user's rights), and the name of an
+open file of sysfs.  On the way, the files in which /proc would describe the jail are covered.
+
+The hooks in a C library (resources/identity/) ask only after a result that leaves a doubt: see QUESTION_FLAGS.  Of a
+program that makes its system calls itself, as one of Go does, each lookup is examined: see `syscall_table.LOOKUPS`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import re
+import stat
+from typing import Final, NamedTuple
+
+from migrated.core.errors import ProcessGone
+from migrated.core.fuse_root import KERNEL_DIRECTORY
+from migrated.core.syscall_rules import OWN_CODE, QUESTION_FLAGS
+from migrated.core.syscall_table import LOOKUPS, TABLE
+from migrated.jail.path_walk import AT_FDCWD, Unresolved, open_descriptor, open_path, user_of
+from migrated.jail.process_files import cover_process_files
+from migrated.jail.served_paths import PROCESS_FILES
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.credentials import acting_as
+from migrated.linux.seccomp_notify import NEWFSTATAT, InterceptedCall
+from migrated.linux.syscalls import open_on_mount
+from migrated.probe.maps import read_status
+
+_NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
+_PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
+_ALIASES: Final = f"/{KERNEL_DIRECTORY}/"
+_AT_SYMLINK_NOFOLLOW, _PATH_BYTES = 0x100, 4096
+_AT_FLAGS: Final = {"newfstatat": 3, "statx": 2, "faccessat2": 3}
+"""The argument of a call that may have AT_SYMLINK_NOFOLLOW."""
+
+
+class HomeNeed(NamedTuple):
+    """What a call is about to do.  If home too lacks the path `missing`, it needs no recall."""
+
+    action: str
+    missing: str = ""
+
+
+class _Lookup(NamedTuple):
+    """`verb`: the call's name without "at".  `flags`: as for open(2)."""
+
+    tid: int
+    verb: str
+    directory: int
+    path: bytes
+    flags: int
+
+
+def is_question(call: InterceptedCall) -> bool:
+    """Whether the hooks have made this call, only to have a path examined."""
+    return call.number == NEWFSTATAT and call.integer(3) == QUESTION_FLAGS
+
+
+def is_examined(call: InterceptedCall) -> bool:
+    """Whether this call is for `examine`."""
+    return is_question(call) or (call.number in LOOKUPS and any(call.address >> 32 in part for part in OWN_CODE))
+
+
+def examine(call: InterceptedCall, *, is_local: bool) -> HomeNeed | None:
+    """Why the call needs home; None if it may run here.  May block."""
+    try:
+        if is_local and not os.path.samefile(f"/proc/{call.tid}/ns/user", "/proc/self/ns/user"):
+            return None  # a sandbox, which has other processes than home's
+        return _examine(_decode(call), is_local=is_local)
+    except (OSError, OverflowError, KeyError, Unresolved, ProcessGone):
+        return None  # the kernel reports the error
+
+
+def _decode(call: InterceptedCall) -> _Lookup:
+    name = TABLE[call.integer(2) if is_question(call) else call.number][0]
+    verb, directory, address, flags = name.removesuffix("at"), call.integer(0), call.words[1], 0
+    if verb == "open":
+        flags = call.integer(4 if is_question(call) else 2)
+    elif verb == "readlink":
+        flags = os.O_NOFOLLOW
+    elif name == "execve" and not is_question(call):
+        directory, address = AT_FDCWD, call.words[0]
+    elif name in _AT_FLAGS and not is_question(call) and call.integer(_AT_FLAGS[name]) & _AT_SYMLINK_NOFOLLOW:
+        flags = os.O_NOFOLLOW
+    with open(f"/proc/{call.tid}/mem", "rb", buffering=0) as memory:
+        path = os.pread(memory.fileno(), _PATH_BYTES, address).partition(b"\0")[0]
+    return _Lookup(call.tid, verb, directory, path, flags)
+
+
+def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:
+    if not lookup.path:
+        return None
+    root, only_path = f"/proc/{lookup.tid}/root", os.O_PATH | os.O_CLOEXEC
+    served = 0 if is_local else stat_cached(root).st_dev
+    with contextlib.ExitStack() as opened:
+        is_absolute = lookup.path.startswith(b"/")
+        start = os.open(root, only_path) if is_absolute else open_descriptor(lookup.tid, lookup.directory)
+        opened.callback(os.close, start)
+        found: int | HomeNeed | None = None
+        try:
+            if stat_cached(_link(start)).st_dev == served:  # one system call settles most paths
+                found = open_on_mount(start, lookup.path, only_path | lookup.flags & os.O_NOFOLLOW)
+        except OSError as error:
+            if error.errno not in (errno.EXDEV, errno.EAGAIN):
+                raise
+        if isinstance(found := _walk(lookup, start, is_local=is_local) if found is None else found, HomeNeed):
+            return found
+        opened.callback(os.close, found)
+        return _need_of_file(lookup, found, served)
+
+
+def _walk(lookup: _Lookup, start: int, *, is_local: bool) -> int | HomeNeed:
+    """Returns a descriptor for the file, unless the jail lacks a process or a terminal on the way."""
+    steps: list[str] = []
+
+    def note(directory: int, name: bytes) -> None:
+        is_notable = name.isdigit() or os.fsdecode(name) in PROCESS_FILES
+        steps.append(f"{os.readlink(_link(directory))}/{name.decode()}" if is_notable else "")
+
+    proc_device = stat_cached(f"/proc/{lookup.tid}/root/proc").st_dev
+    try:
+        follows = not lookup.flags & os.O_NOFOLLOW
+        return open_path(lookup.tid, start, lookup.path, proc_device, follows=follows, on_step=note)
+    except (FileNotFoundError, Unresolved):
+        if steps and _NUMBERED.fullmatch(steps[-1]):
+            return HomeNeed(f"use {steps[-1]}", steps[-1])
+        raise
+    finally:
+        for found in () if is_local else filter(None, map(_PROCESS_FILE.fullmatch, steps)):
+            with contextlib.suppress(OSError):  # that process has ended
+                cover_process_files(lookup.tid, found[1])
+
+
+def _need_of_file(lookup: _Lookup, fd: int, served: int) -> HomeNeed | None:
+    """`fd`: the file that the lookup has found."""
+    link = _link(fd)
+    status, is_opened = stat_cached(link), lookup.verb == "open" and not lookup.flags & os.O_PATH
+    if status.st_dev == served:
+        if is_opened and (stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode)):
+            return HomeNeed(f"use {os.readlink(link)}")
+        if lookup.verb == "execve" and not status.st_mode & stat.S_IROTH and _is_execute_only(lookup.tid, link):
+            return HomeNeed(f"start {os.readlink(link)}, which it may not read")
+    elif is_opened and (path := os.readlink(link)) in ("/proc", "/dev/pts"):
+        return HomeNeed(f"use {path}") if status.st_dev != os.stat(path).st_dev else None
+    elif lookup.verb == "readlink" and stat.S_ISLNK(status.st_mode) and os.readlink("", dir_fd=fd).startswith(_ALIASES):
+        return HomeNeed("read the name of an open file of /sys")
+    return None
+
+
+def _is_execute_only(tid: int, link: str) -> bool:
+    with acting_as(user_of(read_status(tid))):
+        return os.access(link, os.X_OK, effective_ids=True) and not os.access(link, os.R_OK, effective_ids=True)
+
+
+def _link(fd: int) -> str:
+    return f"/proc/self/fd/{fd}"
