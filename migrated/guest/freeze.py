@@ -18,6 +18,7 @@ from migrated.ptrace.vforks import undo_vforks
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Severity
 from migrated.survey.retry import SETTLING_S
+from migrated.survey.signal_frames import is_in_handler
 from migrated.survey.transient_states import (
     COMPARING_TRIES,
     may_compare_files,
@@ -97,7 +98,7 @@ async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_o
                 await _undo_vforks(jail, body, calls, waits)
             why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
             may_wait = attempt < COMPARING_TRIES and not calls.recalls.should_stay_frozen
-            if not why and not (may_wait and may_compare_files(jail.pids())):
+            if not why and not (may_wait and (may_compare_files(jail.pids()) or is_in_handler(jail.pids()))):
                 if finish_transfers(sorted(jail.pids(), key=lambda pid: pid != body), jail):
                     await freeze_jail(jail, calls)
                 return waits

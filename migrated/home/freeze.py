@@ -20,6 +20,7 @@ from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import finish_transfers, thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.survey.retry import SETTLING_S, until_settled
+from migrated.survey.signal_frames import is_in_handler
 from migrated.survey.transient_states import COMPARING_TRIES, is_unsettled, may_compare_files, transient_reason
 from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
@@ -67,8 +68,8 @@ async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[W
             transient = _transient_reason(tree_pids)
         except PermissionError:  # the survey has found no tracer, so the catcher has come since
             transient = Why.BEING_PLACED()
-        compares = attempt < COMPARING_TRIES and may_compare_files(tree_pids)
-        if not (transient or compares) and (time.monotonic() > soon_s or not is_unsettled(tree_pids)):
+        waits_briefly = attempt < COMPARING_TRIES and (may_compare_files(tree_pids) or is_in_handler(tree_pids))
+        if not (transient or waits_briefly) and (time.monotonic() > soon_s or not is_unsettled(tree_pids)):
             return waits
         thaw_and_resume(tree_pids, freezer, waits)
         await until_settled(is_unsettled, tree_pids)

@@ -29,7 +29,7 @@ from migrated.registry.table import RESOURCES
 from omprotocol.reason import NO_REASON, Reason
 
 COMPARING_TRIES = 10
-"""How often a tree is briefly thawed because of `may_compare_files`.  For some programs that is always true."""
+"""How often a tree is briefly thawed because of `may_compare_files` or a signal handler.  Both can last for ever."""
 _CALLS_BY_NAME = frozenset({2, 4, 6})
 """open, stat and lstat of x86-64."""
 _CALLS_AT = frozenset({257, 262, 332})
