@@ -98,12 +98,12 @@ def test_a_read_returns_what_a_mapping_at_home_has_stored_and_announced(home: No
     with python(home, top) as writer, python(home, top, how) as reader:
         for name, size in sizes.items():
             ask(writer, f"(file := open('{name}', 'w+b')).truncate({size}), ({name} := mmap.mmap(file.fileno(), 0))")
-        ask(writer, "(file := open('held', 'w+b')).truncate(4096)")
+        ask(writer, "(file := open('held.so.db', 'w+b')).truncate(4096)")  # only named like a library
         for number in range(1, 9):
             ask(writer, f"small.write_byte({number}), large.write_byte({number})")
             read = f"[open(name, 'rb').read({number})[-1] for name in {list(sizes)}]"
             assert ask(reader, read) == str([number, number])
-        assert ask(reader, "os.pread(held := os.open('held', os.O_RDONLY), 1, 0)[0]") == "0"
+        assert ask(reader, "os.pread(held := os.open('held.so.db', os.O_RDONLY), 1, 0)[0]") == "0"
         ask(writer, "(later := mmap.mmap(file.fileno(), 0))")
         for number in range(1, 9):
             ask(writer, f"later.write_byte({number})")

@@ -4,6 +4,8 @@ No event reports a store to a mapping. The first store changes the file's ctime,
 mappings that exist (see `MappedForWriting`). So the host keeps the pages of a data file only while its ctime is the
 same and the last search vouches for it. That is checked at each open that home sees, and for the files that are open,
 before each message from home that a job can observe. `now` is in monotonic seconds.
+
+Libraries and installed files are exempt. Every program has some open, so every message would wait for a check.
 """
 
 from __future__ import annotations
@@ -17,9 +19,16 @@ from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
-from migrated.probe.file_users import is_data_file
+from migrated.probe.file_users import is_data_file, is_installed
 
 _TMPFS: Final = 0x01021994
+
+
+def _is_elf(fd: int) -> bool:
+    """Whether a file that is named like a library is one."""
+    with contextlib.suppress(OSError):  # the job's own read will get the error
+        return os.pread(fd, 4, 0) == b"\x7fELF"
+    return False
 
 
 class DataFiles:
@@ -31,7 +40,8 @@ class DataFiles:
 
     def opened(self, node: Inode, fd: int, status: os.stat_result) -> bool:
         """Record an open for reading, before its reply. Returns whether it is a data file."""
-        if is_data := is_data_file(os.readlink(str(fd)), status):
+        name = os.readlink(str(fd))
+        if is_data := is_data_file(name, status) or not (is_installed(name, status) or _is_elf(fd)):
             self._open[node.id] = node
             self._order.set_reading(is_reading=True)
         return is_data
