@@ -45,6 +45,24 @@ print('ready', flush=True)
 while client := server.accept()[0]:
     client.send(b'%d' % struct.unpack('3i', client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
 """
+SENDER = """import ctypes, itertools, select, sys
+for number in itertools.count():
+    assert not ctypes.CDLL(None).sigqueue(int(sys.argv[1]), 40, number)
+    if number == 200:
+        print('ready', flush=True)
+    if select.select([0], [], [], 0.002)[0]:
+        sys.exit(print('done'))
+"""
+WRITER = """import select, sqlite3, sys
+database = sqlite3.connect(sys.argv[1], timeout=60, isolation_level=None)
+database.executescript('PRAGMA synchronous = OFF; CREATE TABLE log (line)')
+print('ready', flush=True)
+while not select.select([0], [], [], 0.01)[0]:
+    database.execute('BEGIN IMMEDIATE')
+    select.select([], [], [], 0.002)
+    database.execute('INSERT INTO log VALUES (1)')
+    database.execute('COMMIT')
+"""
 
 
 def python(expression):
@@ -294,6 +312,7 @@ NOT_AWAY_AT_THE_END = {
     "lost-input",
     "passed-descriptor",
     "spanning-mremap",
+    "overtaking-signal",
 }
 
 
@@ -391,6 +410,49 @@ def killed_children(trial):
     return trial.step("$ ! flock -w 3 /tmp/PARENT/lock true && fuser -k /tmp/PARENT/lock")
 
 
+@case("restarted-wait")
+def restarted_wait(trial):
+    """A mount hides the file.  The move comes 2 s into the wait; the timer stands still during it, as the wait does."""
+    trial.home.run(["mount", "--bind", "/dev/null", f"/proc/{trial.pid}/task/{trial.pid}/sched"])
+    wait = "signal.setitimer(0, 100), print(flush=True), select.poll().poll(5000), 100 - signal.getitimer(0)[0] < 6.5"
+    with ThreadPoolExecutor(1) as thread, held(trial.home, "home-accepted") as reached:
+        reached(thread.submit(trial.move).done)
+        trial.step(f"({wait})[-1]")
+        trial.step("$ sleep 2")
+    return read_line(trial.parent)
+
+
+@case("overtaking-signal")
+def overtaking_signal(trial):
+    trial.step("signal.pthread_sigmask(signal.SIG_BLOCK, [40])")
+    values = "[info.si_status for info in iter(lambda: signal.sigtimedwait([40], 0), None)]"
+
+    def are_in_order(_):
+        trial.move()
+        with start(trial.home, PYTHON, "-c", SENDER, trial.pid, user="om") as sender:
+            trial.move("home")
+            assert ask(sender, "stop") == "done"
+        return trial.step(f"(values := {values}) == sorted(values)") == "True"
+
+    return trial.always(are_in_order)
+
+
+@case("locked-database")
+def locked_database(trial):
+    """The writer at home leaves gaps of 10 ms.  With the slow link, they are as short as 1 ms would be without it."""
+    with start(trial.home, PYTHON, "-c", WRITER, f"/tmp/{trial.parent.pid}", user="om"):
+        trial.step("exec('import sqlite3', globals())")
+        trial.move()
+        trial.host.delay(20)
+        try:
+            begin = "sqlite3.connect(path, timeout=2).execute('BEGIN IMMEDIATE').connection.close()"
+            attempt = f"try: {begin}; error = ''\nexcept sqlite3.OperationalError as failure: error = str(failure)"
+            step = f"exec({attempt!r}, globals()) or error"
+            return trial.always(lambda _: trial.step(step) != "database is locked")
+        finally:
+            trial.host.delay(0)
+
+
 @case("inline-eintr")
 def inline_eintr(trial):
     """The code is: mov eax, 4; syscall; ret.  That is stat(2)."""
@@ -436,14 +498,15 @@ def late_change(trial):
 @case("library-store")
 def library_store(trial):
     with trial.home.path_of(name := f"/dev/shm/{trial.pid}.so").open("w+b") as file:
+        file.write(b"\x7fELF")
         file.truncate(4096)
         trial.move()
         trial.step(f"(fd := os.open({name!r}, 0))")
         with mmap.mmap(file.fileno(), 0) as memory:
 
             def is_seen(number):
-                memory[0] = memory[0] ^ 1
-                return trial.step("os.pread(fd, 1, 0)[0]") == str(memory[0])
+                memory[4] = memory[4] ^ 1
+                return trial.step("os.pread(fd, 1, 4)[0]") == str(memory[4])
 
             return trial.always(is_seen)
 

@@ -1,0 +1,39 @@
+"""The rows of docs/differences.md that need a setting of the whole machine, or another processor."""
+
+from tests.vm.machine import PROGRAMS, WORKER
+from tests.vm.pair import Pair, on
+from tests.vm.waiting import wait_for
+
+CORE_PATTERN, CAUGHT = "/proc/sys/kernel/core_pattern", "/run/caught-core"
+
+
+@on("12+12")
+def test_the_program_of_the_host_gets_a_core_dump(pair: Pair) -> None:
+    home, host = pair
+    patterns = [(machine, machine.root(f"cat {CORE_PATTERN}").strip()) for machine in pair]
+    try:
+        pair.each(lambda machine: machine.root(f"echo '|/bin/dd of={CAUGHT}' >{CORE_PATTERN}"))
+        job = home.start(f"{WORKER} idle")
+        job.goes_on()
+        job.migrate(host.number)
+        job.signal("ABRT")
+        assert job.wait() == 128 + 6
+        wait_for("the core", lambda: host.run(f"test -s {CAUGHT}").status == 0)
+        assert home.run(f"test -e {CAUGHT}").status == 1
+    finally:
+        for machine, pattern in patterns:
+            machine.root(f"echo '{pattern}' >{CORE_PATTERN}; rm -f {CAUGHT}")
+
+
+@on("intel+amd")
+def test_a_handler_that_outlasts_a_move_loses_the_upper_half_of_a_vector_register(pair: Pair) -> None:
+    """The frame has room for the protection keys of node 2, so the kernel of node 1 restores only its SSE part."""
+    host, home = pair
+    for is_moved, upper_half in ((False, "ff" * 16), (True, "00" * 16)):
+        job = home.start(f"mosrun --no-recovery python3 {PROGRAMS}/waits_in_handler.py")
+        job.wait_for_line("ready")
+        wait_for("its handler", lambda job=job: home.root(f"cat /proc/{job.pid}/syscall").startswith("34 "))
+        if is_moved:
+            job.migrate(host.number)
+        job.signal("USR1")
+        assert job.wait_for_line("ymm8") == f"ymm8 {'ff' * 16}{upper_half}"
