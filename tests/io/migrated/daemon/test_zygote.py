@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import os
+from pathlib import Path
 from typing import NoReturn
 
 import pytest
@@ -32,3 +34,18 @@ async def test_the_error_of_a_shim_is_raised_in_the_daemon(monkeypatch: pytest.M
         await (shims := ForkedHere()).start("home", b"{}", lambda: None)
     assert caught.value.code == "busy"
     os.waitpid(shims.pid, 0)
+
+
+@pytest.mark.parametrize(("error", "is_logged"), [(ProcessLocked(7), False), (MosixError("other", "No."), True)])
+async def test_only_a_fault_is_logged_with_its_traceback(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: MosixError, is_logged: bool
+) -> None:
+    def fail() -> NoReturn:
+        logging.getLogger(zygote.__name__).addHandler(logging.FileHandler(tmp_path / "log"))
+        raise error
+
+    monkeypatch.setitem(zygote.SHIMS, "home", fail)
+    with pytest.raises(MosixError):
+        await (shims := ForkedHere()).start("home", b"{}", lambda: None)
+    os.waitpid(shims.pid, 0)
+    assert ("Traceback" in (tmp_path / "log").read_text()) == is_logged
