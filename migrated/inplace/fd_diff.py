@@ -9,6 +9,7 @@ import os
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 import msgspec
+from msgspec.structs import replace
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.file_locks import POSIX, FileLock
@@ -81,21 +82,22 @@ def plan_descriptors(
 
 
 def loses_lock(home: list[OpenFile], body: list[OpenFile], locks: Iterable[FileLock]) -> bool:
-    """Whether closing the descriptors that the body has closed or replaced would release a lock held at home.
+    """Whether the body lacks a descriptor of a file on which the deputy holds a record lock.  Any close releases that.
 
-    A POSIX record lock ends when any descriptor of the file is closed; other locks end with the last descriptor of the
-    open file description.
+    Other locks belong to an open file description, and follow it (resources/locks/return_side.py).
     """
-    stays = {entry.fd: any(entry.fd == other.fd and entry.inode == other.inode for other in body) for entry in home}
-    at_home = {entry.fd: entry for entry in home}
-    for lock in locks:
-        own = at_home[lock.fd]
-        if lock.kind == POSIX:
-            if not all(stays[entry.fd] for entry in home if entry.inode == own.inode):
-                return True
-        elif not any(stays[entry.fd] for entry in home if entry.twin == own.twin):
-            return True
-    return False
+    numbers = {lock.fd for lock in locks if lock.kind == POSIX}
+    inodes = {entry.inode for entry in home if entry.fd in numbers}
+    staying = {(entry.fd, entry.inode) for entry in body}
+    return any(entry.inode in inodes and (entry.fd, entry.inode) not in staying for entry in home)
+
+
+def duplicated_from(kept: Iterable[OpenFile], body: list[OpenFile]) -> list[OpenFile]:
+    """`body` for `plan_descriptors`, such that the deputy's descriptors `kept` are the sources of their duplicates."""
+    there = {(entry.fd, entry.link) for entry in kept}
+    sources = {entry.twin: entry.fd for entry in reversed(body) if (entry.fd, entry.link) in there}
+    files = [replace(entry, twin=sources[entry.twin]) if entry.twin in sources else entry for entry in body]
+    return sorted(files, key=lambda entry: entry.twin > entry.fd)
 
 
 def follow_renames(home: list[OpenFile], body: list[OpenFile], inode_at: Callable[[str], int | None]) -> None:

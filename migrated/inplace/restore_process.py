@@ -36,7 +36,7 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.descriptor_room import DescriptorRoom
-from migrated.inplace.fd_diff import DescriptorPlan, follow_renames, loses_lock, plan_descriptors
+from migrated.inplace.fd_diff import DescriptorPlan, duplicated_from, follow_renames, loses_lock, plan_descriptors
 from migrated.inplace.replace_exe import (
     become_program,
     is_other_program,
@@ -61,6 +61,7 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.server.open_fd_access import open_served
 from migrated.probe.fds import SET
 from migrated.probe.maps import Mapping, read_mappings, read_status, read_threads, without
+from migrated.probe.paths import read_path
 from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_open_files
 from migrated.ptrace.guard_regions import set_guards
 from migrated.ptrace.madvise import restore_mlocks
@@ -108,9 +109,9 @@ class InPlaceRestore:
         self._deputy = deputy
         self._state = state
         self._relays = relays
-        links = {entry.fd: entry.link for entry in state.files}
-        locked = {links[one.lock.fd]: one.fd for one in locks if one.lock.kind == FLOCK}
-        self._locked = {entry.fd: locked[entry.link] for entry in state.files if entry.link in locked}
+        twins = {entry.fd: entry.twin for entry in state.files}
+        locked = {twins[one.lock.fd]: one.fd for one in locks if one.lock.kind == FLOCK}
+        self._locked = {entry.fd: locked[entry.twin] for entry in state.files if entry.twin in locked}
         self._injected = {**(gifts or {}), **self._locked}
         self._inherited = inherited or {}
         self._epoll_sets: list[OpenFile] = []
@@ -139,13 +140,11 @@ class InPlaceRestore:
         follow_renames(home, state.files, self._inode_at)
         self.is_other_program = is_other_program(deputy, state.program)
         self._epoll_sets = [entry for entry in home if entry.link == SET]
-        self._descriptors = plan_descriptors(home, state.files, self._relays, {*self._injected, *self._inherited})
-        reasons = list(self._descriptors.reasons)
-        reasons += self._plan_locks(home, self._descriptors)
+        reasons = self._plan_descriptors(home)
         self._room = DescriptorRoom(self.pid, deputy, {one.fd for one in home}, {one.fd for one in state.files})
         reasons += [WhyNotBack.DEPUTY_DESCRIPTOR(fd=fd) for fd in self._room.in_the_way]
         is_lost = state.cwd.endswith(DELETED) and state.cwd not in self._mapped
-        if is_lost and not os.readlink(f"/proc/{self.pid}/cwd").endswith(DELETED):
+        if is_lost and not read_path(f"/proc/{self.pid}/cwd").endswith(DELETED):
             reasons.append(WhyNotBack.REMOVED_DIRECTORY())
         if self.is_other_program:
             state.program = with_names_at_home(state.program, state.mappings)
@@ -171,20 +170,23 @@ class InPlaceRestore:
             reasons.append(WhyNotBack.OTHER_PID())
         return reasons
 
-    def _plan_locks(self, home: list[OpenFile], plan: DescriptorPlan) -> list[Reason]:
+    def _plan_descriptors(self, home: list[OpenFile]) -> list[Reason]:
         """Keep the deputy's locks.  A record lock ends when any descriptor of its file is closed, even a temporary."""
         locks = list(read_file_locks(self.pid))
-        if loses_lock(home, self._state.files, locks):
-            return [WhyNotBack.CLOSED_LOCKED_FILE()]
         numbers = {lock.fd for lock in locks if lock.kind == POSIX}
         paths = {entry.link for entry in home if entry.fd in numbers}
+        body = duplicated_from((entry for entry in home if entry.link in paths), self._state.files)
+        self._descriptors = plan = plan_descriptors(home, body, self._relays, {*self._injected, *self._inherited})
+        if loses_lock(home, body, locks):
+            return [*plan.reasons, WhyNotBack.CLOSED_LOCKED_FILE()]
         by_access = sorted(home, key=lambda entry: entry.flags & os.O_ACCMODE == os.O_RDWR)
         self._locked_at_home = {
             one.link: one.fd for one in by_access if one.link in paths and one.fd not in plan.replaced
         }
         plan.locked = paths
         is_replaced = any(one.link in paths and one.fd in plan.replaced for one in home)
-        return [WhyNotBack.REOPENED_LOCKED_FILE()] if is_replaced else []
+        is_injected = any(one.link in paths and one.fd in self._locked for one in body)
+        return plan.reasons + ([WhyNotBack.REOPENED_LOCKED_FILE()] if is_replaced or is_injected else [])
 
     def _plan_vdso(self) -> list[Reason]:
         state, present = self._state, self._present_mappings()
@@ -292,7 +294,7 @@ class InPlaceRestore:
             for tracee in self._tracees:
                 restore_thread_state(tracee, threads[tracee.tid], self._deputy.stack)
             restore_process_state(self._tracees[0], self._state, self._descriptors, self._deputy.stack, self._reopen)
-            self._enter_removed_directory()
+            self._enter_directory()
             self._inject_descriptors()
             set_status_flags(self._tracees[0], self._state.files)
             restore_mlocks(self._tracees[0], self._state.locked)
@@ -311,14 +313,17 @@ class InPlaceRestore:
             start_timers(main, self._state, self._deputy.stack)
             self._queue_signals(main, late)
 
-    def _enter_removed_directory(self) -> None:
-        if (ours := self._mapped.get(self._state.cwd)) is not None:
-            main = self._tracees[0]
+    def _enter_directory(self) -> None:
+        """If the directory was renamed or deleted at home, the original process is still in it."""
+        main, path = self._tracees[0], self._state.cwd
+        if (ours := self._mapped.get(path)) is not None:
             fd = inject_descriptor(main, self.pid, self._deputy, ours)
             try:
                 main.call(Call.FCHDIR, fd)
             finally:
                 main.call(Call.CLOSE, fd)
+        elif read_path(f"/proc/{self.pid}/cwd") != path and os.path.isdir(f"/proc/{self.pid}/root{path}"):
+            call_with_path(main, self._deputy.stack, Call.CHDIR, path)
 
     def _inject_descriptors(self) -> None:
         files = {entry.fd: entry for entry in self._state.files}

@@ -54,7 +54,7 @@ def restore_thread_state(tracee: Tracee, thread: ThreadState, scratch: int) -> N
 def restore_process_state(
     main: Tracee, state: BodyState, plan: DescriptorPlan, scratch: int, reopen: Callable[[OpenFile], bool]
 ) -> None:
-    """Restore descriptors, working directory, umask, signal actions, subreaper flag and memory settings.
+    """Restore descriptors, umask, signal actions, subreaper flag and memory settings.
 
     `reopen` injects what the process cannot open itself (an event descriptor, or a file that it no longer has
     permission to open) and returns whether it did.
@@ -81,9 +81,6 @@ def restore_process_state(
         main.call(Call.DUP3, source, target, flags[target])
     for entry in plan.seeks:
         main.call(Call.LSEEK, entry.fd, entry.offset, os.SEEK_SET)
-    # If the directory was renamed or deleted at home, the original process is still in it.
-    if os.readlink(f"/proc/{main.tid}/cwd") != state.cwd and os.path.isdir(f"/proc/{main.tid}/root{state.cwd}"):
-        call_with_path(main, scratch, Call.CHDIR, state.cwd)
     main.call(Call.UMASK, state.umask)
     _actions(main, state, scratch)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)

@@ -8,14 +8,40 @@ the caller's mount namespace.  Read-only.
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from typing import Final
 
+from migrated.core.deleted_suffix import DELETED
 from migrated.core.errors import ProcessGone
 from migrated.linux import syscalls
 
 _READ_BYTES = 1 << 16
+LONG_PATH: Final = "/(long path)/"
+_LONGEST_BYTES: Final = 4096 - 64
+"""PATH_MAX, less room for a prefix such as /proc/PID/root."""
+
+
+def usable_path(path: str, inode: int) -> str:
+    """`path`, unless it is too long to be opened.  The file then gets a substitute name, as if it were deleted."""
+    return path if len(os.fsencode(path)) <= _LONGEST_BYTES else _substitute(inode)
+
+
+def read_path(link: str, directory: int | None = None) -> str:
+    """Read a link of /proc/PID, with the result of `usable_path`.  Raises OSError."""
+    try:
+        if len(os.fsencode(path := os.readlink(link, dir_fd=directory))) <= _LONGEST_BYTES:
+            return path
+    except OSError as error:
+        if error.errno != errno.ENAMETOOLONG:
+            raise
+    return _substitute(os.stat(link, dir_fd=directory).st_ino)
+
+
+def _substitute(inode: int) -> str:
+    return f"{LONG_PATH}{inode}{DELETED}"
 
 
 def read_own_text(pid: int, name: str) -> str:
@@ -44,7 +70,7 @@ def _read_as_process(pid: int, links: Sequence[str], texts: Sequence[str]) -> li
 
 
 def _read(directory: int, links: Sequence[str], texts: Sequence[str]) -> list[bytes]:
-    found = [os.fsencode(os.readlink(name, dir_fd=directory)) for name in links]
+    found = [os.fsencode(read_path(name, directory)) for name in links]
     for name in texts:
         descriptor = os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=directory)
         try:

@@ -12,13 +12,15 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from migrated.core.errors import ProcessGone
-from migrated.core.file_locks import NONE, POSIX, READ, FileLock
+from migrated.core.file_locks import FLOCK, NONE, POSIX, READ, FileLock
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.file_locks import change_lock, read_file_locks
 from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.images.open_files import opened_files
 from migrated.images.seccomp import NAME as OWN_FILTERS
+from migrated.linux.procfs import innermost_id
+from migrated.linux.syscalls import copy_descriptor
 from migrated.resources.interface.errors import Pinned
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
@@ -126,8 +128,6 @@ class HomeFileLocks(HomeSide):
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
         with contextlib.closing(ReturningLocks(self.home, back, self._take_for_return(back))) as side:
-            if self.has_local_lock():
-                back.reasons.append(WhyNotBack.LOCK_AS_LOCAL_GUEST())
             yield side
             if back.is_home:
                 self.enter(back.source, Phase.OVER)
@@ -135,12 +135,23 @@ class HomeFileLocks(HomeSide):
     def _take_for_return(self, back: Return) -> list[TakenLock]:
         """Raises HoldsLock if the hand-over would release a lock for a moment."""
         if back.source.file_server_pid is None:
-            return []
+            return self._take_from_local_guest(back)
         taken = self.sessions[back.source].take_from(back.source.file_server_pid, captured_files(back))
         if taken is None or not (all(lock.fits_process for lock in taken) or can_stop_competitors()):
             close_taken_locks(taken or [])
             raise HoldsLock(self, back.source.node)
         return taken
+
+    def _take_from_local_guest(self, back: Return) -> list[TakenLock]:
+        """Only as the last way: the open files belong to the jail's mounts, so the process cannot move with them."""
+        locks = [lock for pid in self.home.local_pids() for lock in read_file_locks(pid)]
+        if locks and (not back.is_last_way or any(lock.kind == POSIX for lock in locks)):
+            back.reasons.append(WhyNotBack.LOCK_AS_LOCAL_GUEST())
+            return []
+        return [
+            TakenLock(replace(one, pid=innermost_id(one.pid), kind=FLOCK), copy_descriptor(one.pid, one.fd), 0, 0)
+            for one in locks
+        ]
 
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, BodyEnded)

@@ -1,15 +1,31 @@
-"""Hands the locks taken while away over to the deputies in a return in place."""
+"""Hands the locks taken while away over to the deputies in a return in place.
+
+A lock that a deputy holds through an open file description goes with that description to wherever the tree has it now:
+under another number, or only in a child.
+"""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
+from migrated.core.file_locks import FLOCK, POSIX, FileLock
+from migrated.core.reasons.returning import WhyNotBack
+from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.images.open_files import DumpedFile
-from migrated.inplace.shared_descriptions import with_first_holder
+from migrated.inplace.fd_diff import SEEKABLE_KINDS
+from migrated.inplace.shared_descriptions import Holder, with_first_holder
+from migrated.linux.syscalls import copy_descriptor
+from migrated.ptrace.fd_state import is_same_open_file
+from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.locks.messages import WithoutFlock
+
+_MODE = os.O_ACCMODE | os.O_PATH
 
 
 class ReturningLocks(ReturnSide):
@@ -20,9 +36,36 @@ class ReturningLocks(ReturnSide):
         self._taken = taken
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
+        followed: list[Holder] = []
+        for lock in [lock for process in tree for lock in read_file_locks(process.state.pid) if lock.kind != POSIX]:
+            if not any(is_same_open_file((lock.pid, lock.fd), other) for other in followed):
+                followed.append((lock.pid, lock.fd))
+                self._follow(lock, tree)
         for process in tree:
             locks = (with_first_holder(one, process.inherited) for one in self._taken)
             process.locks += [one for one in locks if one.lock.pid == process.state.pid]
+
+    def _follow(self, lock: FileLock, tree: Sequence[ProcessReturn]) -> None:
+        """Treat a deputy's lock as taken away by each process that now has its description under a new number."""
+        at_home = {(process.state.pid, one.fd): one for process in tree for one in process.present}
+        own = at_home[lock.pid, lock.fd]
+        alike = {holder for holder, one in at_home.items() if one.inode == own.inode}
+        holders = {holder for holder in alike if is_same_open_file(holder, (lock.pid, lock.fd))}
+        others = (alike - holders) | {(one.lock.pid, one.lock.fd) for one in self._taken if one.lock.kind == FLOCK}
+        descriptions: dict[Holder, set[Holder]] = {}
+        for state in self.back.states:
+            for file in state.files:
+                if (file.kind in SEEKABLE_KINDS, file.inode, file.flags & _MODE) == (True, own.inode, own.access):
+                    descriptions.setdefault(file.shared or (state.pid, file.twin), set()).add((state.pid, file.fd))
+        found = [one for one in descriptions.values() if one & holders][:1]
+        found = found or [one for one in descriptions.values() if not one & others]
+        if len(found) > 1:
+            raise NotInPlace(self.home.pid, [WhyNotBack.UNKNOWN_LOCK()])
+        for process in tree if found else ():
+            for file in process.files:
+                if file.twin == file.fd and (process.state.pid, file.fd) in found[0] - holders:
+                    moved = replace(lock, pid=process.state.pid, fd=file.fd, kind=FLOCK)
+                    self._taken.append(TakenLock(moved, copy_descriptor(lock.pid, lock.fd), own.device, own.inode))
 
     def let_go(self) -> None:
         self.close()

@@ -51,9 +51,8 @@ def test_locks_are_added_to_the_images() -> None:
     [
         (POSIX, {3: 1, 4: 1, 5: 1}, False),
         (POSIX, {3: 1, 4: 1}, True),  # closing any descriptor of the file releases POSIX locks
-        (FLOCK, {4: 1}, False),  # another descriptor of the same open file
-        (FLOCK, {5: 1}, True),
-        (OPEN_FILE, {3: 2, 5: 1}, True),
+        (FLOCK, {5: 1}, False),  # these follow their open file
+        (OPEN_FILE, {3: 2, 5: 1}, False),
     ],
 )
 def test_closing_descriptors_loses_a_lock(kind: str, body: dict[int, int], lost: bool) -> None:
