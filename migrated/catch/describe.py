@@ -25,6 +25,7 @@ from migrated.linux.procfs import cgroup_paths, status_fields
 from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.job_limits import has_own_limits, limits_of
+from migrated.probe.paths import LONG_PATH
 from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
 from migrated.probe.status import ProcessVanished, children_of_thread, confining_label, read_rlimits, stat_fields
 
@@ -165,7 +166,7 @@ def _descriptors(pid: int, rlimits: dict[int, tuple[int, int]]) -> list[Descript
         raise StaysHome(NotPlaced.START_TOO_LARGE(what="descriptors"))
     for one in descriptors:
         what = ""
-        if one.kind not in _KINDS or one.target.startswith(("/proc/", "/sys/", "/memfd:")):
+        if one.kind not in _KINDS or one.target.startswith(("/proc/", "/sys/", "/memfd:", LONG_PATH)):
             what = _name_of(one.target)
         elif one.flags & (os.O_PATH | os.O_ASYNC):
             what = f"{_name_of(one.target)}, opened with O_PATH or O_ASYNC"

@@ -14,6 +14,7 @@ from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.fds import open_flags
 from migrated.probe.file_users import is_below_mfs, is_installed, shared_for_writing
+from migrated.probe.paths import read_path
 from migrated.wire.recall_messages import RecallWanted
 
 
@@ -39,7 +40,7 @@ def mapped_files(pids: Iterable[int]) -> list[RecallWanted]:
 
 
 def _mapping(tid: int, cause: Cause, link: str, *, is_writable: bool) -> RecallWanted | None:
-    status, name = stat_cached(link), os.readlink(link)
+    status, name = stat_cached(link), read_path(link)
     if not stat.S_ISREG(status.st_mode) or (not is_writable and is_installed(name, status)):
         return None
     if status.st_dev == stat_cached(f"/proc/{tid}/root").st_dev:

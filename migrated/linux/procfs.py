@@ -116,6 +116,12 @@ def read_mounts(task: TaskPath, kind_prefix: str = "") -> list[Mount]:
     return parse_mounts(read_proc(task, "mountinfo"), kind_prefix)
 
 
+def read_mount(task: TaskPath, mount_id: int) -> Mount | None:
+    """The task's mount with this id, if it has one."""
+    lines = (line for line in read_proc(task, "mountinfo").split(b"\n") if line.startswith(b"%d " % mount_id))
+    return next((mount for line in lines for mount in parse_mounts(line)), None)
+
+
 def read_mount_ids(task: TaskPath) -> set[int]:
     """The ids of the task's mounts, without parsing the rest."""
     return {int(line.partition(" ")[0]) for line in _lines(read_proc(task, "mountinfo"))}

@@ -18,6 +18,7 @@ from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines, fields_of, read_mount_ids
 from migrated.probe.fd_kinds import DescriptorKind, kind_of
+from migrated.probe.paths import read_path
 from migrated.probe.status import ProcessVanished, read_rlimits
 from omprotocol.reason import NO_REASON, Reason
 
@@ -159,7 +160,7 @@ def kernel_device(device: int) -> int:
 def _describe(pid: int, number: int) -> Descriptor | None:
     path = f"/proc/{pid}/fd/{number}"
     try:
-        target = os.readlink(path)
+        target = read_path(path)
         info = stat_cached(path)
         fields = fields_of(fdinfo_lines(pid, number))
     except OSError:

@@ -139,6 +139,7 @@ class Why(Catalog):
         "its working directory is {path}, which another node cannot use",
         "It can move once it has left it.",
     )
+    PATH_TOO_LONG = "it uses a file or directory whose path is too long", "It can move once it has closed or left that."
     KERNEL_FILE_WRITTEN = "descriptor {fd} is {path}, open for writing", _CLOSE
     KERNEL_FILE_LOCKED = "descriptor {fd} is {path}, which it has locked", _CLOSE
     MANY_KERNEL_FILES = "it has more than {limit} files of /sys open", "It can move once it has closed some of them."

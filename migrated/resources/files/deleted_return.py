@@ -2,7 +2,7 @@
 
 Ghost files and files deleted while away are already at home, held open by the tree's file server.  They are reopened
 from there through the deputies' own mounts, which CRIU must be able to find at the next dump.  The contents of memfds
-arrive with the captured state.
+arrive with the captured state.  A file or directory whose path is too long is treated as deleted (probe/paths.py).
 """
 
 from __future__ import annotations
@@ -10,16 +10,18 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.procfs import fdinfo_lines, fields_of, read_mount
 from migrated.mfs.server.open_fd_access import served_files
 from migrated.mfs.server.shared_descriptions import open_in_mount_of
 from migrated.probe.maps import Mapping
+from migrated.probe.paths import LONG_PATH, read_path, usable_path
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.memfd import PREFIX, create_memfd
@@ -56,10 +58,10 @@ class DeletedFiles:
 
     def descriptor_for(self, file: OpenFile) -> int | None:
         """The shim's descriptor for the body's `file`, at the same offset; None unless it is deleted or a memfd."""
-        if file.kind != "file" or not file.link.endswith(DELETED):
+        if not (file.link.startswith(LONG_PATH) or (file.kind == "file" and file.link.endswith(DELETED))):
             return None
         ours = self._open(file.link, file.inode, file.flags & ~PATH_ONLY_FLAGS, file.shared or file.twin)
-        if ours is not None:
+        if ours is not None and not file.flags & os.O_PATH:
             os.lseek(ours, file.offset, os.SEEK_SET)
         return ours
 
@@ -67,9 +69,9 @@ class DeletedFiles:
         """The process's mappings, with unique names for deleted files, and the shim's descriptor for each such name."""
         renamed, files = [], {}
         for one in state.mappings:
-            if one.name.endswith(DELETED) and not one.is_shared_anonymous:
+            if (name := usable_path(one.name, one.inode)).endswith(DELETED) and not one.is_shared_anonymous:
                 writes = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
-                ours = self._open(one.name, one.inode, os.O_RDWR if writes else os.O_RDONLY)
+                ours = self._open(name, one.inode, os.O_RDWR if writes else os.O_RDONLY)
                 if ours is not None:
                     one = msgspec.structs.replace(one, name=f"{one.inode} {one.flags} {one.name}, ours")
                     files[one.name] = ours
@@ -78,16 +80,50 @@ class DeletedFiles:
 
     def directory_of(self, state: BodyState) -> int | None:
         """The shim's descriptor for the process's working directory; None unless that has been removed."""
-        if self._server is None or os.path.isdir(self._root + state.cwd):
+        if state.cwd.startswith(LONG_PATH):
+            return self._open(state.cwd, 0, os.O_PATH | os.O_DIRECTORY, state.cwd)
+        if os.path.isdir(self._root + state.cwd):
             return None
-        name = os.readlink(self._root).rstrip("/") + state.cwd.removesuffix(DELETED) + DELETED
-        for link in Path(f"/proc/{self._server}/fd").iterdir():
+        for link in self._links_to(state.cwd.removesuffix(DELETED) + DELETED):
             with contextlib.suppress(OSError):  # closed just now, or no directory
-                if os.readlink(link) == name:
-                    ours = self._open_directory(state.cwd, str(link))
-                    self._held.callback(os.close, ours)
+                self._held.callback(os.close, ours := self._open_directory(state.cwd, link))
+                return ours
+        return None
+
+    def served_directory(self, path: str) -> int | None:
+        """The shim's descriptor for this directory, if the file server has it open.  Then the user has reached it."""
+        for link in self._links_to(path):
+            with contextlib.suppress(OSError):  # closed or removed just now
+                self._held.callback(os.close, ours := os.open(self._root + path, os.O_PATH | os.O_CLOEXEC))
+                if os.path.samestat(os.fstat(ours), os.stat(link)):
                     return ours
         return None
+
+    def _links_to(self, name: str) -> Iterator[str]:
+        """The file server's descriptors for the file that has this name in the tree, as paths in /proc."""
+        wanted = name if name.startswith(LONG_PATH) else os.readlink(self._root).rstrip("/") + name
+        for link in map(str, Path(f"/proc/{self._server}/fd").iterdir() if self._server is not None else ()):
+            with contextlib.suppress(OSError):  # closed just now
+                if read_path(link) == wanted:
+                    yield link
+
+    def _open_long(self, name: str, flags: int) -> int | None:
+        """The user must be allowed to open the file with these flags, or have it open like that."""
+        links = list(self._links_to(name))
+        if self._server is None or len({os.stat(link).st_dev for link in links}) != 1:
+            return None
+        fields = [fields_of(fdinfo_lines(self._server, os.path.basename(link))) for link in links]
+        modes = {int(one["flags"], 8) & (os.O_ACCMODE | os.O_PATH) for one in fields}
+        if (mount := read_mount(self._server, int(fields[0]["mnt_id"]))) is None:
+            return None
+        found = open_in_mount_of(self._root + mount.point, links[0], os.O_PATH)
+        try:
+            if not os.path.samestat(os.fstat(found), os.stat(links[0])):
+                return None
+            with contextlib.nullcontext() if flags & os.O_ACCMODE in modes else acting_as(self._user):
+                return os.open(f"/proc/self/fd/{found}", flags | os.O_CLOEXEC)
+        finally:
+            os.close(found)
 
     def _open_directory(self, name: str, link: str) -> int:
         """Without file handles another removed directory must do: through `link`, ".." would lead to other mounts."""
@@ -121,7 +157,10 @@ class DeletedFiles:
             device = os.stat(directory).st_dev if directory else 0
             key = device, inode, flags, description
             if key not in self._opened:
-                ours = self._open_served(directory, *key[:3]) if directory else self._open_memory(*key[1:])
+                if name.startswith(LONG_PATH):
+                    ours = self._open_long(name, flags)
+                else:
+                    ours = self._open_served(directory, *key[:3]) if directory else self._open_memory(*key[1:])
                 if ours is None:
                     return None
                 self._opened[key] = ours

@@ -14,6 +14,7 @@ from migrated.jail.served_paths import needs_home
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.other_holders import is_held_elsewhere
+from migrated.probe.paths import LONG_PATH, read_path
 from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey
 from migrated.resources.files.guest_side import GuestFiles
@@ -35,6 +36,8 @@ class FilesCheck(Check):
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         """Judge files of the kernel: those of sysfs and cgroups, and all others that a jail lacks."""
+        if entry.target.startswith(LONG_PATH):
+            return [Why.PATH_TOO_LONG()]
         if entry.kind not in ("file", "deleted", "directory") or os.major(entry.device):  # on a disk
             return None
         file_system = self._kernel_file_systems.get(entry.device, "")
@@ -43,9 +46,11 @@ class FilesCheck(Check):
 
     def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
         try:
-            path = os.readlink(f"/proc/{facts.pid}/cwd")
+            path = read_path(f"/proc/{facts.pid}/cwd")
         except (FileNotFoundError, PermissionError):  # other checks report that
             return []
+        if path.startswith(LONG_PATH):
+            return [Why.PATH_TOO_LONG()]
         return [Why.KERNEL_DIRECTORY(path=path)] if needs_home(path) else []
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.linux.credentials import acting_as
+from migrated.probe.paths import read_path
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.final_offsets import merged_offset
@@ -37,12 +38,11 @@ class ReturningFiles(ReturnSide):
         memfds = self.back.captured.section(MemoryFiles).own_memory
         self._nameless = DeletedFiles(self._deputy, self.home.user, self._server, self.back.states, memfds)
         for process in tree:
-            self._check_directory(process.state)
             process.injected |= self._shared.logs_to_inject(process.files)
             self._keep_home_offsets(process)
             process.injected |= self._kernel.to_inject(process.files)
             process.state.mappings, process.mapped = self._nameless.rename(process.state)
-            if (directory := self._nameless.directory_of(process.state)) is not None:
+            if (directory := self._working_directory(process.state)) is not None:
                 process.mapped[process.state.cwd] = directory
         self._memory.match(tree)
         self._inodes = {(one.state.pid, entry.fd): entry.inode for one in tree for entry in one.present}
@@ -62,12 +62,23 @@ class ReturningFiles(ReturnSide):
         if self._nameless is not None:
             self._nameless.close()
 
-    def _check_directory(self, state: BodyState) -> None:
-        """Raise NotInPlace now, since a chdir(2) that fails in the deputy would cost the recovery point."""
-        if os.readlink(f"/proc/{state.pid}/cwd") != state.cwd and os.path.isdir(state.cwd):
-            with acting_as(self.home.user):
-                if not os.access(state.cwd, os.X_OK, effective_ids=True):
-                    raise NotInPlace(self.home.pid, [WhyNotBack.BARRED_DIRECTORY(path=state.cwd)])
+    def _working_directory(self, state: BodyState) -> int | None:
+        """The shim's descriptor for it, if the deputy cannot enter it by its path.
+
+        Raises NotInPlace now, since a chdir(2) that fails in the deputy would cost the recovery point.
+        """
+        assert self._nameless is not None
+        if read_path(f"/proc/{state.pid}/cwd") == state.cwd or not os.path.isdir(state.cwd):
+            return self._nameless.directory_of(state)
+        if self._may_search(state.cwd):
+            return None
+        if (ours := self._nameless.served_directory(state.cwd)) is None or not self._may_search(".", ours):
+            raise NotInPlace(self.home.pid, [WhyNotBack.BARRED_DIRECTORY(path=state.cwd)])
+        return ours
+
+    def _may_search(self, path: str, directory: int | None = None) -> bool:
+        with acting_as(self.home.user):
+            return os.access(path, os.X_OK, dir_fd=directory, effective_ids=True)
 
     def _keep_home_offsets(self, process: ProcessReturn) -> None:
         """For an offset shared with processes at home, keep home's value unless the body has moved it."""

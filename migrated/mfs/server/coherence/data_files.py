@@ -20,6 +20,7 @@ from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.probe.file_users import is_data_file, is_installed
+from migrated.probe.paths import read_path
 
 _TMPFS: Final = 0x01021994
 
@@ -40,7 +41,7 @@ class DataFiles:
 
     def opened(self, node: Inode, fd: int, status: os.stat_result) -> bool:
         """Record an open for reading, before its reply. Returns whether it is a data file."""
-        name = os.readlink(str(fd))
+        name = read_path(str(fd))
         if is_data := is_data_file(name, status) or not (is_installed(name, status) or _is_elf(fd)):
             self._open[node.id] = node
             self._order.set_reading(is_reading=True)
