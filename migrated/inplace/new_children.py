@@ -25,7 +25,7 @@ from migrated.deputy.remote_calls import run_in_deputy
 from migrated.deputy.stops import repeat_sigcont
 from migrated.inplace.fork_deputy import ANY_PID, fork_child_deputy, kill_child_deputy, outlive_parent
 from migrated.inplace.reserve_pids import ReservedPids
-from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
+from migrated.inplace.sessions import has_group, join_group_or_session, parent_reasons, session_reasons
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import WAIT_ALL, Tracee
 
@@ -85,6 +85,9 @@ class NewChildren:
                     held[parent.pid].call(Call.WAIT4, pid, 0, os.WNOHANG | WAIT_ALL, 0)
             except (OSError, TimeoutError) as error:
                 raise InPlaceRestoreFailed(pid, str(error)) from error
+        adopted = [pid for pid in self.deputies if self._parents[pid].pid not in self._kin]
+        if reasons := parent_reasons(self._kin, adopted, ()):
+            raise InPlaceRestoreFailed(adopted[0], reasons[0])
 
     def give_up(self) -> None:
         """Kill and reap the new deputies. Their parents must be running as deputies. Blocks briefly."""
@@ -102,7 +105,10 @@ class NewChildren:
         if pid in self._all:
             return self._all[pid]
         body = self._kin[pid]
-        parent = self._deputy_of(body.parent) if body.parent in self._kin else self._parent_for_orphan(pid)
+        is_orphan = body.parent not in self._kin
+        parent = next(iter(self._all.values())) if is_orphan else self._deputy_of(body.parent)
+        if is_orphan or body.session not in (pid, parent.pid, os.getsid(parent.pid)):  # or a subreaper has adopted it
+            parent = self._parent_for_orphan(pid, parent)
         if body.session == parent.pid:
             self._begin_session(parent)
         if body.group not in self._kin and not has_group(body.group):
@@ -114,9 +120,9 @@ class NewChildren:
         self.deputies[pid] = self._fork(parent, pid, body)
         return self.deputies[pid]
 
-    def _parent_for_orphan(self, pid: int) -> Deputy:
-        """A stand-in whose child can be in the session of the orphan `pid`."""
-        session, first = self._kin[pid].session, next(iter(self._all.values()))
+    def _parent_for_orphan(self, pid: int, first: Deputy) -> Deputy:
+        """A stand-in whose child can be in the session of the orphan `pid`.  `first` forks a missing leader."""
+        session = self._kin[pid].session
         if session == pid:
             session = os.getsid(first.pid)
         elif session in self._kin:

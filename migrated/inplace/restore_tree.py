@@ -70,7 +70,8 @@ class TreeRestore:
         for pid, process in self._restores.items():
             reasons += [one if pid == self._root else of_child(pid, one, "child process") for one in process.plan()]
         self._regrouped = changed_groups(self._kin, [*self._restores, *self._ending()])
-        reasons += parent_reasons(self._kin, self._restores, self._ended)
+        originals = [pid for pid in self._restores if pid not in self._ancestors]
+        reasons += parent_reasons(self._kin, originals, self._ended)
         reasons += [reason for pid in self._regrouped for reason in session_reasons(pid, self._kin[pid])]
         makes = Counter(entry for process in self._restores.values() for entry in process.new_event_fds())
         if any(count > 1 for count in makes.values()):
