@@ -39,6 +39,8 @@ class Cause(enum.StrEnum):
     """Only from a placer of c3951ee9, whose jobs get no recovery point after their exec."""
     ORPHANS = "orphans"
     """The tree has a lasting orphan, or only orphans.  No call waits, but the deputy of a root that has ended does."""
+    EXECUTED = "executed"
+    """No call of the tree waits, but an exec at home does."""
     MEMORY = "memory"
     """No call waits, but the tree is frozen."""
     INSTRUCTION = "instruction"
@@ -99,6 +101,7 @@ RULES: Final = {
     Cause.WORKERS: RecallRule("it ran several busy processes at once", RUNS_AWAY, is_optional=True),
     Cause.NO_POINT: RecallRule("it needed a new recovery point", RUNS_AWAY),
     Cause.ORPHANS: RecallRule("it had left processes running in the background", RUNS_AWAY, is_optional=True),
+    Cause.EXECUTED: RecallRule("another process executed {name}, which it had written", RUNS_AWAY, is_optional=True),
     Cause.MEMORY: RecallRule("its host was running out of memory", RUNS_AWAY),
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
     Cause.HOME_PATH: RecallRule("it was about to {name}", RUNS_AWAY, False, needs_place=True),

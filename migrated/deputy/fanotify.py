@@ -13,10 +13,12 @@ import struct
 from typing import Final, NamedTuple
 
 from migrated.linux import kernel_features
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.kernel_features import Feature
 from migrated.linux.libc import libc
 
-OPEN, OPEN_PERM = 0x20, 0x10000
+OPEN, OPEN_PERM, OPEN_EXEC_PERM = 0x20, 0x10000, 0x40000
+_PERMISSIONS: Final = OPEN_PERM | OPEN_EXEC_PERM
 _CLOEXEC, _NONBLOCK, _CLASS_CONTENT, _UNLIMITED_QUEUE, _REPORT_TID = 0x1, 0x2, 0x4, 0x10, 0x100
 _ADD, _REMOVE, _ALLOW = 0x1, 0x2, 0x1
 _AT_FDCWD: Final = -100
@@ -47,7 +49,7 @@ class FanotifyGroup:
 
     def unmark(self, fd: int) -> None:
         """Report no more events for the file.  Does nothing if it has no mark."""
-        libc.fanotify_mark(self.fd, _REMOVE, OPEN | OPEN_PERM, _AT_FDCWD, b"/proc/self/fd/%d" % fd)
+        libc.fanotify_mark(self.fd, _REMOVE, OPEN | _PERMISSIONS, _AT_FDCWD, b"/proc/self/fd/%d" % fd)
 
     def next_event(self) -> OpenEvent | None:
         """The oldest unread event; None if there is none.
@@ -58,7 +60,7 @@ class FanotifyGroup:
             *_, events, fd, tid = _EVENT.unpack(os.read(self.fd, _EVENT.size))
         except BlockingIOError:
             return None
-        return OpenEvent(bool(events & OPEN_PERM), fd, tid)
+        return OpenEvent(bool(events & _PERMISSIONS), fd, tid)
 
     def allow(self, event: OpenEvent) -> None:
         """Let a waiting opener go on.  Raises FileNotFoundError if it has been killed."""
@@ -67,6 +69,22 @@ class FanotifyGroup:
     def close(self) -> None:
         """Remove all marks and let all openers go on.  Blocks for some milliseconds."""
         os.close(self.fd)
+
+
+def open_to_mark(link: str, file: tuple[int, int]) -> int:
+    """An O_PATH descriptor for `link` in /proc, which must lead to this device and inode.  Raises OSError."""
+    fd = os.open(link, os.O_PATH | os.O_CLOEXEC)
+    try:
+        status = stat_cached(path := f"/proc/self/fd/{fd}")
+        if (status.st_dev, status.st_ino) != file:
+            raise FileNotFoundError(f"{link} has been closed")
+        # The kernel opens the file for us at each event, and fails the opener if it cannot, as with root_squash.
+        if not os.access(path, os.R_OK):
+            raise PermissionError("root may not read the file")
+    except OSError:
+        os.close(fd)
+        raise
+    return fd
 
 
 def _checked(result: int) -> int:

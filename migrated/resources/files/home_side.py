@@ -9,10 +9,13 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from functools import partial
 
+from migrated.core.deleted_suffix import DELETED
 from migrated.images.ghost_files import ghost_directories
 from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
+from migrated.probe.file_users import mapped_files
 from migrated.probe.mounts import kinds_of_mounts
+from migrated.resources.files.busy_files import BusyFiles
 from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.kernel_files import KernelFiles
@@ -36,6 +39,7 @@ class HomeFiles(HomeSide):
         self._files = SharedFiles(home.pid)
         self._kernel = KernelFiles(home.pid)
         self._written = WrittenFiles(home)
+        self._busy = BusyFiles(home)
         self._names_before: FileNames = set()
         self._ghosts: dict[Session, list[str]] = {}
         """Directories that a restore creates at home for a moment, to open deleted files in them."""
@@ -48,11 +52,23 @@ class HomeFiles(HomeSide):
 
     @contextlib.contextmanager
     def holding(self) -> Iterator[None]:
-        with contextlib.closing(self._kernel), contextlib.closing(self._files):
+        with contextlib.closing(self._kernel), contextlib.closing(self._files), contextlib.closing(self._busy):
             self._files.take(self.home.tree, self.home.user)
             self._kernel.take(self.home.tree)
             self._written.take()
+            self._watch_kept_files()
             yield
+
+    def _watch_kept_files(self) -> None:
+        """Those that the deputies keep after the body has closed them: the shared and the mapped ones."""
+        shared = {file.key for file in self._files}
+        for process in self.home.tree.all_processes:
+            for entry in process.descriptors:
+                if (entry.device, entry.inode) in shared:
+                    self._busy.add_descriptor(process.facts.pid, entry)
+        for key, one in mapped_files(process.facts.pid for process in self.home.tree.all_processes).items():
+            if one.is_writable and not one.is_semaphore and not one.name.endswith(DELETED):
+                self._busy.add(key, one.link, one.name)
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
@@ -97,6 +113,7 @@ class HomeFiles(HomeSide):
 
     def resume(self) -> None:
         self._written.close_late()
+        self._busy.ask_for_recall()
 
     def poll(self) -> None:
         session = self.home.session

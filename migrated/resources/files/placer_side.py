@@ -22,6 +22,7 @@ from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kinds_of_mounts
+from migrated.resources.files.busy_files import BusyFiles
 from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.home_side import HomeFiles
 from migrated.resources.files.memfd import PREFIX
@@ -40,6 +41,7 @@ _STDERR = 2
 class PlacerFiles(PlacerSide, HomeFiles):
     def __init__(self, home: Home, placement: JobStart) -> None:
         super().__init__(home, placement)
+        self._busy = BusyFiles(home, placement.need_deputy)
         self._handed: dict[int, Descriptor] = {}
         """By number in the file server."""
         self._copies: dict[int, int] = {}
@@ -69,6 +71,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
             for entry in files:
                 if entry.access != os.O_RDONLY or entry.kind == "deleted":
                     self._hand_over(entry)
+                    self._busy.add_descriptor(self.home.pid, entry)
             logs = {self._handed[number].fd for number in self._logs}
             moving = {entry.fd for entry in files if entry.fd not in logs and not entry.flags & os.O_APPEND}
             duplicates = self.placement.order.program.duplicates
@@ -80,6 +83,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
                 self.home.session.release_files(wait=False)
             self._withdraw()
             self._files.close()
+            self._busy.close()
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if followed := self._files.offsets.followed:
@@ -101,6 +105,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:
         self._read_log_offsets()
         self._withdraw()
+        self._busy.outlast_root()
         with super().ending(ended):
             yield
 
@@ -136,7 +141,7 @@ class PlacerFiles(PlacerSide, HomeFiles):
         return [entry for entry in descriptors if entry.kind in ("file", "deleted") and entry.fd not in duplicates]
 
     def _is_program(self, entry: Descriptor) -> bool:
-        """The held process keeps its files, so running this one would fail with ETXTBSY after the job has closed it."""
+        """The held process keeps its files, so running this one would recall the job (busy_files.py)."""
         return entry.kind == "file" and bool(stat_cached(f"/proc/{self.home.pid}/fd/{entry.fd}").st_mode & 0o111)
 
     def _hand_over(self, entry: Descriptor) -> None:

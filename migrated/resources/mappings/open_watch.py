@@ -75,7 +75,7 @@ class OpenWatch:
     def add(self, file: FileKey, link: str, name: str, *, is_writable: bool) -> WatchedFile:
         """Watch the file, to which `link` in /proc leads.  Raises OSError."""
         if (watched := self.files.get(file)) is None:
-            watched = WatchedFile(_open_path(link, file), name)
+            watched = WatchedFile(fanotify.open_to_mark(link, file), name)
         with self._lock:
             self.files[file] = watched
             watched.is_writable |= is_writable
@@ -163,18 +163,3 @@ class OpenWatch:
             with contextlib.suppress(FileNotFoundError):  # the opener has been killed
                 self._group.allow(event)
         os.close(event.fd)
-
-
-def _open_path(link: str, file: FileKey) -> int:
-    fd = os.open(link, os.O_PATH | os.O_CLOEXEC)
-    try:
-        status = stat_cached(path := f"/proc/self/fd/{fd}")
-        if (status.st_dev, status.st_ino) != file:
-            raise FileNotFoundError(f"{link} has been closed")
-        # The kernel opens the file for us at each event, and fails the opener if it cannot, as with root_squash.
-        if not os.access(path, os.R_OK):
-            raise PermissionError("root may not read the file")
-    except OSError:
-        os.close(fd)
-        raise
-    return fd
