@@ -10,11 +10,13 @@ offset of the hooks' `syscall` instruction, because a signal handler inherits th
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from migrated.core.recall import Cause
 from migrated.core.syscall_rules import (
     HOOK_MARK,
     HOOK_PAGE_OFFSET,
@@ -24,10 +26,20 @@ from migrated.core.syscall_rules import (
     ByArgument,
     ByOption,
     ByProcess,
+    Recall,
     Rule,
     is_intercepted,
 )
-from migrated.core.syscall_table import LOOKUPS, RECALL, STATS_OPTION, TABLE, entry_for
+from migrated.core.syscall_table import (
+    ANYWHERE,
+    LOCAL_OPTION,
+    LOOKUPS,
+    MAY_CONFINE,
+    RECALL,
+    STATS_OPTION,
+    TABLE,
+    entry_for,
+)
 from migrated.core.x86 import PAGE_BYTES
 
 NOTIFY: Final = 0x7FC0_0000
@@ -49,6 +61,7 @@ _PASSED_IF_INJECTED: Final = (
 """The calls that PASS_MARK lets pass.  A guest can set the mark too, so none may reach beyond the jail's namespaces."""
 _PASSED_IF_HOOKED: Final = "stat fstat lstat newfstatat statx rt_sigaction openat2"
 """The calls that HOOK_MARK lets pass."""
+_NO_CAUSE_AT_HOME: Final = (Cause.SYSTEM_CALL, Cause.MESSAGE_QUEUE, Cause.IO_URING)
 Entries = Callable[[int], tuple[str, Rule]]
 """Gives the name and rule of a system call by its number."""
 
@@ -113,13 +126,22 @@ def _by_number(options: frozenset[str], entries: Entries) -> _Code:
     """The code for all calls of x86-64.  Consecutive numbers with the same code share it."""
     runs: list[tuple[int, _Code]] = []
     for number in range(max(TABLE) + 1):
-        code = _compile(entries(number)[1], options)
+        rule = entries(number)[1]
+        code = _compile(_at_home(rule) if LOCAL_OPTION in options and number not in MAY_CONFINE else rule, options)
         if number in LOOKUPS and STATS_OPTION in options and code != _INTERCEPTED:
             code = (*_intercept_own_code(), *code)
         if not runs or runs[-1][1] != code:
             runs.append((number, code))
     runs.append((max(TABLE) + 1, _compile(RECALL, options)))
     return (_Instruction(_LOAD, _NUMBER_AT), *_search(runs))
+
+
+def _at_home(rule: Rule) -> Rule:
+    """The rule for a local guest.  Some of these calls can block, so the hooks could not tell a false EINTR."""
+    if isinstance(rule, ByArgument):
+        cases = {values: _at_home(case) for values, case in rule.cases.items()}
+        return dataclasses.replace(rule, cases=cases, otherwise=_at_home(rule.otherwise))
+    return ANYWHERE if isinstance(rule, Recall) and rule.cause in _NO_CAUSE_AT_HOME else rule
 
 
 def _intercept_own_code() -> _Code:

@@ -26,6 +26,8 @@ LOCAL_OPTION: Final = "local"
 LOOKUPS: Final = (59, 257, 262, 267, 269, 332, 439)
 """execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
 they come from OWN_CODE, which in Go makes all system calls."""
+MAY_CONFINE: Final = (157, 446)
+"""prctl(2) and landlock_restrict_self(2).  The shim of a local guest lets them run, but must know of them."""
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -109,7 +111,7 @@ _CLONE3: Final = ANYWHERE
 """Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
 """Such a process could not be captured.  The guest shim lets any other thread exit; processes use exit_group(2)."""
-_SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ANYWHERE))
+_SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ByOption(LOCAL_OPTION, ANYWHERE)))
 """A new handler could make intercepted calls fail, unless the process has hooks that repeat them."""
 _NEW_PROGRAM: Final = ByOption(STATS_OPTION, ByOption(LOCAL_OPTION, ANYWHERE))
 """Tells the guest shim of a program that needs hooks."""

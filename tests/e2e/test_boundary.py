@@ -358,6 +358,7 @@ def test_signals_interrupt_only_those_waits_for_locks_and_system_v_objects_that_
         assert ask(process, "objects") == ""
         migrate(home, process, 2)
         assert (ask(process, "storm-more"), ask(process, "block-more"), where(home, process)) == ("", "", 2)
+    home.run(["ipcrm", "--all"], user="om")  # the user's next job would take a copy along
 
 
 def test_a_signal_handler_does_not_inherit_the_right_to_pass_the_filter(home, programs):
@@ -417,6 +418,9 @@ def test_a_program_without_hooks_starts_one_that_it_may_not_read(home, programs)
 def test_a_new_program_of_a_local_guest_gets_no_false_eintr(home, programs):
     with local_guest(home) as process:
         assert ask(process, f"shell({WHERE!r}), shell('echo storm | /tmp/dynamic')") == "('away (0)', 'ready (0)')"
+        assert ask(process, f"shell('echo ioctl | /tmp/dynamic'), shell({WHERE!r})") == "('ready (0)', 'away (0)')"
+        interrupts = "shell('echo interrupt | /tmp/no-library')"
+        assert ask(process, f"{interrupts}, shell({WHERE!r})") == "('ready done (0)', 'home (0)')"
 
 
 def test_a_job_with_limits_of_its_own_does_not_share_a_standing_jail(home, scope):  # noqa: F811

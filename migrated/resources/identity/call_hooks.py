@@ -2,7 +2,8 @@
 
 The stat(2) calls go through translate.c, which reports each file's identity at home without asking the guest shim.
 Other calls are repeated if they fail with EINTR, which they do if a signal arrives before the guest shim has received
-their seccomp notification.  For a library in which not all of them can be found, see signal_handlers.py.
+their seccomp notification.  For a library in which not all of them can be found, see signal_handlers.py.  A call in any
+other code is repeated when the handler returns, if call_number.h can tell its number.
 
 The process gets four pages of code.  In its private copy of the library, one instruction next to each call becomes a
 jump to them.  It is exactly one whole instruction, so a thread may be stopped anywhere.  No file changes.  The patch is

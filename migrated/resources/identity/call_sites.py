@@ -28,6 +28,7 @@ def _numbers(names: str) -> frozenset[int]:
 
 
 ANY_NUMBER: Final = -1
+RT_SIGRETURN: Final = 15
 REPLACED: Final = frozenset({*STATS, *_numbers("statfs|rt_sigaction|mmap|f?access(at2?)?|readlink(at)?|chdir")})
 """The calls that translate.c makes in place of the library."""
 OPENS: Final = _numbers("open(at)?|execve")
@@ -81,6 +82,12 @@ _SYSCALL_FUNCTION: Final = re.compile(
     rb"\x48\x89\xf8\x48\x89\xf7\x48\x89\xd6\x48\x89\xca\x4d\x89\xc2\x4d\x89\xc8"
     rb"(\x4c\x8b\x4c\x24\x08\x0f\x05)"  # mov r9, [rsp+8]; syscall
 )
+_RESTORER: Final = bytes.fromhex("48c7c00f0000000f05")  # mov rax, RT_SIGRETURN; syscall
+"""glibc's __restore_rt, to which signal handlers return.  It comes just before the function with rt_sigaction(2).
+
+musl's must not be patched: it has no unwind table, so unwinders recognise it by these bytes.
+"""
+_SIGACTION_BYTES: Final = 512
 _CANCELLABLE_CALL: Final = bytes.fromhex("4c8b4c24104c895c24080f05c3")
 """The end of __syscall_cancel_arch, which glibc has since 2.41."""
 _CANCELLATION_POINT: Final = re.compile(
@@ -168,6 +175,8 @@ def _sites(text: bytes) -> Iterator[Site]:
         if site.number == Call.RT_SIGACTION:
             if site.check and is_understood:  # musl tests its results in another way
                 yield site
+                if (at := text.rfind(_RESTORER, max(0, site.address - _SIGACTION_BYTES), site.address)) >= 0:
+                    yield Site(at, RT_SIGRETURN, _RESTORER, b"")
         elif site.number in HOOKED and (site.check or site.number not in _NEED_LIBRARY_FRAME):
             yield site
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from migrated.ptrace.code_pages import CALL, JUMP, JUMP_BYTES, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
-from migrated.resources.identity.call_sites import ANY_NUMBER, MAY_BLOCK, OPENS, REPLACED, Site
-from migrated.resources.identity.translate import FAILED_OFFSET, MAKE_CALL_OFFSET
+from migrated.resources.identity.call_sites import ANY_NUMBER, MAY_BLOCK, OPENS, REPLACED, RT_SIGRETURN, Site
+from migrated.resources.identity.translate import AFTER_HANDLER_OFFSET, FAILED_OFFSET, MAKE_CALL_OFFSET
 
 BITMAP_BYTES: Final = 64
 """The size of the set of calls that are hooked at a common site."""
@@ -20,6 +20,7 @@ _IS_EINTR: Final = bytes.fromhex("83f8fc")  # cmp eax, -EINTR
 _IS_IN_BITMAP: Final = struct.pack("=2sI", b"\x48\x3d", BITMAP_BYTES * 8)  # cmp rax, a constant
 _TEST_BIT: Final = b"\x0f\xa3\x05"  # bt [rip+...], eax
 _LOAD_CANCELLABLE_NUMBER: Final = bytes.fromhex("488b442420")  # mov rax, [rsp+32]
+_PASS_STACK_AND_ADDRESS: Final = bytes.fromhex("4889e7488d35")  # mov rdi, rsp; lea rsi, [rip+...]
 _SAVE_RESULT, _LOAD_RESULT = bytes.fromhex("4989c3"), bytes.fromhex("4c89d8")  # mov r11, rax; mov rax, r11
 _IF_NOT, _IF_NO_CARRY, _SHORT_IF_NOT, _SHORT_IF_NO_CARRY, _SHORT_JUMP = b"\x0f\x85", b"\x0f\x83", 0x75, 0x73, 0xEB
 _SHORT: Final = struct.Struct("=Bb")
@@ -31,6 +32,8 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
     All addresses count from the start of the pages that hold translate.c.
     """
     behind = site.address + len(site.call)
+    if site.number == RT_SIGRETURN:
+        return site.address, _before_sigreturn(site, at, bitmap)
     if site.number in REPLACED or (not site.check and site.number in (ANY_NUMBER, *MAY_BLOCK)):
         return site.address, _instead_of_call(site, at, bitmap)
     if not site.check:
@@ -45,6 +48,14 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
         code = _IS_EINTR + _SHORT.pack(_SHORT_IF_NOT, len(again)) + again
     code += site.check
     return behind, code + relative(JUMP, at + len(code), behind + len(site.check))
+
+
+def _before_sigreturn(site: Site, at: int, bitmap: int) -> bytes:
+    """Passes translate.c the interrupted context.  It is on top of the stack, and the call restores every register."""
+    code = relative(_PASS_STACK_AND_ADDRESS, at, bitmap)
+    code += relative(CALL, at + len(code), AFTER_HANDLER_OFFSET)
+    load = site.call.removesuffix(SYSCALL_INSTRUCTION)
+    return code + load + relative(JUMP, at + len(code + load), site.address + len(load))
 
 
 def _instead_of_call(site: Site, at: int, bitmap: int) -> bytes:

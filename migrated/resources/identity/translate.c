@@ -7,6 +7,8 @@
  * registers that a system call preserves, so it may run in any thread and in a signal handler. The process may move
  * between any two instructions, so a call is repeated unless the table's generation has stayed the same.
  */
+#include "call_number.h"
+
 enum { STAT = 4, FSTAT = 5, LSTAT = 6, NEWFSTATAT = 262, STATX = 332, STATFS = 137, FSTATFS = 138, RT_SIGACTION = 13 };
 enum { OPEN = 2, CLOSE = 3, POLL = 7, IOCTL = 16, EXECVE = 59, FCNTL = 72, FLOCK = 73, CREAT = 85, OPENAT = 257 };
 enum { CONNECT = 42, SENDTO = 44, SENDMSG = 46, GETSOCKOPT = 55, SENDMMSG = 307 };
@@ -19,7 +21,7 @@ enum { X_OK = 1, W_OK = 2, R_OK = 4, PROT_EXEC = 4, MAP_ANONYMOUS = 0x20, AT_SYM
 enum { O_DIRECTORY = 0200000, O_WRONLY = 1, O_RDWR = 2, O_NONBLOCK = 04000, O_CLOEXEC = 02000000, O_PATH = 010000000, AT_FDCWD = -100 };
 enum { F_GETFL = 3, F_SETFL = 4, F_SETLK = 6, F_SETLKW = 7, F_OFD_SETLK = 37, F_OFD_SETLKW = 38, LOCK_NB = 4 };
 enum { MSG_DONTWAIT = 0x40, POLLOUT = 4, SOL_SOCKET = 1, SO_DOMAIN = 39, AF_UNIX = 1 };
-enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TCSETSF2 = 0x542D };
+enum { TCGETS = 0x5401, TIOCSCTTY = 0x540E, TIOCSPGRP = 0x5410, TIOCNOTTY = 0x5422, TCSETSF2 = 0x542D, SIGTTOU = 22 };
 enum { TYPE = 0170000, DIRECTORY = 0040000, FIFO = 0010000, REGULAR = 0100000 };
 enum { ATIME_BITS = 35, MINOR_BITS = 20, DEVICE_SHIFT = 44 }; /* as in core/devices.py */
 #define RESTRICTED (~0UL)                                     /* as in identities.py */
@@ -35,6 +37,7 @@ struct stat { word device, inode, links; unsigned mode, owners[3]; word special,
 struct statx { unsigned head[7]; unsigned short mode; word inode, sizes[3]; long atime, times[8]; unsigned major, minor; };
 struct statfs { long type, sizes[9], flags, spare[4]; };
 struct sembuf { short number, change, flags; };
+struct ucontext { long head[5], r8, r9, r10, r11_to_r15[5], rdi, rsi, rbp, rbx, rdx, rax, rcx, rsp, rip; };
 
 #pragma GCC visibility push(hidden)
 extern const volatile struct table table;
@@ -128,6 +131,12 @@ static int sends_promptly(long socket, long flags) {
     return flags & MSG_DONTWAIT || promptly(POLL, (long)&room, 1, 0) > 0 || promptly(FCNTL, socket, F_GETFL, 0) & O_NONBLOCK;
 }
 
+static int catches(long signo) {
+    word action[4] = {0};
+    call(&(struct registers){RT_SIGACTION, signo, 0, (long)action, sizeof(word), 0, 0, 0}, 0);
+    return action[0] > 1;
+}
+
 /* Whether a call cannot have been waiting for anything but the guest shim. */
 static int is_prompt(const struct registers *asked) {
     long number = asked->rax;
@@ -137,9 +146,11 @@ static int is_prompt(const struct registers *asked) {
     if (number == OPENAT) return opens_promptly(asked->rdi, asked->rsi, asked->rdx);
     if (number == SENDMSG) return sends_promptly(asked->rdi, asked->rdx);
     if (number == SENDTO || number == SENDMMSG) return sends_promptly(asked->rdi, asked->r10);
-    if (number == IOCTL && command >= TCGETS && command <= TCSETSF2) return command == TIOCSCTTY;
+    if (number == IOCTL && command == TIOCSPGRP) return !catches(SIGTTOU);
+    if (number == IOCTL && command >= TCGETS && command <= TCSETSF2) return command == TIOCSCTTY || command == TIOCNOTTY;
+    if (number == IOCTL && command >> 8 == 0x89) return 1; /* for network interfaces */
     if (number == FCNTL) return 1;
-    /* The rest of MAY_BLOCK in call_sites.py.  On a host they cause a recall first; a local guest runs them. */
+    /* The rest of MAY_BLOCK in call_sites.py.  On a host they cause a recall first; at home no filter holds them. */
     static const short may_block[] = {IOCTL, 59, 103, 208, 242, 243, 249, 333, 426, 437, 455};
     for (unsigned at = 0; at < sizeof may_block / sizeof *may_block; at++)
         if (number == may_block[at]) return table.count != 0;
@@ -324,6 +335,19 @@ __attribute__((used)) static long call_as_at_home(const struct registers *asked)
 
 __attribute__((used)) static long after_call_in_library(const struct registers *asked) {
     return after_lookup(asked, asked->r11 == -EINTR ? repeat_unless_blocked(asked) : asked->r11);
+}
+
+/* Called when a signal handler has returned. If the signal has ended one of the calls in the bitmap `hooked`, the call
+ * is repeated like those of the library. This covers the `syscall` instructions in all other code. */
+void after_handler(struct ucontext *context, const unsigned char *hooked) {
+    if (context->rax != -EINTR || context->rcx != context->rip) return; /* `syscall` leaves its return address in rcx */
+    long number = number_before((code)context->rip);
+    if (number == UNKNOWN || !(hooked[number / 8] >> number % 8 & 1)) return;
+    struct registers asked = {number, context->rdi, context->rsi, context->rdx, context->r10, context->r8, context->r9, 0};
+    int has_variant = number == CONNECT || number == FCNTL || number == FLOCK || number == MSGSND || number == MSGRCV ||
+                      number == SEMOP || number == SEMTIMEDOP;
+    if (has_variant) context->rax = repeat_unless_blocked(&asked);
+    else if (is_prompt(&asked)) context->rax = number, context->rip -= 2; /* not from here: the signal is still blocked */
 }
 
 /* The caller has stepped over the red zone. */

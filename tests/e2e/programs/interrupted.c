@@ -1,7 +1,9 @@
 /* Makes calls under frequent signals whose handler has no SA_RESTART. Answers each line with the calls that went wrong.
  *
  * "storm": calls that cannot block must not fail with EINTR. "block": calls that do block must.
+ * Both include calls by a `syscall` instruction of its own.
  * "storm-more", "block-more": the same with calls that only a moved job may make. "objects" must come first, at home.
+ * "ioctl": like "storm", with a command that only a local guest may use.
  * "handler PID": a handler that interrupts a hooked call must have its own calls intercepted. PID: a process at home.
  * "thread": starts a second thread, after which glibc makes its calls in another way. "again": starts itself anew.
  */
@@ -14,6 +16,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/file.h>
+#include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/msg.h>
 #include <sys/sem.h>
@@ -27,6 +30,10 @@
 
 #define TRY(call) for (int turn = 0; turn < 30; turn++) if ((long)(call) == -1 && errno == EINTR) { printf("%s; ", #call); break; }
 #define WAIT(call) { long result; while ((result = (call)) >= 0) continue; if (errno != EINTR) printf("%s: %m; ", #call); }
+#define OWN(number, first, second, third) ({ \
+    long own; \
+    __asm__ volatile("mov %1, %%eax; syscall" : "=&a"(own) : "i"(number), "D"(first), "S"(second), "d"(third) : "rcx", "r11", "memory"); \
+    own < 0 ? errno = -own, -1 : own; })
 
 static struct stat status;
 static struct { long type; char text[4096]; } note = {1, ""};
@@ -49,6 +56,7 @@ static void storm(const char *path) {
     int unconnected = socket(AF_UNIX, SOCK_STREAM, 0);
     tick(500);
     TRY(stat(path, &status)) TRY(fstat(fd, &status)) TRY(fstatfs(fd, &system)) TRY(syscall(SYS_fstatfs, fd, &system))
+    TRY(OWN(SYS_stat, path, &status, 0)) TRY(OWN(SYS_openat, AT_FDCWD, "/nowhere/file", O_RDONLY))
     TRY(kill(0, 0)) TRY(sigqueue(getpid(), SIGWINCH, (union sigval){0}))
     TRY(epoll_ctl(pair[0], EPOLL_CTL_DEL, fd, 0))
     TRY(open("/nowhere/file", O_WRONLY | O_NONBLOCK)) TRY(open("/nowhere/file", O_WRONLY)) TRY(open("/nowhere/file", O_RDONLY))
@@ -59,12 +67,19 @@ static void storm(const char *path) {
     if (fcntl(unconnected, F_GETFL) & O_NONBLOCK) printf("O_NONBLOCK; ");
 }
 
+static void storm_of_ioctls(void) {
+    tick(500);
+    for (int round = 0; round < 10; round++) TRY(ioctl(0, 0x1234))
+    tick(0);
+}
+
 static void block(void) {
     int pair[2];
     struct msghdr message = {.msg_iov = &(struct iovec){data, sizeof data}, .msg_iovlen = 1};
     socketpair(AF_UNIX, SOCK_STREAM, 0, pair);
     tick(5000);
     WAIT(sendmsg(pair[0], &message, 0)) WAIT(syscall(SYS_sendmsg, pair[0], &message, 0)) WAIT(read(pair[0], data, 1))
+    WAIT(OWN(SYS_sendmsg, pair[0], &message, 0)) WAIT(OWN(SYS_read, pair[0], data, 1))
     tick(0);
 }
 
@@ -72,6 +87,7 @@ static void storm_more(void) {
     int fd = open(own_file, O_RDONLY | O_CREAT, 0600), unnamed = socket(AF_UNIX, SOCK_STREAM, 0);
     tick(500);
     TRY(flock(fd, LOCK_SH)) TRY(flock(fd, LOCK_UN)) TRY(fcntl(fd, F_SETLKW, &(struct flock){.l_type = F_RDLCK}))
+    TRY(OWN(SYS_flock, fd, LOCK_UN, 0)) TRY(tcsetpgrp(fd, 1))
     TRY(mmap(0, 4096, PROT_READ, MAP_SHARED, fd, 0)) TRY(listen(unnamed, 1)) TRY(bind(fd, 0, 0))
     TRY(msgsnd(queue, &note, 1, 0)) TRY(msgrcv(queue, &note, 1, 0, 0)) TRY(semop(set, &(struct sembuf){0, 1, 0}, 1))
     TRY(msgrcv(queue, &note, 1, 0, IPC_NOWAIT)) TRY(semop(set, &(struct sembuf){0, -99, IPC_NOWAIT}, 1))
@@ -85,6 +101,7 @@ static void block_more(void) {
     flock(holder, LOCK_EX);
     tick(50000);
     WAIT(flock(waiter, LOCK_EX)) WAIT(semop(set, &(struct sembuf){0, -1, 0}, 1))
+    WAIT(OWN(SYS_flock, waiter, LOCK_EX, 0))
     WAIT(msgrcv(queue, &note, 1, 0, 0)) WAIT(msgsnd(queue, &note, sizeof note.text, 0))
     tick(0);
     msgctl(queue, IPC_RMID, 0), semctl(set, 0, IPC_RMID), close(holder), close(waiter);
@@ -122,6 +139,7 @@ int main(int count, char **arguments) {
         if (!strcmp(line, "again\n")) execv(arguments[0], arguments);
         if (!strcmp(line, "thread\n") && !pthread_create(&thread, 0, nothing, 0)) pthread_join(thread, 0);
         if (!strcmp(line, "storm\n")) storm(arguments[0]);
+        if (!strcmp(line, "ioctl\n")) storm_of_ioctls();
         if (!strcmp(line, "block\n")) block();
         if (!strcmp(line, "objects\n")) queue = msgget(IPC_PRIVATE, 0600), set = semget(IPC_PRIVATE, 1, 0600);
         if (!strcmp(line, "storm-more\n")) storm_more();

@@ -220,7 +220,7 @@ def test_the_deputy_code_has_a_syscall_instruction_for_injected_calls() -> None:
     [
         (blob, ("run", "park"), 4000),
         (amend, ("after_call", "get_clock"), 2900),
-        (translate, ("make_call", "failed"), 4000),
+        (translate, ("make_call", "failed", "after_handler"), 7168),
         (forward, ("post", "trywait", "getvalue", "wait", "timedwait", "clockwait", "rewound"), 3700),
     ],
 )
