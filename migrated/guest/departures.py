@@ -13,6 +13,7 @@ from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
+from migrated.wire.framing import in_parts
 from migrated.wire.memory_messages import StartRounds
 from migrated.wire.messages import (
     Dumped,
@@ -93,7 +94,8 @@ class GuestDepartures:
             self.resume()
             await self._report_failure(error, f"The body of process {self._guest.spec.pid} cannot be captured")
             return
-        await self._guest.link.send(captured)
+        for message in in_parts(captured):
+            await self._guest.link.send(message)
 
     @property
     def is_captured(self) -> bool:

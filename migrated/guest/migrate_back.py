@@ -11,6 +11,7 @@ import os
 import socket
 from functools import partial
 
+from migrated.core.compatibility import QUEUES_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.reasons.losing import WhyLost
@@ -46,6 +47,7 @@ from migrated.ptrace.process_state import encode_state
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Departure
+from migrated.wire.framing import CAPTURED_LIMIT_BYTES
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import Captured, Failed, Pages, PagesEnd, WantPages
@@ -103,6 +105,8 @@ class GuestCapture:
         processors = 0 if self._guest.home_revision else os.cpu_count() or 1
         answer = Captured(b"", {}, {}, {}, zombies=self._zombies, processors=processors)
         departure = Departure(list(states), answer, states=states)
+        if self._guest.home_revision >= QUEUES_REVISION:
+            departure.room_bytes, departure.is_recalled = CAPTURED_LIMIT_BYTES // 2, self._guest.recalls.is_asking
         await self._guest.detach(departure)
         find_shared(states)
         answer.state, *answer.members = map(encode_state, states.values())

@@ -18,12 +18,14 @@ from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
 from migrated.resources.interface.home import Session
+from migrated.wire.framing import add_part
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
     BadMessage,
     BodyAsleep,
     BodyEnded,
     Captured,
+    CapturedPart,
     ChildForked,
     Failed,
     LeaseGranted,
@@ -70,6 +72,7 @@ class HomeDispatcher:
         self._silence_timeout_s: float | None = None
         self._limit: asyncio.Timeout | None = None
         self._resuming = 0
+        self._parts = bytearray()
         self._settings_watch = SettingsWatch(self._steered_pids)
         for kind in home.kinds:
             self._add(kind.handles, partial(kind.handle, session=session))
@@ -205,7 +208,10 @@ class HomeDispatcher:
             handler(message)
 
     async def _take(self, message: Message) -> None:
-        if not self._call_handlers(message) and not self._resuming:
+        if isinstance(message, CapturedPart):
+            if (whole := add_part(self._parts, message)) is not None:
+                await self._take(whole)
+        elif not self._call_handlers(message) and not self._resuming:
             if isinstance(message, Failed):
                 self._failed = message
             elif isinstance(message, Captured):

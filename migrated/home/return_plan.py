@@ -43,12 +43,13 @@ def plan_restore(home: HomeState, back: Return, sides: list[ReturnSide], new_chi
         shared[pid] = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
         files = [file for file in state.files if file.fd not in shared[pid]]
         tree.append(ProcessReturn(state, original, present[pid], files, inherited, _relayed(home, back, original)))
+    back.sides = sides
     for side in sides:
         side.match(tree)
     restores = {}
     for process in tree:
         _keep_home_flags(process)
-        _replace_missing(process, sides)
+        _replace_missing(process, back)
         pid = process.state.pid
         restores[pid] = InPlaceRestore(
             pid,
@@ -73,12 +74,11 @@ def _relayed(home: HomeState, back: Return, original: Survey) -> dict[str, int]:
     return {link: fds[0] for number, link in back.captured.links.items() if (fds := numbers.get(number))}
 
 
-def _replace_missing(process: ProcessReturn, sides: list[ReturnSide]) -> None:
+def _replace_missing(process: ProcessReturn, back: Return) -> None:
     for file in process.files:
-        if file.link not in process.kept and file.fd not in process.injected:
-            offered = (side.replacement(process, file) for side in sides)
-            if (ours := next((fd for fd in offered if fd is not None), None)) is not None:
-                process.injected[file.fd] = ours
+        is_missing = file.link not in process.kept and file.fd not in process.injected
+        if is_missing and (ours := back.replacement(process, file)) is not None:
+            process.injected[file.fd] = ours
 
 
 def _keep_home_flags(process: ProcessReturn) -> None:

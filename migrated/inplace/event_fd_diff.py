@@ -32,11 +32,11 @@ def is_far_below(file: OpenFile, own: OpenFile) -> bool:
 
 def can_make(file: OpenFile, body: Collection[int]) -> bool:
     """Whether a new descriptor with the state of `file` can be created."""
-    return file.link == TIMER or process_of(file) > 0 or can_set(file, body)
+    return file.link == TIMER or process_of(file) != 0 or can_set(file, body)
 
 
 def process_of(file: OpenFile) -> int:
-    """The PID to which a pidfd refers; not positive if that process has been reaped, or `file` is no pidfd."""
+    """The PID to which a pidfd refers; -1 if that process has been reaped, and 0 if `file` is no pidfd."""
     return next((int(line.split()[1]) for line in file.details if line.startswith("process ")), 0)
 
 

@@ -11,6 +11,7 @@ import ctypes
 import os
 import select
 import struct
+import subprocess
 from collections.abc import Collection, Iterable
 
 from migrated.core.x86 import Call
@@ -44,7 +45,14 @@ def create_like(file: OpenFile) -> int:
         return _signals(-1, file, flags)
     if (pid := process_of(file)) > 0:
         return os.pidfd_open(pid, file.flags & (_STATUS | _PIDFD_THREAD))
+    if pid:
+        return _pidfd_of_reaped(file.flags & _STATUS)
     return raw_syscall(_SYS_TIMERFD_CREATE, int(file.details[0].split()[1]), flags)
+
+
+def _pidfd_of_reaped(flags: int) -> int:
+    with subprocess.Popen(["/bin/sh"], stdin=subprocess.PIPE, env={}) as child:  # it ends with its input
+        return os.pidfd_open(child.pid, flags)
 
 
 def set_like(pid: int, file: OpenFile) -> None:

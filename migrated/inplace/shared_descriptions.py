@@ -17,7 +17,7 @@ from migrated.deputy.taken_locks import TakenLock
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
 from migrated.inplace.fork_deputy import UNINHERITED_KINDS
 from migrated.probe.fds import Descriptor
-from migrated.ptrace.fd_state import first_with_same_file
+from migrated.ptrace.fd_state import first_with_same_file, is_same_open_file
 from migrated.ptrace.process_state import BodyState
 
 Holder = tuple[int, int]
@@ -27,7 +27,7 @@ Holder = tuple[int, int]
 def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict[Holder, Holder]:
     """Map each descriptor that must be copied from a process earlier in `states` to the descriptor to copy.
 
-    A process that holds a file lock at home keeps its descriptors, because replacing one could release the lock.
+    A process that holds a file lock at home keeps its files, because replacing a descriptor could release the lock.
     """
     firsts: dict[Holder, Holder] = {}
     found: dict[Holder, Holder] = {}
@@ -36,8 +36,11 @@ def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict
         for file in state.files:
             if file.kind in UNINHERITED_KINDS and file.shared is not None:
                 first = firsts.setdefault(file.shared, (state.pid, file.fd))
-                if first[0] != state.pid and (state.pid in newborns or file.kind in SEEKABLE_KINDS):
-                    own[state.pid, file.fd] = first
+                holder = state.pid, file.fd
+                if first[0] != state.pid and file.kind in SEEKABLE_KINDS:
+                    own[holder] = first
+                elif first[0] != state.pid and (state.pid in newborns or not is_same_open_file(first, holder)):
+                    found[holder] = first
         if own and not any(read_file_locks(state.pid)):
             found |= own
     return found

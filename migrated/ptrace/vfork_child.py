@@ -22,6 +22,7 @@ from migrated.probe.paths import read_own_links
 from migrated.probe.status import children, read_facts
 from migrated.ptrace.capabilities import credential_calls, credentials_of, read_thread_credentials
 from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_limits, read_open_files
+from migrated.ptrace.process_state import OpenFile
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.vfork_code import Replayed
@@ -38,8 +39,11 @@ class CannotRepeat(Exception):
     """A new child could not be given this child's state."""
 
 
-def calls_to_repeat(parent_tid: int, child: Tracee) -> list[Replayed]:
+def calls_to_repeat(parent_tid: int, child: Tracee, fifos: dict[int, OpenFile]) -> list[Replayed]:
     """The calls that make a new child of `parent_tid` equal to the prepared `child`.
+
+    Adds to `fifos` the FIFOs that the child has opened, by the number at which the new child must inherit them.  Their
+    peers would notice if they were closed in between.
 
     Raises CannotRepeat, OSError, ProcessGone, ProcessVanished.
     """
@@ -48,7 +52,7 @@ def calls_to_repeat(parent_tid: int, child: Tracee) -> list[Replayed]:
     is_equal = all(inherited.get(name) == own.get(name) for name in _SAME_STATUS)
     if not is_equal or not all(_has_same(link, parent_tid, pid) for link in _SAME_LINKS) or children(pid):
         raise CannotRepeat
-    calls = [*_credentials(parent_tid, child), *_descriptors(parent_tid, pid)]
+    calls = [*_credentials(parent_tid, child), *_descriptors(parent_tid, pid, fifos)]
     calls += [*_directory(parent_tid, pid), *_group(parent_tid, pid)]
     calls.append((Call.UMASK, int(own["Umask"], 8)))
     limits = read_limits(pid).items() - read_limits(parent_tid).items()
@@ -88,7 +92,7 @@ def _asked_of(child: Tracee, signals: list[int]) -> Iterator[Replayed]:
     yield Call.PERSONALITY, child.call(Call.PERSONALITY, WORD)
 
 
-def _descriptors(parent_tid: int, pid: int) -> Iterator[Replayed]:
+def _descriptors(parent_tid: int, pid: int, fifos: dict[int, OpenFile]) -> Iterator[Replayed]:
     """Each file that needs another number first goes to a spare one, so that no source is overwritten too early."""
     inherited, own = read_open_files(parent_tid), read_open_files(pid)
     used = {file.fd for file in (*inherited, *own)}
@@ -114,6 +118,9 @@ def _descriptors(parent_tid: int, pid: int) -> Iterator[Replayed]:
             yield Call.DUP2, None, spare[file.fd]
             if file.offset:
                 yield Call.LSEEK, spare[file.fd], file.offset, os.SEEK_SET
+        elif file.kind == "pipe" and file.link.startswith("/") and not file.link.endswith(DELETED):
+            spare[file.fd] = next(free)
+            fifos[spare[file.fd]] = file
         elif file.flags & os.O_CLOEXEC:
             continue  # another thread of the parent has closed it since the vfork
         else:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import signal
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain, repeat
 from typing import Final, NamedTuple
 
@@ -42,12 +42,17 @@ class Continuation(NamedTuple):
 
 
 def assemble(
-    address: int, parent: Continuation, child: Continuation, vector_registers: bytes, calls: Sequence[Replayed]
+    address: int,
+    parent: Continuation,
+    child: Continuation,
+    vector_registers: bytes,
+    calls: Sequence[Replayed],
+    lent: Iterable[int] = (),
 ) -> bytes:
     """The code for `address`, where the parent enters it.  Its length does not depend on any address or register.
 
     `parent`: as it returns from its vfork.  `vector_registers`: the child's, from `Tracee.xstate`.  `calls`: what the
-    new child does first.
+    new child does first.  `lent`: the descriptors that the parent has only for the child to inherit.
     """
     code = _Code(address)
     to_start = code.forward(JUMP)
@@ -60,6 +65,8 @@ def assemble(
     code.text += SYSCALL_INSTRUCTION + _TEST_RESULT
     to_child = code.forward(_IF_ZERO)
     code.text += _KEEP_RESULT
+    for fd in lent:
+        code.call((Call.CLOSE, fd))
     code.set_mask(parent.mask)
     code.text += _TAKE_RESULT
     code.resume(parent.registers, _REGISTERS[1:])

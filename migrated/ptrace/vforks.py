@@ -11,6 +11,7 @@ dropped, as if they had been sent before the vfork.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import mmap
 import os
 import signal
@@ -24,7 +25,8 @@ from migrated.probe.maps import read_status
 from migrated.probe.relatives import vforking_threads
 from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
 from migrated.probe.thread_activity import until_asleep
-from migrated.ptrace.scratch import scratch_in
+from migrated.ptrace.process_state import OpenFile
+from migrated.ptrace.scratch import call_with_path, scratch_in
 from migrated.ptrace.seize import Freezable, release_all, seize_thread, seize_tree
 from migrated.ptrace.short_transfers import repair_threads
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, WAIT_ALL, InjectedCallFailed, Tracee
@@ -62,21 +64,24 @@ def undo_vforks(pids: Sequence[int], freezer: Freezable) -> None:
             repair_threads(pid, tracees)
         for tid, pid in waiting.items():
             for child in tree.get(pid, ()):
-                with contextlib.suppress(CannotRepeat, ProcessGone, ProcessVanished):
-                    _undo(tid, _arguments(calls[tid], child), child, held)
+                with contextlib.suppress(CannotRepeat, ProcessGone, ProcessVanished), contextlib.ExitStack() as opened:
+                    _undo(tid, _arguments(calls[tid], child), child, held, opened)
     finally:
         freezer.refreeze()
         release_all(held)
 
 
-def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee]) -> None:
-    """In `held`, the parent thread `tid` takes the place of its child."""
+def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee], opened: contextlib.ExitStack) -> None:
+    """In `held`, the parent thread `tid` takes the place of its child.  `opened` keeps the child's FIFOs open."""
+    fifos: dict[int, OpenFile] = {}
     resumed = Continuation(_before_call(child), child.mask())
     with _prepared(child):
-        calls, vector_registers = calls_to_repeat(tid, child), child.xstate()
-        size = len(assemble(0, resumed, resumed, vector_registers, calls))
+        calls, vector_registers = calls_to_repeat(tid, child, fifos), child.xstate()
+        size = len(assemble(0, resumed, resumed, vector_registers, calls, fifos))
         flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _MAP_NORESERVE
         address = child.call(Call.MMAP, 0, size, mmap.PROT_READ | mmap.PROT_EXEC, flags, WORD, 0)
+    for file in fifos.values():
+        opened.callback(os.close, os.open(f"/proc/{child.tid}/fd/{file.fd}", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
     had_sigchld = int(read_status(tid)["ShdPnd"], 16) & _SIGCHLD
     held.append(parent := seize_thread(tid, die_with_us=True))
     parent.interrupt()
@@ -86,7 +91,7 @@ def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee]) -> None:
     parent.wait_stopped()
     with _prepared(parent) as registers:
         returned = Continuation(registers.copy(), parent.saved_mask)
-        parent.write(address, assemble(address, returned, resumed, vector_registers, calls))
+        parent.write(address, assemble(address, returned, resumed, vector_registers, calls, fifos))
         registers.rip, registers.orig_rax, parent.saved_mask = address, WORD, ALL_SIGNALS
         if vfork.flags & _CLONE_PIDFD:
             parent.call(Call.CLOSE, int.from_bytes(parent.read(vfork.pidfd_at, 4), "little"))
@@ -94,6 +99,19 @@ def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee]) -> None:
             parent.call(Call.WAIT4, returned.registers.rax, 0, WAIT_ALL, 0)
         if not had_sigchld:
             _discard_sigchld(parent)
+        for number, file in fifos.items():
+            _open_fifo(parent, number, file)
+
+
+def _open_fifo(parent: Tracee, number: int, file: OpenFile) -> None:
+    """If this fails, the new child exits with a message."""
+    flags = file.flags & os.O_ACCMODE | os.O_NONBLOCK | os.O_CLOEXEC
+    with scratch_in(parent) as scratch, contextlib.suppress(InjectedCallFailed):
+        fd = call_with_path(parent, scratch, Call.OPEN, file.link, flags)
+        parent.call(Call.FCNTL, fd, fcntl.F_SETFL, file.flags)
+        if fd != number:
+            parent.call(Call.DUP3, fd, number, os.O_CLOEXEC)
+            parent.call(Call.CLOSE, fd)
 
 
 @contextlib.contextmanager

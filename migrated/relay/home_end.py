@@ -152,7 +152,7 @@ class HomeRelay:
         return all(only_waits_for(pid, self.numbers) for pid in self._readers)
 
     def take_back(self, data: bytes) -> None:
-        """Put input that the body left unread when it ended back into the shared pipe."""
+        """Put input that the body has not read back into the pipe or FIFO."""
         try:
             put_in_front(self.fd, data)
         except OSError as error:  # the pipe is full and cannot grow; the body's exit must still be reported
@@ -162,6 +162,16 @@ class HomeRelay:
     def has_no_writer(self) -> bool:
         """Whether it is the read end of a pipe whose writers have all closed it."""
         return self.descriptor.kind == "pipe" and self.fd >= 0 and hung_up(self.fd)
+
+    @property
+    def has_other_readers(self) -> bool:
+        """Whether it is read on demand, for the sake of processes that had it open when the tree left."""
+        return self.is_shared and bool(self._readers)
+
+    @property
+    def may_have_waiting_writer(self) -> bool:
+        """Whether a writer may be waiting for room in the pipe.  Its data would overtake that of `take_back`."""
+        return not hung_up(self.fd) and unread_bytes(self.fd) > size_of(self.fd) // 2
 
     @property
     def is_lent(self) -> bool:

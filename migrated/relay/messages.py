@@ -14,10 +14,11 @@ class InputAvailable(Message, tag="InputWaits"):
 
 
 class InputWanted(Message, tag="InputWanted"):
-    """From the host: a process waits to read up to `count` bytes."""
+    """From the host: a process waits to read up to `count` bytes.  `is_polling`: it may read fewer, or none."""
 
     relay: int
     count: int
+    is_polling: bool = False
 
 
 class InputPeeked(Message, tag="InputShown"):

@@ -1,8 +1,8 @@
-"""Shared pipes that the body polls without ever blocking, as a chess engine does between moves.
+"""Shared pipes that the body polls, as a chess engine does between moves.
 
-Reading on demand never sees such a body wait, and input sent to it unasked would be lost to the other readers. So while
-no other process can read the pipe, as under `su -c` or `time`, the body gets a copy of the data, and home removes from
-the pipe only what the body has read.
+Reading on demand cannot tell how much such a body will read, and never sees it wait if it does not block.  What it left
+unread would be lost to the other readers.  So while no other process can read the pipe, as under `su -c` or `time`, the
+body gets a copy of the data, and home removes from the pipe only what the body has read.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from collections.abc import Callable
 
 from migrated.linux.queues import unread_bytes
 from migrated.relay.ends import Post, Sink
-from migrated.relay.messages import InputAnswer, InputPeeked, PeekedInputRead
+from migrated.relay.messages import InputAnswer, InputPeeked, InputWanted, PeekedInputRead
 from migrated.relay.packet_pipes import packets_in
 from migrated.relay.read_on_demand import SharedSource
 from migrated.relay.reopen import read_back, read_nonblocking
 
-_HOME_POLL_S, _GUEST_POLL_S = 0.1, 0.02
+_HOME_POLL_S, _FIRST_GUEST_POLL_S, _GUEST_POLL_S = 0.1, 0.001, 0.02
 
 
 class PeekAheadSource(SharedSource):
@@ -44,7 +44,10 @@ class PeekAheadSource(SharedSource):
                 self._copied_bytes = 0
                 self._announce_again()
         elif not self._copied_bytes:
-            super().handle_reply(answer)
+            if isinstance(answer, InputWanted) and answer.is_polling:
+                self._send_copy()
+            if not self._copied_bytes:
+                super().handle_reply(answer)
 
     def _tell(self) -> None:
         super()._tell()
@@ -57,7 +60,11 @@ class PeekAheadSource(SharedSource):
         if self._copied_bytes:
             if unread_bytes(self.fd) < self._copied_bytes or not self._is_sole_reader():
                 self._post(InputPeeked(self.relay))
-        elif not (self._paused or self._wanted_bytes) and self._is_sole_reader():
+        else:
+            self._send_copy()
+
+    def _send_copy(self) -> None:
+        if self._is_announced and not (self._paused or self.ended or self._wanted_bytes) and self._is_sole_reader():
             for piece in packets_in(f"/proc/self/fd/{self.fd}")[1][:1]:
                 self._copied_bytes = len(piece)
                 self._post(InputPeeked(self.relay, piece))
@@ -73,7 +80,7 @@ class PeekedCopy:
         self._sink = sink
         self._waiting = data
         self._left_bytes = 0
-        self._timer: asyncio.Handle = asyncio.get_running_loop().call_soon(self._tick)
+        self._timer: asyncio.Handle = asyncio.get_running_loop().call_soon(self._tick, _FIRST_GUEST_POLL_S)
 
     def report_read(self) -> None:
         """Tell home how much of the copy the body has read."""
@@ -85,10 +92,10 @@ class PeekedCopy:
         if not self._timer.cancelled() and self._sink.fd >= 0:
             self._tell(len(read_back(self._sink.fd)) if self._left_bytes else 0, is_over=True)
 
-    def _tick(self) -> None:
+    def _tick(self, pause_s: float) -> None:
         if self._sink.fd < 0:
             return
-        self._timer = asyncio.get_running_loop().call_later(_GUEST_POLL_S, self._tick)
+        self._timer = asyncio.get_running_loop().call_later(pause_s, self._tick, min(2 * pause_s, _GUEST_POLL_S))
         if self._waiting and self._sink.is_written and not unread_bytes(self._sink.fd):
             with contextlib.suppress(BrokenPipeError, BlockingIOError):  # a FIFO, which the body may open again
                 self._left_bytes, self._waiting = os.write(self._sink.fd, self._waiting), b""

@@ -19,7 +19,7 @@ from functools import partial
 from typing import NamedTuple
 
 from migrated.linux.queues import unread_bytes
-from migrated.probe.blocked_reads import wanted_bytes
+from migrated.probe.blocked_reads import ONCE_READABLE_BYTES, wanted_bytes
 from migrated.probe.socket_state import polled
 from migrated.relay.ends import Post, Source, hung_up
 from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
@@ -198,7 +198,9 @@ class SharedInput:
                 del self._waiting[key]
             elif not one.is_filled() and (count := one.wanted_bytes(pids())):
                 del self._waiting[key]
-                post(one.answer(count))
+                if isinstance(request := one.answer(count), InputWanted) and count == ONCE_READABLE_BYTES:
+                    request.is_polling = not any(wanted_bytes(pid, one.file, with_polls=False) for pid in pids())
+                post(request)
 
 
 def file_of_socket(inode: int) -> tuple[int, int]:

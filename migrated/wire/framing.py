@@ -10,12 +10,14 @@ import msgspec
 from msgspec.structs import asdict
 
 from migrated.core.msgpack_paths import decode, encode
-from migrated.wire.messages import BadMessage, Message, Section, Sectioned
+from migrated.wire.messages import BadMessage, Captured, CapturedPart, Message, Section, Sectioned
 
 FRAME_LIMIT_BYTES = 16 << 20
 """Longest frame between shims: the small CRIU images of a process with many mappings travel in one."""
 
 LENGTH_BYTES = 4
+CAPTURED_LIMIT_BYTES = 256 << 20
+_PART_BYTES = FRAME_LIMIT_BYTES - 4096
 
 
 def pack(message: Message) -> bytes:
@@ -24,6 +26,26 @@ def pack(message: Message) -> bytes:
     if len(body) > FRAME_LIMIT_BYTES:
         raise BadMessage(f"{type(message).__name__} of {len(body)} bytes is longer than {FRAME_LIMIT_BYTES}")
     return len(body).to_bytes(LENGTH_BYTES, "big") + body
+
+
+def in_parts(captured: Captured) -> list[Message]:
+    """The messages by which to send `captured`: itself, if it fits into a frame."""
+    body = encode(_flattened(captured))
+    if len(body) <= _PART_BYTES:
+        return [captured]
+    starts = range(0, len(body), _PART_BYTES)
+    return [CapturedPart(body[start : start + _PART_BYTES], is_last=start == starts[-1]) for start in starts]
+
+
+def add_part(earlier: bytearray, part: CapturedPart) -> Message | None:
+    """Collect the parts in `earlier`, and return the message after the last.  Raises BadMessage."""
+    earlier += part.data
+    if len(earlier) > CAPTURED_LIMIT_BYTES:
+        raise BadMessage(f"Captured is longer than {CAPTURED_LIMIT_BYTES} bytes")
+    if not part.is_last:
+        return None
+    body, earlier[:] = bytes(earlier), b""
+    return unpack(body)
 
 
 def unpack(body: bytes | memoryview) -> Message:

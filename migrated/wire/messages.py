@@ -317,6 +317,13 @@ class Captured(Sectioned, tag="Captured"):
     processors: int = 1
 
 
+class CapturedPart(Message, tag="CapturedPart"):
+    """From the host: a piece of an encoded Captured that is too long for one frame."""
+
+    data: bytes
+    is_last: bool
+
+
 class WantPages(Message, tag="WantPages"):
     """From home: send the memory of the captured tree.
 

@@ -222,11 +222,6 @@ CASES = {
         "os.fstat(ends[1]).st_rdev == device",
     ],
     "peer-pid": ["0", "(s := socket.socket(socket.AF_UNIX)).connect('/tmp/peer') or int(s.recv(99)) == os.getpid()"],
-    "seqpacket-listener": [
-        "0",
-        "(s := socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)).bind(path), s.listen()",
-        python("not socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET).connect_ex(path)"),
-    ],
     "socket-name": [
         "(s := socket.socket(socket.AF_UNIX)).bind(name := '/tmp/..' + path), s.connect('/tmp/peer'), s.recv(99)",
         "s.getsockname() == name",

@@ -27,6 +27,12 @@ STATES = {
     "late_session": ["placed"],
     "main_thread_ends": ["moved", "placed"],
     "unread_connections": ["moved"],
+    "packets": [],
+    "descriptors_in_flight": [],
+    "forkserver": ["moved"],
+    "own_fifos": [],
+    "fifo_in_vfork": [],
+    "passed_events": [],
     "workers": ["moved"],
     "locked_twice": ["moved"],
     "many_descriptors": ["moved"],
@@ -44,6 +50,19 @@ STATES = {
 }
 """The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
+LOOP = 'seq 200000 | { read line; "$@" 3<&0 <&4; md5sum; }'
+LOOP_WITH_BACKGROUND = 'seq 2000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
+FIFOS = 'mkfifo full ended; seq 200000 > full & printf abcdef > ended & "$@"; exit'
+PACKETS = f"""{PYTHON} -ISc '
+import os, socket, subprocess, sys
+(far, near), server = socket.socketpair(type=socket.SOCK_SEQPACKET), socket.socket(1, socket.SOCK_SEQPACKET)
+server.bind("socket"), server.listen()
+fds = far.fileno(), server.fileno()
+job = subprocess.Popen([*sys.argv[1:], *map(str, fds)], pass_fds=fds)
+far.close(), server.close(), near.recv(9), near.send(b"one"), near.send(b""), near.send(b"two")
+(client := socket.socket(1, socket.SOCK_SEQPACKET)).connect("socket"), client.send(b"a"), client.send(b"b")
+near.send(near.recv(9).upper()), job.wait()
+' "$@"; exit"""
 RISKS = """
 import ctypes, os, socket
 libc, server = ctypes.CDLL(None), socket.create_server(("127.0.0.1", 0))
@@ -91,6 +110,43 @@ def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -
     assert "home" in expected[0]
     assert outcome(home, state, way) == expected, home.log()[logged:]
     assert "recall_failed" not in home.log()[logged:]
+
+
+@pytest.mark.parametrize("state", [slow("tcp_unaccepted"), slow("tcp_over_a_frame")])
+def test_tcp_connections_to_itself_come_home(home: Node, state: str) -> None:
+    assert outcome(home, state, "moved") == outcome(home, state, "at home"), home.log()
+
+
+@pytest.mark.parametrize(
+    ("script", "state", "way"),
+    [
+        (LOOP, "shared_pipe", "placed"),
+        slow(LOOP, "shared_pipe", "moved"),
+        slow(LOOP_WITH_BACKGROUND, "shared_pipe", "placed"),
+        slow(LOOP_WITH_BACKGROUND, "shared_pipe", "moved"),
+        slow(FIFOS, "fifos_from_home", "moved"),
+        slow(PACKETS, "packets_from_home", "moved"),
+    ],
+    ids=lambda value: value if len(value) < 20 else "",
+)
+def test_unread_input_from_home_is_kept(home: Node, script: str, state: str, way: str) -> None:
+    logged = len(home.log())
+    expected = output_of(home, script, state, "at home")
+    assert "home" in expected
+    assert output_of(home, script, state, way) == expected, home.log()[logged:]
+    assert "recall_failed" not in home.log()[logged:]
+
+
+def output_of(home: Node, script: str, state: str, way: str) -> list[str]:
+    """The output of a script that stays at home, and starts `obstacles.py` with "$@"."""
+    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
+    job = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles.py", state]
+    with start(home, "bash", "-c", f"cd $(mktemp -d); exec 4<&0; {script}", "bash", *job, user=USER) as shell:
+        if way == "moved":
+            pid = home.run(["pgrep", "-f", f"^{PYTHON} -IS /tmp/obstacles.py {state}"]).stdout.strip()
+            home.run(["migrate", pid, "2"])
+        assert bool(jobs(home)) == (way == "placed")
+        return [ask(shell, ""), *iter(lambda: read_line(shell), "")]
 
 
 def test_a_tcp_connection_with_full_buffers_comes_home(home: Node) -> None:

@@ -193,16 +193,22 @@ class GuestNetwork:
         """A sock_diag(7) socket in the body's network namespace; None if the body uses this node's network."""
         return self._network.diag if self._network is not None else None
 
-    def connection_ends(self, pids: Iterable[int]) -> dict[str, ConnectionEnd]:
+    def connection_ends(self, pids: Iterable[int], callers: Collection[str]) -> dict[str, ConnectionEnd]:
         """The stopped body's ends of TCP connections that home can replace.  Raises OSError."""
         listed = self._sockets(connections=True) if self._inside else []
-        return connection_ends(pids, self._inside, listed)
+        return connection_ends(pids, self._inside, listed, callers)
 
     def count_unaccepted(self) -> int:
         """How many connections the (stopped) body has not accepted."""
+        return len(_unaccepted(self._sockets(connections=True)))
+
+    @property
+    def has_only_own_calls(self) -> bool:
+        """Whether connections wait to be accepted, all from the stopped body itself and with no data on its way."""
         found = self._sockets(connections=True)
-        listening = {one.local[1] for one in found if one.protocol == TCP and one.state == LISTENS}
-        return sum(one.inode == 0 and one.state in _OPEN and one.local[1] in listening for one in found)
+        waiting = _directions(_unaccepted(found))
+        sending = _directions([one for one in found if _has_unacknowledged(one)])
+        return bool(waiting) and all(one in self._inside and _reverse(one) not in sending for one in waiting)
 
     def from_home(self, frame: bytes) -> None:
         """Deliver a packet from home.  A client there may have the addresses of an earlier connection of the body."""
@@ -386,6 +392,11 @@ def _directions(sockets: list[InetSocket]) -> set[Direction]:
     """The direction in which each TCP socket sends."""
     ends = ((normalize_address(one.local), normalize_address(one.remote)) for one in sockets if one.protocol == TCP)
     return {(ip_address(near[0]).packed, near[1], ip_address(far[0]).packed, far[1]) for near, far in ends}
+
+
+def _unaccepted(sockets: list[InetSocket]) -> list[InetSocket]:
+    listening = {one.local[1] for one in sockets if one.protocol == TCP and one.state == LISTENS}
+    return [one for one in sockets if one.inode == 0 and one.state in _OPEN and one.local[1] in listening]
 
 
 def _internal(sockets: list[InetSocket]) -> set[InetSocket]:

@@ -11,7 +11,6 @@ from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
 from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
 from migrated.linux.socket_options import read_options
-from migrated.probe.fds import socket_links
 from migrated.probe.pending_connects import has_pending_connections, has_pending_self_connect
 from migrated.probe.socket_state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
@@ -29,6 +28,7 @@ from migrated.resources.inet.messages import (
     SocketStates,
     UnreadDatagrams,
 )
+from migrated.resources.inet.replacement.own_calls import read_own_calls
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
 from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
@@ -114,23 +114,32 @@ class GuestInet(GuestSide):
             yield
             departure.answer.add(InternalConnections(self._network.inside))
         else:
-            self._save_for_return(departure)
+            await self._save_for_return(departure)
             yield
 
-    def _save_for_return(self, departure: Departure) -> None:
+    async def _save_for_return(self, departure: Departure) -> None:
+        calls = (
+            await read_own_calls(departure.pids) if departure.is_recalled and self._network.has_only_own_calls else []
+        )
         is_rerouted = self.guest.home_revision >= ORPHANS_REVISION
-        relayed = {relay.identity for relay in self.guest.relays if relay.spec.listens and is_rerouted}
+        relayed = {relay.identity for relay in self.guest.relays if is_rerouted}
         has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)
-        idle, options = IdleSockets(calls=self._network.count_unaccepted() + has_pending), SocketOptions()
+        idle, options = (
+            IdleSockets(calls=(len(calls) or self._network.count_unaccepted()) + has_pending),
+            SocketOptions(),
+        )
         for pid, files in departure.files.items():
-            idle.sockets |= idle_sockets(pid, {file.link: file.fd for file in files if file.kind == "socket"})
-            for link, number in socket_links(pid).items():
+            links = {file.link: file.fd for file in files if file.kind == "socket"}
+            idle.sockets |= idle_sockets(pid, links)
+            for link, number in links.items():
                 with copy_socket(pid, number) as sock:
                     options.options[link] = read_options(sock)
         if self._uncarried(departure.pids):
             idle.sockets.clear()  # it then remains a local guest
         else:
-            departure.answer.add(ConnectionEnds(self._network.connection_ends(departure.pids)))
+            ends = self._network.connection_ends(departure.pids, [link for link, _ in calls])
+            if departure.reserve([*(end.unread for end in ends.values()), *(call.data for _, call in calls)]):
+                departure.answer.add(ConnectionEnds(ends, calls))
         departure.answer.add(idle)
         departure.answer.add(options)
 

@@ -148,7 +148,12 @@ class ConnectionEnd(msgspec.Struct, array_like=True):
 
 
 class ConnectionEnds(Section):
-    """The ends that home can replace, keyed by their /proc/PID/fd link."""
+    """The ends that home can replace, keyed by their /proc/PID/fd link.
+
+    `own_calls`: the connections of the tree to itself that wait to be accepted, in order, each with the link of its
+    client; "" if that is closed.  Without this list, their order and their data are unknown.
+    """
 
     carriers = (Captured,)
     connection_ends: dict[str, ConnectionEnd] = {}
+    own_calls: list[tuple[str, UnacceptedConnection]] = []

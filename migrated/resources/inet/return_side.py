@@ -15,6 +15,7 @@ from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.socket_state import REFUSED
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
+from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.messages import ConnectionEnds, IdleSockets, PeerPlace, UnreadDatagrams
@@ -34,9 +35,15 @@ class ReturningInet(ReturnSide):
         self._options = back.captured.section(SocketOptions).options
         self._inherited: list[tuple[InheritedSocket, OpenFile]] = []
         self._opened_away: list[tuple[socket.socket, OpenFile]] = []
-        ends = back.captured.section(ConnectionEnds).connection_ends
-        self._unaccepted = [end for end in ends.values() if end.peer is PeerPlace.UNACCEPTED][:1]
-        """At most one, since their order is unknown.  It rules out a local guest."""
+        section = back.captured.section(ConnectionEnds)
+        ends = section.connection_ends
+        empty = [
+            (link, UnacceptedConnection(end.found.remote, end.found.local, b"", has_ended=False))
+            for link, end in ends.items()
+            if end.peer is PeerPlace.UNACCEPTED
+        ]
+        self._unaccepted = section.own_calls or empty[:1]
+        """They rule out a local guest."""
         self._new = NewConnections(ends if back.is_last_way or self._unaccepted else {}, network, home.user)
         self._replaced: list[tuple[socket.socket, OpenFile]] = []
 
@@ -92,7 +99,7 @@ class ReturningInet(ReturnSide):
         resend_datagrams(
             self.back.captured.section(UnreadDatagrams).datagrams
         )  # before the process can read later ones
-        self._new.call_listeners()
+        self._new.call_listeners(self._unaccepted)
         for sock, file in self._replaced:
             set_options(sock, self._options.get(file.link, []))
             os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, NamedTuple, Protocol
@@ -133,12 +134,17 @@ class Departure:
     """While `saving` a dump: PID in the jail -> PID on this machine."""
     states: dict[int, BodyState] | None = None
     room_bytes: int = 8 << 20
-    """What the kinds may still put into the answer, which is one frame."""
+    """What the kinds may still put into the answer."""
+    is_recalled: bool = False
+    """A thread waits for this return, so a kind may accept the tree's own connections in order to read them."""
+    unheld: list[OpenFile] = field(default_factory=list)
+    """From `detaching` on: the shim's copies of the pipes and sockets that are only in a queue of the tree."""
 
     @property
     def files(self) -> dict[int, list[OpenFile]]:
-        """The captured descriptors, by PID."""
-        return {pid: state.files for pid, state in (self.states or {}).items()}
+        """The captured descriptors, by PID.  Those in `unheld` are listed as the shim's."""
+        files = {pid: state.files for pid, state in (self.states or {}).items()}
+        return files | {os.getpid(): self.unheld} if self.unheld else files
 
     @property
     def tree(self) -> dict[int, int]:

@@ -31,6 +31,12 @@ class Return:
     needs_shim: bool = False
     is_last_way: bool = False
     """The tree cannot become a local guest instead, or that would be of no use."""
+    sides: Sequence[ReturnSide] = ()
+
+    def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
+        """The first descriptor that a kind offers for `file`.  All kinds must have been asked to `match`."""
+        offered = (side.replacement(process, file) for side in self.sides)
+        return next((fd for fd in offered if fd is not None), None)
 
 
 @dataclass

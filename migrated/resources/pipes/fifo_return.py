@@ -1,87 +1,105 @@
-"""For a restore in place: opens the ends of home's FIFOs that the body has and its deputies lack."""
+"""For a restore in place: opens the ends of home's FIFOs that the body has and its deputies lack.
+
+What the tree has written into a FIFO on the host, and not read, is written into home's.  A FIFO that no longer has a
+name is replaced by an anonymous pipe, if the tree has no other way home.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import stat
-from collections.abc import Iterable
+
+import msgspec
 
 from migrated.linux.credentials import acting_as
 from migrated.ptrace.process_state import OpenFile
-from migrated.relay.home_end import HomeRelay
-from migrated.relay.reopen import reopen_nonblocking
+from migrated.relay.reopen import put_in_front, reopen_nonblocking, resize
 from migrated.resources.interface.home import Home
+from migrated.resources.interface.return_side import Return
 from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
+from migrated.resources.pipes.internal import RecreatedPipes
 from migrated.resources.pipes.messages import InternalPipes
-from migrated.wire.messages import Captured
-
-_AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
 class FifoEnds:
-    """The FIFO descriptors to inject.  `files`: the tree's open files.  Close it once the tree has them."""
+    """The FIFO descriptors to inject.  Close it once the tree has them."""
 
-    def __init__(self, home: Home, captured: Captured, files: Iterable[OpenFile], substitutes: FifoSubstitutes) -> None:
+    def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
         self._user = home.user
         self._substitutes = substitutes
-        self._captured = captured
-        fifos = [file for file in files if file.kind == "pipe" and file.link.startswith("/")]
-        read = {file.link for file in fifos if _access(file) != os.O_WRONLY}
-        self._internal = read & {file.link for file in fifos if _access(file) != os.O_RDONLY}
-        self._internal -= {
-            *captured.section(InternalPipes).filled_pipes,
-            *(file.link for file in fifos if file.flags & (os.O_DIRECT | os.O_ASYNC)),
-        }
-        self._relays = {
-            captured.links.get(one.number): one
-            for one in home.relays.relays
-            if one.descriptor.kind == "fifo" and one.fd >= 0
-        }
-        self._made: dict[tuple[str, int], int] = {}
+        self._back = back
+        self._internal = back.captured.section(InternalPipes)
+        self._relays = {back.captured.links.get(one.number): one for one in home.relays.of("fifo")}
+        self._held = contextlib.ExitStack()
+        self._made: dict[tuple[int, int], int] = {}
+        self._contents: dict[int, tuple[int, bytes]] = {}
+        """By inode: a descriptor of home's FIFO, and the data that it lacks."""
+        self._anonymous: dict[int, RecreatedPipes] = {}
 
     def is_other_end(self, file: OpenFile) -> bool:
         """Whether the FIFO of `file` has a relay, but for another kind of access."""
         return file.link in self._relays and self._relays[file.link].descriptor.access != _access(file)
 
     def end_of(self, file: OpenFile) -> int | None:
-        """The shim's descriptor to inject for the FIFO end `file`.
+        """The shim's descriptor to inject for the FIFO end `file`.  Raises OSError.
 
-        None if the deputy has that end already, if it cannot be opened here, or if it has data that home's FIFO lacks.
+        None if the deputy has that end already, or if it cannot be opened here.
         """
         relay = self._relays.get(file.link)
-        if relay is not None and not relay.numbers and self._holds_more(relay):
-            return None
         if relay is not None and not self.is_other_end(file):
-            return relay.fd if not relay.numbers else None
-        key = file.link, file.flags & (os.O_ACCMODE | os.O_NONBLOCK)
+            return relay.fd if not (relay.numbers or relay.rest) else None
+        key = file.inode, file.flags & (os.O_ACCMODE | os.O_NONBLOCK)
         if key not in self._made:
-            fd = reopen_nonblocking(relay.fd, _access(file)) if relay is not None else self._opened(file)
+            try:
+                fd = reopen_nonblocking(relay.fd, _access(file)) if relay is not None else self._opened(file)
+            except FileNotFoundError:
+                return self._anonymous_end(file)
             if fd is None:
                 return None
+            self._held.callback(os.close, fd)
             self._made[key] = fd
         return self._made[key]
 
+    def refill(self) -> None:
+        """Give home's FIFOs the contents of the host's.  This cannot be undone.  Raises OSError."""
+        for fd, data in self._contents.values():
+            put_in_front(fd, data)
+
     def close(self) -> None:
         """Drop our own descriptors."""
-        while self._made:
-            os.close(self._made.popitem()[1])
-
-    def _holds_more(self, relay: HomeRelay) -> bool:
-        return bool(relay.front or relay.rest or self._captured.unread.get(relay.number))
+        self._held.close()
 
     def _opened(self, file: OpenFile) -> int | None:
-        """Open a FIFO by path, if it is empty and the tree has both ends, so that it has no other state."""
-        if file.link not in self._internal or self._substitutes.real_name(file.link) is not None:
+        """Open a FIFO that has no relay.  Raises FileNotFoundError if it has lost its name."""
+        pipe, real_name = self._internal.fifos.get(file.inode), self._substitutes.real_name(file.link)
+        is_unknown = pipe is None and file.link in self._internal.filled_pipes
+        if is_unknown or not file.link.startswith("/") or file.flags & (os.O_DIRECT | os.O_ASYNC):
             return None
-        # It may have been renamed or deleted.
-        with contextlib.suppress(OSError), contextlib.ExitStack() as held, acting_as(self._user):
-            # A reader first, or it could not be opened for writing.
-            held.callback(os.close, reader := os.open(file.link, os.O_RDONLY | _AT_ONCE))
-            status = os.fstat(reader)
-            if stat.S_ISFIFO(status.st_mode) and status.st_ino == file.inode:
-                return os.open(file.link, _access(file) | _AT_ONCE)
-        return None
+        try:
+            with acting_as(self._user):
+                found = os.open(real_name or file.link, os.O_PATH | os.O_CLOEXEC)
+                self._held.callback(os.close, found)
+                status = os.fstat(found)
+                if not stat.S_ISFIFO(status.st_mode) or (real_name is None and status.st_ino != file.inode):
+                    raise FileNotFoundError
+                end = reopen_nonblocking(found, _access(file))
+        except (PermissionError, NotADirectoryError):
+            return None
+        is_homes_own = self._back.source.is_local and real_name is None
+        if pipe is not None and not is_homes_own:
+            resize(end, pipe.size_bytes)
+            if pipe.parts or _access(file) == os.O_RDONLY:  # poll(2) reports a hang-up only after a writer
+                self._contents[file.inode] = end, b"".join(pipe.parts)
+        return end
+
+    def _anonymous_end(self, file: OpenFile) -> int | None:
+        if not self._back.is_last_way or (pipe := self._internal.fifos.get(file.inode)) is None:
+            return None
+        if file.inode not in self._anonymous:
+            made = RecreatedPipes([pipe], self._user)
+            self._anonymous[file.inode] = self._held.enter_context(contextlib.closing(made))
+        return self._anonymous[file.inode].end_of(msgspec.structs.replace(file, link=pipe.link))
 
 
 def _access(file: OpenFile) -> int:

@@ -20,7 +20,7 @@ from migrated.relay.packet_pipes import packet_pipes_of, restore_packets, withou
 from migrated.relay.reopen import read_back
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.pipes.fifo_guest import FifoSink, FifoSource, GuestFifos
-from migrated.resources.pipes.internal import filled_pipes, read_pipes
+from migrated.resources.pipes.internal import filled_pipes, read_fifos, read_pipes
 from migrated.resources.pipes.messages import FifoReady, InternalPipes, PacketPipes
 from migrated.wire.messages import Captured, Message
 from migrated.wire.relay_spec import RelaySpec
@@ -78,9 +78,10 @@ class GuestPipes(GuestSide):
 
 def _internal_pipes(departure: Departure, relayed: Collection[str]) -> InternalPipes:
     filled = {link for pid, files in departure.files.items() for link in filled_pipes(pid, files)}
-    pipes = read_pipes(departure.files, relayed)
-    fits = departure.reserve(part for pipe in pipes for part in pipe.parts)
-    return InternalPipes(pipes if fits else [], sorted(filled))
+    filled |= {file.link for file in departure.unheld if file.kind == "pipe"}  # the deputies may lack that end
+    pipes, fifos = read_pipes(departure.files, relayed), read_fifos(departure.files)
+    fits = departure.reserve(part for pipe in (*pipes, *fifos.values()) for part in pipe.parts)
+    return InternalPipes(pipes if fits else [], sorted(filled), fifos if fits else {})
 
 
 def _pipe_relay(spec: RelaySpec, post: Post) -> GuestRelay:

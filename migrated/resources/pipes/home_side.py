@@ -8,7 +8,6 @@ import os
 from collections.abc import Iterator, Mapping
 from functools import partial
 
-from migrated.core.reasons.returning import WhyNotBack
 from migrated.probe.tree import PIPES
 from migrated.ptrace.process_state import BodyState
 from migrated.relay.messages import Broken, PipeResized
@@ -103,10 +102,8 @@ class HomePipes(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
-        unread = back.captured.unread
-        if any(relay.is_lent and (relay.front or unread.get(relay.number)) for relay in self.home.relays.relays):
-            back.reasons.append(WhyNotBack.SHARED_INPUT_UNREAD())
         with contextlib.closing(ReturningPipes(self.home, back, self._substitutes)) as self._return:
+            back.reasons += self._return.reasons()
             yield self._return
 
     def _release(self) -> None:

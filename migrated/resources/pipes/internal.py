@@ -1,8 +1,7 @@
 """Internal pipes and FIFOs, of which the tree holds both ends, in a restore in place.
 
 The deputy still has the original pipe.  If the body's copy is empty, the original is reused after discarding its stale
-contents.  Other pipes are created anew by `RecreatedPipes`.  A FIFO that holds data cannot be, and the tree then
-returns as a local guest.
+contents.  Other pipes are created anew by `RecreatedPipes`.  For FIFOs, see `fifo_return`.
 
 Any process may open a FIFO and write to it, so the data that moves with the tree is removed from it at departure.
 """
@@ -14,7 +13,7 @@ import fcntl
 import os
 import sys
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import unread_bytes
@@ -105,19 +104,30 @@ def _waiting_bytes(path: str) -> int:
 
 def read_pipes(files: Mapping[int, Iterable[OpenFile]], others: Container[str]) -> list[InternalPipe]:
     """The state of a stopped tree's anonymous pipes, except the links in `others`.  `files`: by PID."""
-    ends: dict[str, list[tuple[int, OpenFile]]] = {}
+    return list(_read_each(files, lambda file: file.link.startswith(_PIPE) and file.link not in others).values())
+
+
+def read_fifos(files: Mapping[int, Iterable[OpenFile]]) -> dict[int, InternalPipe]:
+    """The same for its FIFOs, by inode.  Each gets a link like a pipe's, since removed ones may share a path."""
+    return _read_each(files, lambda file: file.kind == "pipe" and not file.link.startswith(_PIPE))
+
+
+def _read_each(
+    files: Mapping[int, Iterable[OpenFile]], is_wanted: Callable[[OpenFile], bool]
+) -> dict[int, InternalPipe]:
+    ends: dict[int, list[tuple[int, OpenFile]]] = {}
     for pid, entries in files.items():
-        for file in entries:
-            if file.link.startswith(_PIPE) and file.link not in others:
-                ends.setdefault(file.link, []).append((pid, file))
-    found = []
-    for link, holders in ends.items():
+        for file in filter(is_wanted, entries):
+            ends.setdefault(file.inode, []).append((pid, file))
+    found = {}
+    for inode, holders in ends.items():
         if any(file.flags & os.O_ASYNC for _, file in holders):
             continue  # the owner that gets its SIGIO would be lost
         pid, file = holders[0]
         with contextlib.suppress(OSError):
             size_bytes, parts = packets_in(f"/proc/{pid}/fd/{file.fd}")
-            found.append(InternalPipe(link, size_bytes, any(one.flags & os.O_DIRECT for _, one in holders), parts))
+            has_packets = any(one.flags & os.O_DIRECT for _, one in holders)
+            found[inode] = InternalPipe(f"{_PIPE}{inode}]", size_bytes, has_packets, parts)
     return found
 
 

@@ -64,11 +64,15 @@ class PacketPipes(Section):
 
 
 class InternalPipes(Section):
-    """The internal pipes of a returning tree, and the links of all pipes and FIFOs that hold data."""
+    """The internal pipes of a returning tree, and the links of all pipes and FIFOs that hold data.
+
+    `fifos`: by inode, the FIFOs that it has open.  Input from home is not among their contents.
+    """
 
     carriers = (Captured,)
     own_pipes: list[InternalPipe] = []
     filled_pipes: list[str] = []
+    fifos: dict[int, InternalPipe] = {}
 
 
 class JobserverFifo(Section):

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Collection, Sequence
 
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
+from migrated.relay.home_end import HomeRelay
 from migrated.resources.interface.check import Tables
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
@@ -16,33 +19,57 @@ from migrated.resources.pipes.fifo_substitutes import FifoSubstitutes
 from migrated.resources.pipes.internal import End, RecreatedPipes, discard_contents, kept_pipes, resize_at
 from migrated.resources.pipes.messages import InternalPipes
 from migrated.resources.pipes.unread_input import Feed
+from omprotocol.reason import Reason
+
+_log = logging.getLogger(__name__)
 
 
 class ReturningPipes(ReturnSide):
     """The pipes of one restore in place.
 
     Once the process is home, the caller must run the `feeds`, which supply the pipes that had unread input.
+    A pipe that others may read cannot be replaced, so its unread input is put back, if the tree has no other way home.
     """
 
     def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
         super().__init__(home, back)
         self._internal = back.captured.section(InternalPipes)
-        self._substitutes = substitutes
         self._kept: set[str] = set()
         self._recreated: RecreatedPipes | None = None
-        self._fifos: FifoEnds | None = None
+        self._fifos = FifoEnds(home, back, substitutes)
         self.feeds: list[Feed] = []
+        self._fed: list[tuple[HomeRelay, bytes]] = []
+        self._put_back: list[tuple[HomeRelay, bytes]] = []
+        self._readers: dict[str, int] = {}
+        """By link: the new pipe of each feed whose FIFO was opened away."""
+        for relay in home.relays.of(*PIPES):
+            if unread := back.captured.unread.get(relay.number, b"") + relay.front:
+                (self._fed if self._needs_feed(relay) else self._put_back).append((relay, unread))
+
+    def _needs_feed(self, relay: HomeRelay) -> bool:
+        if relay.numbers:
+            return not relay.has_other_readers
+        link = self.back.captured.links.get(relay.number)
+        modes = {file.flags & os.O_ACCMODE for state in self.back.states for file in state.files if file.link == link}
+        return modes == {os.O_RDONLY} and relay.may_have_waiting_writer
+
+    def reasons(self) -> list[Reason]:
+        """Why the unread input rules out this restore."""
+        is_overtaken = any(relay.may_have_waiting_writer for relay, _ in self._put_back)
+        is_refused = is_overtaken or (self._put_back and not self.back.is_last_way)
+        return [WhyNotBack.SHARED_INPUT_UNREAD()] if is_refused else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         self._prepare({process.state.pid: process.present for process in tree})
         for process in tree:
             self._match_kept(process)
+        for relay, unread in self._fed:
+            if not relay.numbers:
+                self._readers[self.back.captured.links[relay.number]] = self._feed(relay, unread)
 
     def _prepare(self, present: Tables) -> None:
         captured, states = self.back.captured, self.back.states
         self._recreated = RecreatedPipes(self._internal.own_pipes, self.home.user)
-        files = (file for state in states for file in state.files)
-        self._fifos = FifoEnds(self.home, captured, files, self._substitutes)
         internal = self.home.tree.internal_pipes & internal_pipes(
             [entry for table in present.values() for entry in table]
         )
@@ -54,7 +81,6 @@ class ReturningPipes(ReturnSide):
         self._kept = kept_pipes(ends, {state.pid: state.files for state in states}, others)
 
     def _match_kept(self, process: ProcessReturn) -> None:
-        assert self._fifos is not None
         sizes = {pipe.link: pipe.size_bytes for pipe in self._internal.own_pipes}
         for file in process.state.files:
             if file.link in self._kept and file.link not in process.kept:
@@ -70,25 +96,39 @@ class ReturningPipes(ReturnSide):
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._recreated is not None
-        assert self._fifos is not None
-        end = self._recreated.end_of(file)
+        end = self._readers.get(file.link) or self._recreated.end_of(file)
         return self._fifos.end_of(file) if end is None and file.kind == "pipe" else end
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         """Unread input goes into a new pipe, which the shim feeds from the old one."""
-        for relay in self.home.relays.relays:
-            unread = self.back.captured.unread.get(relay.number, b"") + relay.front
-            if unread and relay.descriptor.kind in PIPES:
-                self.back.needs_shim = True
-                self.feeds.append(feed := Feed(relay, unread))
+        for relay, unread in self._fed:
+            if relay.numbers:
+                reader = self._feed(relay, unread)
                 try:
-                    restore.put(feed.reader, relay.numbers)
+                    restore.put(reader, relay.numbers)
                 finally:
-                    os.close(feed.reader)
+                    os.close(reader)
+
+    def _feed(self, relay: HomeRelay, unread: bytes) -> int:
+        """Returns the read end of the new pipe, which the caller owns."""
+        self.back.needs_shim = True
+        self.feeds.append(feed := Feed(relay, unread))
+        return feed.reader
+
+    def let_go(self) -> None:
+        """Only now is it certain that the body will not read its copy of the data."""
+        for relay, unread in self._put_back:
+            relay.take_back(unread)
+        try:
+            self._fifos.refill()
+        except OSError as error:  # it is full and cannot grow
+            _log.error("relay.input_lost", extra={"pipe": "a FIFO", "why": error.strerror})
 
     def close(self) -> None:
         while self.feeds and not self.back.is_home:
             self.feeds.pop().close()
+        while self._readers:
+            os.close(self._readers.popitem()[1])
         for made in (self._recreated, self._fifos):
             if made is not None:
                 made.close()

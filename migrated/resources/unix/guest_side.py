@@ -8,7 +8,7 @@ import socket
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
-from migrated.core.compatibility import ORPHANS_REVISION
+from migrated.core.compatibility import ORPHANS_REVISION, QUEUES_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.images.external_unix import SocketSettings, socket_settings
@@ -17,6 +17,7 @@ from migrated.linux.seccomp_notify import BIND, LISTEN, SENDMMSG, SENDMSG, Inter
 from migrated.probe.fds import read_descriptors, socket_links
 from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.probe.maps import read_status
+from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.status import foreign_tracer
 from migrated.relay.descriptor_channel import SHARES_PASSED_FILE, DescriptorChannel
@@ -31,6 +32,7 @@ from migrated.resources.unix.bind_emulation import BindEmulation
 from migrated.resources.unix.connect_guest import GuestProxies
 from migrated.resources.unix.datagram_guest import GuestDatagrams
 from migrated.resources.unix.details import apply_details, read_details
+from migrated.resources.unix.in_flight import PassingQueue, describe_copy, read_passing_queues
 from migrated.resources.unix.internal import read_sockets
 from migrated.resources.unix.listen_guest import GuestListeners
 from migrated.resources.unix.messages import (
@@ -150,6 +152,8 @@ class GuestUnix(GuestSide):
         self._channel: DescriptorChannel | None = None
         self._passed: PassedFiles | None = None
         self._has_tried_in_place = False
+        self._passing: dict[str, PassingQueue] = {}
+        self._copies = guest.cleanup.enter_context(contextlib.ExitStack())
         self._peers = PeerEmulation(guest.link.post)
         self._bindings = BindEmulation()
         self._bindings.is_at_home = guest.spec.root == "local"
@@ -180,7 +184,9 @@ class GuestUnix(GuestSide):
             self._passed = PassedFiles(list(arrival.host_pids.values()))
 
     def resume(self) -> None:
+        self._copies.close()
         self._namespace.proxies.release_external()
+        self._namespace.listeners.requeue_taken()
 
     async def run(self) -> None:
         while True:
@@ -223,13 +229,24 @@ class GuestUnix(GuestSide):
         if call.number == GETSOCKOPT:
             return self._tells_peer(listener, call)
         if call.number == BIND:
-            return self._bindings.take(listener, call, self.guest.jail.pids(), self._made.datagrams)
+            pids = self.guest.jail.pids()
+            return self._bindings.take(listener, call, pids, self._made.datagrams) or self._holds_bind(listener, call)
         # Home learns of a listener before the call returns, so that a client that is told of it can connect.
         if (found := socket_of_call(call, self.guest.jail.pids())) is not None:
             with contextlib.suppress(OSError), found[1] as sock:  # then listen(2) fails too
                 if sock.family == socket.AF_UNIX:
                     self._made.listeners.register(found[0], sock, call.integer(1))
         return False
+
+    def _holds_bind(self, listener: int, call: InterceptedCall) -> bool:
+        """Home listens only for streams, so a listener for packets could be neither reached nor restored there."""
+        if self._bindings.is_at_home or (found := socket_of_call(call, self.guest.jail.pids())) is None:
+            return False
+        with found[1] as sock:
+            if sock.family != socket.AF_UNIX or sock.type != socket.SOCK_SEQPACKET:
+                return False
+        self.guest.recall(listener, call, Cause.PRECAUTION, "bind a SOCK_SEQPACKET socket")
+        return True
 
     def _tells_peer(self, listener: int, call: InterceptedCall) -> bool:
         if not self.guest.home_revision or (found := socket_of_call(call, self.guest.jail.pids())) is None:
@@ -279,11 +296,23 @@ class GuestUnix(GuestSide):
         ):
             raise Stays(SHARES_PASSED_FILE)
         may_reroute = departure.states is not None and self.guest.home_revision >= ORPHANS_REVISION
-        if may_reroute and self._namespace.listeners.reroute_own_connections(departure.pids):
+        if may_reroute and self._namespace.listeners.reroute_own_connections(
+            departure.pids, may_take=departure.is_recalled
+        ):
             raise Stays(Why.OWN_CONNECTION_REROUTED())
         yield
         self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
         self._namespace.proxies.adopt_external(departure.pids)
+        if departure.states is not None and self.guest.home_revision >= QUEUES_REVISION:
+            self._read_descriptors_in_flight(departure)
+
+    def _read_descriptors_in_flight(self, departure: Departure) -> None:
+        for sock in self._namespace.listeners.taken:
+            describe_copy(sock.fileno(), departure)
+        self._passing = read_passing_queues(departure, {one.identity for one in self.guest.relays}, self._copies)
+        links = {file.link for file in departure.unheld}
+        if self._passed is not None and links and held_elsewhere({*departure.pids, os.getpid()}, links):
+            raise Stays(SHARES_PASSED_FILE)
 
     def _has_unread_descriptors(self, pids: list[int]) -> bool:
         """Whether a relay has passed descriptors that the stopped tree has not received."""
@@ -296,12 +325,16 @@ class GuestUnix(GuestSide):
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         if isinstance(departure.answer, Captured):
-            sockets = read_sockets(departure.files, departure.answer.links.values(), self._namespace.sockets.known())
-            if departure.reserve(part for one in sockets for part in one.parts):
-                departure.answer.add(InternalSockets(sockets))
+            relayed, known = departure.answer.links.values(), self._namespace.sockets.known()
+            sockets = read_sockets(departure.files, relayed, known, self._passing)
+            fits = departure.reserve(part for one in sockets for part in one.parts)
+            taken = self._namespace.listeners.taken
+            unaccepted = {f"socket:[{os.fstat(sock.fileno()).st_ino}]": number for sock, number in taken.items()}
+            departure.answer.add(InternalSockets(sockets if fits else [], unaccepted))
         else:
             departure.answer.add(SocketDetails(read_details(departure.tree, self._peers.known)))
-        yield
+        with self._copies:
+            yield
 
 
 def report_closed_connections(relays: Iterable[GuestRelay]) -> None:

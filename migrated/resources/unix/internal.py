@@ -9,20 +9,22 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside, open_current
-from migrated.linux.poll import readable
 from migrated.linux.socket_options import read_options, set_options
 from migrated.probe.socket_peek import peek_queue
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.unix_diag import UnixSocket
 from migrated.ptrace.process_state import OpenFile
+from migrated.relay.descriptor_channel import rights
 from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.resources.unix.details import connection_name
+from migrated.resources.unix.in_flight import PassingQueue
 from migrated.resources.unix.messages import InternalSocket
 from migrated.resources.unix.unreachable_names import UnreachableNames
 
@@ -31,11 +33,15 @@ _ENDED = _ENDS_RECEIVING | _ENDS_SENDING
 
 
 def read_sockets(
-    files: Mapping[int, Iterable[OpenFile]], others: Container[str], known: Mapping[int, UnixSocket]
+    files: Mapping[int, Iterable[OpenFile]],
+    others: Container[str],
+    known: Mapping[int, UnixSocket],
+    passing: Mapping[str, PassingQueue] | None = None,
 ) -> list[InternalSocket]:
     """The state of a stopped tree's internal sockets, except the links in `others`.
 
-    `files`: by PID.  `known`: all sockets of its namespace, by inode.
+    `files`: by PID.  `known`: all sockets of its namespace, by inode.  `passing`: by link, the queues that hold
+    descriptors.
     """
     holders = {file.inode: (pid, file) for pid, entries in files.items() for file in entries if file.kind == "socket"}
     found = []
@@ -44,26 +50,45 @@ def read_sockets(
         if one is None or file.link in others or one.listens or file.flags & os.O_ASYNC:
             continue
         is_pending = one.is_connected and not one.peer and one.shutdown != _ENDED  # connected, but not accepted yet
-        if is_pending or (one.peer and one.peer not in holders) or (one.name and not one.is_connected):
+        if (
+            (is_pending and one.type != socket.SOCK_DGRAM)
+            or (one.peer and one.peer not in holders)
+            or (one.name and not one.is_connected)
+        ):
             continue
         with contextlib.suppress(OSError), copy_socket(pid, file.fd) as sock:
-            if sock.type == socket.SOCK_DGRAM and readable([sock], 0):
-                continue  # peeking would hide empty datagrams from a later dump
-            parts, has_descriptors = peek_queue(sock) if one.is_connected else ([], False)
-            if not has_descriptors:
-                peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
-                found.append(
-                    InternalSocket(
-                        file.link, peer, sock.type, parts, one.shutdown, read_options(sock), connection_name(sock)
-                    )
-                )
+            if passing and file.link in passing:
+                parts, passed = passing[file.link]
+            else:
+                (parts, has_descriptors), passed = peek_queue(sock) if one.is_connected else ([], False), {}
+                if has_descriptors:
+                    continue
+                if (
+                    b"" in parts
+                    and one.type == socket.SOCK_DGRAM
+                    and one.peer
+                    and not one.shutdown | known[one.peer].shutdown
+                ):
+                    _send_again(sock, holders[one.peer][0], holders[one.peer][1].fd, parts)
+            peer = holders[one.peer][1].link if one.peer else "" if one.is_connected else None
+            options, name = read_options(sock), connection_name(sock)
+            found.append(InternalSocket(file.link, peer, sock.type, parts, one.shutdown, options, name, passed))
     return found
+
+
+def _send_again(sock: socket.socket, pid: int, peer_fd: int, datagrams: list[bytes]) -> None:
+    """Renew the queue, because a later dump could not peek at the same empty datagrams."""
+    with copy_socket(pid, peer_fd) as peer:
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                sock.recv(1, socket.MSG_DONTWAIT)
+        _fill(peer, datagrams, {})
 
 
 class RecreatedSockets:
     """New sockets like the body's internal `sockets`, created as `user`.  Close them once the tree has them.
 
-    `directory`: a private directory to create.
+    `directory`: a private directory to create.  A pair that holds descriptors stays empty until `pass_descriptors`.
     """
 
     def __init__(self, sockets: Iterable[InternalSocket], user: Credentials, directory: Path) -> None:
@@ -71,6 +96,7 @@ class RecreatedSockets:
         self._names = UnreachableNames(directory)
         self._held.callback(self._names.close)
         self._sockets: dict[str, socket.socket] = {}
+        self._unfilled: list[Callable[[Mapping[int, int]], None]] = []
         waiting = {one.link: one for one in sockets}
         while waiting:
             _, one = waiting.popitem()
@@ -78,6 +104,9 @@ class RecreatedSockets:
             if bool(one.peer) == (other is not None):
                 with contextlib.suppress(OSError):
                     self._make_sockets(one, other, user)
+
+    def __contains__(self, link: str) -> bool:
+        return link in self._sockets
 
     def end_of(self, file: OpenFile) -> int | None:
         """The shim's descriptor to inject for the body's socket `file`; None if that socket was not recreated."""
@@ -89,6 +118,11 @@ class RecreatedSockets:
     def copy_of(self, link: str) -> socket.socket:
         """A duplicate of the socket that was recreated for `link`."""
         return self._sockets[link].dup()
+
+    def pass_descriptors(self, fds: Mapping[int, int]) -> None:
+        """Fill the remaining pairs.  `fds`: `OpenFile.fd` of a passed file -> our descriptor.  Raises OSError."""
+        for fill in self._unfilled:
+            fill(fds)
 
     def close(self) -> None:
         """Drop our own descriptors."""
@@ -105,15 +139,29 @@ class RecreatedSockets:
         first, second = map(self._held.enter_context, _pair(one.type, names, user))
         for end, name in zip((first, second), names, strict=True):
             self._names.give(end, name)
-        _fill(second, one.parts)
-        if other is not None:
-            _fill(first, other.parts)
-        for end, spec in ((first, one), (second, other)):
-            if spec is not None:
-                _set(end, spec)
-                self._sockets[spec.link] = end
-        if other is None:
-            second.close()
+        if one.passed or (other is not None and other.passed):
+            self._unfilled.append(partial(_fill_pair, first, second, one, other))
+        else:
+            _fill_pair(first, second, one, other, {})
+        self._sockets |= {one.link: first} if other is None else {one.link: first, other.link: second}
+
+
+def _fill_pair(
+    first: socket.socket,
+    second: socket.socket,
+    one: InternalSocket,
+    other: InternalSocket | None,
+    fds: Mapping[int, int],
+) -> None:
+    """Give `first` the state of `one`, and `second` that of `other`."""
+    for sender, spec in ((second, one), (first, other)):
+        if spec is not None:
+            _fill(sender, spec.parts, {at: [fds[file.fd] for file in files] for at, files in spec.passed.items()})
+    _set(first, one)
+    if other is None:
+        second.close()
+    else:
+        _set(second, other)
 
 
 def _pair(kind: int, names: tuple[bytes, bytes], user: Credentials) -> tuple[socket.socket, socket.socket]:
@@ -127,12 +175,12 @@ def _pair(kind: int, names: tuple[bytes, bytes], user: Credentials) -> tuple[soc
             return socket.socketpair(socket.AF_UNIX, kind)
 
 
-def _fill(sender: socket.socket, parts: Iterable[bytes]) -> None:
-    """Send the data that the other end had not read."""
+def _fill(sender: socket.socket, parts: Iterable[bytes], passed: Mapping[int, list[int]]) -> None:
+    """Send the data that the other end had not read.  `passed`: the descriptors of a part, by its index."""
     usual_bytes = sender.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
     enlarge_send_buffer(sender)
-    for part in parts:
-        if sender.send(part, socket.MSG_DONTWAIT) != len(part):
+    for at, part in enumerate(parts):
+        if sender.sendmsg([part], rights(passed.get(at, ())), socket.MSG_DONTWAIT) != len(part):
             raise BlockingIOError("a socket does not take what was in it")
     sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, usual_bytes // 2)  # the kernel doubles what it is given
 

@@ -2,6 +2,9 @@
 
 Home relays no data of a connection until the body has accepted it, so a pending connection can still be repeated on
 another host after a move.
+
+A connection of the tree to its own listener can be read only by accepting it.  For a return it is relayed through home,
+or, if it holds descriptors, which no relay carries, recreated there like an internal pair.
 """
 
 from __future__ import annotations
@@ -12,21 +15,25 @@ import fcntl
 import os
 import random
 import socket
+from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials
 from migrated.linux.poll import readable
+from migrated.linux.procfs import fdinfo_field
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.probe.fds import Descriptor
 from migrated.probe.unix_diag import OPEN_FILE
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
+from migrated.relay.home_end import peer_of
 from migrated.relay.messages import Closed
 from migrated.relay.socket_pairs import JailSockets, copy_body_descriptor
 from migrated.resources.unix.messages import ConnectionAccepted, IncomingUnixConnection, Listening, OwnListenerConnected
 from migrated.resources.unix.unreachable_names import UnreachableNames
+from migrated.resources.unix.unread_return import join
 from migrated.wire.relay_spec import FIRST_NEW, LAST_NEW, RelaySpec
 from omprotocol.timeouts import scaled
 
@@ -49,6 +56,11 @@ class GuestListeners:
         self._names: dict[int, str | bytes] = {}
         self._connections: dict[int, asyncio.Task[None]] = {}
         self._waiting: dict[int, tuple[IncomingUnixConnection, socket.socket]] = {}
+        self.taken: dict[socket.socket, int] = {}
+        """The tree's own connections that only the shim has accepted, each with the relay of its listener."""
+        self._placeholders: dict[socket.socket, socket.socket] = {}
+        """For each of them, the shim's connection that has its place in the listener's queue."""
+        self._joins: set[asyncio.Task[None]] = set()
 
     async def make(self, spec: RelaySpec, backlog: int, hidden: UnreachableNames) -> socket.socket:
         """Create the body's listening socket, at the same path as at home if possible.  Raises OSError."""
@@ -96,6 +108,10 @@ class GuestListeners:
 
     def collect_connections(self) -> None:
         """Start a relay for each connection that the body has accepted, and tell home."""
+        for sock, placeholder in list(self._placeholders.items()):
+            if self._sockets.peer_of(os.fstat(placeholder.fileno()).st_ino) or readable([placeholder], 0):
+                del self.taken[sock], self._placeholders[sock]
+                self._start(join(sock, placeholder))
         for incoming, sock in list(self._waiting.values()):
             peer = self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)
             if peer or readable([sock], 0):  # the body may already have replied and closed
@@ -109,10 +125,31 @@ class GuestListeners:
                 assert relay.source is not None
                 relay.source.resume()
 
-    def reroute_own_connections(self, pids: list[int]) -> bool:
+    def requeue_taken(self) -> None:
+        """The body stays: connect to the listeners in place of the connections that the shim has taken."""
+        for sock in [one for one in self.taken if one not in self._placeholders]:
+            name, client = self._names.get(self.taken[sock], b""), Credentials(*peer_of(sock.fileno()))
+            try:
+                self._placeholders[sock] = self._sockets.connect_as(sock.type, name, client)
+            except OSError:  # the listener is closed
+                del self.taken[sock]
+                sock.close()
+            else:
+                self._start(self._watch(sock))
+
+    async def _watch(self, sock: socket.socket) -> None:
+        while sock in self._placeholders:
+            await asyncio.sleep(_LONGEST_PAUSE_S)
+            self.collect_connections()
+
+    def _start(self, work: Coroutine[None, None, None]) -> None:
+        self._joins.add(task := asyncio.create_task(work, name="own connection"))
+        task.add_done_callback(self._joins.discard)
+
+    def reroute_own_connections(self, pids: list[int], *, may_take: bool) -> bool:
         """Relay through home what the stopped tree has sent to its own listeners and not accepted.  False if nothing.
 
-        The data of such a connection can be read only by accepting it, which cannot be undone.  Raises OSError.
+        `may_take`: do so even if descriptors wait, and add those connections to `taken`.  Raises OSError.
         """
         self.collect_connections()
         backlogs = {f"socket:[{one.inode}]": one.waiting for one in self._sockets.known().values() if one.listens}
@@ -124,26 +161,34 @@ class GuestListeners:
                 continue
             if (fd := copy_body_descriptor(partial(_has_link, link), pids)) is not None:
                 with socket.socket(fileno=fd) as listener:
-                    self._reroute(number, listener, ours)
-                has_rerouted = True
+                    if may_take or not _has_descriptors(listener):
+                        has_rerouted |= self._reroute(number, listener, ours)
         return has_rerouted
 
-    def _reroute(self, number: int, listener: socket.socket, ours: list[int]) -> None:
+    def _reroute(self, number: int, listener: socket.socket, ours: list[int]) -> bool:
         """`ours`: the connections from home in the same queue.  They are dropped; home announces them again."""
+        has_rerouted = False
         with contextlib.ExitStack() as dropped:
             for relay in ours:
                 self._connections.pop(relay).cancel()
-            ends = {os.fstat(dropped.enter_context(self._waiting.pop(one)[1]).fileno()).st_ino for one in ours}
+            callers = [self._waiting.pop(one)[1] for one in ours]
+            callers += [self._placeholders.pop(one) for one in list(self._placeholders) if self.taken[one] == number]
+            ends = {os.fstat(dropped.enter_context(one).fileno()).st_ino for one in callers}
             while readable([listener], 0):
                 sock, _ = listener.accept()
                 if (peer := self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)) in ends:
                     sock.close()
+                    continue
+                if _has_descriptors(sock):
+                    self.taken[sock] = number
                     continue
                 new, link = random.randrange(FIRST_NEW, LAST_NEW), f"socket:[{peer}]" if peer else ""
                 spec = RelaySpec(new, link, "unix", inward=True, outward=True, socket_type=sock.type)
                 self._relays[new] = GuestRelay(spec, -1, link)
                 self._relays[new].connect(sock, self._sockets, self._post)
                 self._post(OwnListenerConnected(relay=new, listener=number))
+                has_rerouted = True
+        return has_rerouted
 
     def report_closed(self) -> None:
         """Tell home which listeners the body has closed."""
@@ -154,9 +199,9 @@ class GuestListeners:
 
     def close(self) -> None:
         """Drop the connections that the body has not accepted."""
-        for task in self._connections.values():
+        for task in (*self._connections.values(), *self._joins):
             task.cancel()
-        for _, sock in self._waiting.values():
+        for sock in (*(one for _, one in self._waiting.values()), *self.taken, *self._placeholders.values()):
             sock.close()
         while self._files:
             os.close(self._files.pop())
@@ -183,6 +228,11 @@ class GuestListeners:
 
         kind = self._relays[incoming.listener].spec.socket_type
         return self._sockets.connect_as(kind, self._names[incoming.listener], Credentials(*incoming.peer), bind)
+
+
+def _has_descriptors(sock: socket.socket) -> bool:
+    """For a listener, the kernel counts those in the connections that wait."""
+    return bool(int(fdinfo_field("self", sock.fileno(), "scm_fds") or 0))
 
 
 def _has_link(link: str, entry: Descriptor) -> bool:

@@ -7,6 +7,7 @@ import socket
 import msgspec
 
 from migrated.linux.socket_options import Option
+from migrated.ptrace.process_state import OpenFile
 from migrated.wire.messages import Captured, Delivery, Dumped, Message, Prepare, Section
 
 Peer = tuple[int, int, int]
@@ -174,7 +175,7 @@ class InternalSocket(msgspec.Struct):
     """One end of an internal socket: its unread data and its settings.
 
     `peer`: the link of the other end; "" if that is closed, None if it was never connected.  `shutdown`: see
-    UnixSocket.  `name`: see `details.connection_name`.
+    UnixSocket.  `name`: see `details.connection_name`.  `passed`: the descriptors that come with a part, by its index.
     """
 
     link: str
@@ -184,10 +185,15 @@ class InternalSocket(msgspec.Struct):
     shutdown: int
     options: list[Option]
     name: bytes = b""
+    passed: dict[int, list[OpenFile]] = {}
 
 
 class InternalSockets(Section):
-    """The internal unix sockets of a returning tree."""
+    """The internal unix sockets of a returning tree.
+
+    `unaccepted_sockets`: the links of those that the tree has yet to accept, each with the relay of its listener.
+    """
 
     carriers = (Captured,)
     own_sockets: list[InternalSocket] = []
+    unaccepted_sockets: dict[str, int] = {}

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import contextlib
+import logging
+import os
+import socket
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.socket_options import Option, set_options
+from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import socket_of
 from migrated.relay.messages import SocketOptions
@@ -14,6 +20,7 @@ from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.unix.datagram_return import fits, put_back
+from migrated.resources.unix.in_flight import reopen
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
 from migrated.resources.unix.unread_return import (
@@ -24,7 +31,10 @@ from migrated.resources.unix.unread_return import (
     join_unaccepted,
     pair_with_unread,
 )
+from migrated.wire.messages import BadMessage
 from omprotocol.reason import Reason
+
+_log = logging.getLogger(__name__)
 
 
 class ReturningUnix(ReturnSide):
@@ -41,6 +51,11 @@ class ReturningUnix(ReturnSide):
         replaced = {self._relays[link].number for link in self._unread}
         self._others = [relay for relay in home.relays.relays if relay.number not in replaced]
         self._pairs: dict[str, RecreatedSockets] = {}
+        self._internal = back.captured.section(InternalSockets)
+        self._passed = [file for one in self._internal.own_sockets for files in one.passed.values() for file in files]
+        self._passed_fds: dict[int, int] = {}
+        self._opened = contextlib.ExitStack()
+        self._root: ProcessReturn
 
     def reasons(self) -> list[Reason]:
         relays, unread = self._others, self.back.captured.unread
@@ -50,8 +65,12 @@ class ReturningUnix(ReturnSide):
         return [*reasons, WhyNotBack.UNACCEPTED(count=waiting)] if waiting else reasons
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
-        sockets = self.back.captured.section(InternalSockets).own_sockets
-        self._recreated = RecreatedSockets(sockets, self.home.user, self.home.work_dir / "names")
+        self._root, held = tree[0], {(one.state.pid, file.fd) for one in tree for file in one.state.files}
+        if any(file.shared is not None and file.shared not in held for file in self._passed):
+            raise BadMessage("a descriptor in flight is not the tree's")
+        self._recreated = RecreatedSockets(self._internal.own_sockets, self.home.user, self.home.work_dir / "names")
+        if lost := [link for link in self._internal.unaccepted_sockets if link not in self._recreated]:
+            raise NotInPlace(self.home.pid, [WhyNotBack.UNACCEPTED(count=len(lost))])
         for link, data in self._unread.items():
             options = self.back.captured.section(SocketOptions).options.get(link, [])
             self._pairs[link] = pair_with_unread(self._relays[link], link, data, options, self.home.work_dir / "names")
@@ -62,7 +81,20 @@ class ReturningUnix(ReturnSide):
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._recreated is not None
-        return self._relays[file.link].fd if file.link in self._relays else self._recreated.end_of(file)
+        if file.link in self._relays and file.link not in self._pairs:
+            return self._relays[file.link].fd
+        return self._pairs.get(file.link, self._recreated).end_of(file)
+
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
+        for file in (one for one in self._passed if one.shared is None):
+            fd = self.back.replacement(self._root, file) or reopen(file, self.home.user, self._opened)
+            if fd is None:
+                raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_UNREAD(count=1)])
+            self._passed_fds[file.fd] = self._own(os.dup(fd))
+
+    def _own(self, fd: int) -> int:
+        self._opened.callback(os.close, fd)
+        return fd
 
     def requeue(self) -> None:
         if not put_back(self._others, self.back.captured.unread, self.home.work_dir / "names"):
@@ -75,7 +107,18 @@ class ReturningUnix(ReturnSide):
                 with socket_of(relay.fd) as sock:
                     set_options(sock, options, self._departed.get(relay.number))
 
+    def let_go(self) -> None:
+        """Only now do the processes have the open files that they share with those in flight."""
+        assert self._recreated is not None
+        with self._opened:
+            try:
+                shared = {one.fd: self._own(copy_descriptor(*one.shared)) for one in self._passed if one.shared}
+                self._recreated.pass_descriptors(self._passed_fds | shared)
+            except OSError as error:  # a process has been killed
+                _log.error("relay.input_lost", extra={"pipe": "a unix socket", "why": error.strerror})
+
     def close(self) -> None:
+        self._opened.close()
         if self.back.is_home:
             self._join_connections()
         for made in (self._recreated, *self._pairs.values()):
@@ -86,5 +129,13 @@ class ReturningUnix(ReturnSide):
         for link, pair in self._pairs.items():
             self.home.linger(partial(join, socket_of(self._relays[link].fd), pair.copy_of(SHIM_END)))
         for relay in (relay for relay in self._others if relay.is_waiting):
-            if (listener := self.home.relays.find(relay.listener)) is not None and listener.fd >= 0:
-                self.home.linger(partial(join_unaccepted, socket_of(relay.fd), socket_of(listener.fd)))
+            self._call_listener(socket_of(relay.fd), relay.listener)
+        for link, listener in self._internal.unaccepted_sockets.items():
+            assert self._recreated is not None
+            self._call_listener(self._recreated.copy_of(link), listener)
+
+    def _call_listener(self, accepted: socket.socket, number: int) -> None:
+        if (listener := self.home.relays.find(number)) is not None and listener.fd >= 0:
+            self.home.linger(partial(join_unaccepted, accepted, socket_of(listener.fd)))
+        else:
+            accepted.close()

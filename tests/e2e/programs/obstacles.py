@@ -250,6 +250,157 @@ def tcp_peer() -> None:
                 sock.sendall(hashlib.sha256(read_to_end(sock)).digest())
 
 
+def tcp_unaccepted() -> None:
+    """Of three clients of its own, one has sent nothing, one has sent a request, and one has closed."""
+    without_local_guest()
+    server = socket.create_server(("127.0.0.1", 0))
+    silent, asking, closed = (socket.create_connection(server.getsockname()) for _ in range(3))
+    asking.send(b"request"), asking.shutdown(socket.SHUT_WR), closed.send(b"last"), closed.close()
+    need_home()
+    (first, one), (second, other), (third, _) = (server.accept() for _ in range(3))
+    say((one, other) == (silent.getsockname(), asking.getsockname()), os.get_blocking(asking.fileno()))
+    say(read_to_end(second), read_to_end(third), first.send(b"1"), second.send(b"2"), silent.recv(9), asking.recv(9))
+
+
+def tcp_over_a_frame() -> None:
+    """Its connections to itself hold more than one message between shims can."""
+    without_local_guest()
+    server, filled = socket.create_server(("127.0.0.1", 0)), []
+    while sum(sent for _, _, sent in filled) < 20 << 20:
+        client = socket.create_connection(server.getsockname())
+        filled.append((client, server.accept()[0], flood(client)))
+    need_home()
+    say(all(end.recv(sent, socket.MSG_WAITALL) == STREAM[:sent] for _, end, sent in filled))
+
+
+def packets() -> None:
+    """Packets wait in a pair, and datagrams in a pair and from a peer that has gone.  Then it listens for packets."""
+    without_local_guest()
+    pairs = [socket.socketpair(type=kind) for kind in (socket.SOCK_SEQPACKET, socket.SOCK_DGRAM, socket.SOCK_DGRAM)]
+    for sender, _ in pairs:
+        sender.send(b"one"), sender.send(b""), sender.send(b"two")
+    pairs[-1][0].close()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
+        server.bind(tempfile.mktemp())
+        server.listen()
+        need_home()
+    say([[receiver.recv(9) for _ in range(3)] for _, receiver in pairs])
+
+
+def packets_from_home() -> None:
+    """It inherits a connection and a listener.  Its parent sends packets to both."""
+    without_local_guest()
+    connection, server = (socket.socket(fileno=int(fd)) for fd in sys.argv[2:])
+    connection.send(b"go")
+    select.select([connection], [], []), select.select([server], [], [])
+    need_home()
+    say([connection.recv(9) for _ in range(3)], connection.send(b"back"), connection.recv(9))
+    with server.accept()[0] as second:
+        say(second.recv(9), second.recv(9))
+
+
+def descriptors_in_flight() -> None:
+    """Of the pipe, the socket and the file, it has closed its own descriptor.  Plain data precedes them."""
+    without_local_guest()
+    (sender, receiver), (reader, writer), (near, far) = socket.socketpair(), os.pipe(), socket.socketpair()
+    kept, named = open(__file__, "rb", buffering=0), os.open(__file__, os.O_RDONLY)
+    os.write(writer, b"piped"), near.send(b"sent"), os.read(named, 3)
+    sender.send(b"head")
+    socket.send_fds(sender, [b"first"], [reader, far.fileno(), named, kept.fileno()])
+    os.close(reader), os.close(named), far.close(), sender.close()
+    need_home()
+    head, (data, fds, _, _) = receiver.recv(4), socket.recv_fds(receiver, 9, 9)
+    say(head, data, receiver.recv(1), os.write(writer, b"!"), [os.read(fd, 6) for fd in fds], kept.tell())
+
+
+def forkserver() -> None:
+    """As Python's: a client passes a pipe before the server has accepted it.  Another client only sends data."""
+    was_away = is_away()
+    server, passing, plain = (socket.socket(socket.AF_UNIX) for _ in range(3))
+    server.bind(tempfile.mktemp())
+    server.listen()
+    plain.connect(server.getsockname()), plain.send(b"plain"), passing.connect(server.getsockname())
+    reader, writer = os.pipe()
+    socket.send_fds(passing, [b"pipe"], [writer])
+    os.close(writer), passing.close()
+    assert WAS_PLACED or is_away() == was_away
+    without_local_guest()
+    need_home()
+    for data, fds, _, _ in [socket.recv_fds(server.accept()[0], 9, 9) for _ in range(2)]:
+        say(data, [(os.write(fd, b"x"), os.close(fd)) for fd in fds])
+    say(os.read(reader, 9), os.read(reader, 9))
+
+
+def read_polling(fd: int, count: int) -> bytes:
+    data = b""
+    while len(data) < count and select.select([fd], [], []) and (part := os.read(fd, count - len(data))):
+        data += part
+    return data
+
+
+def shared_pipe() -> None:
+    """It polls descriptor 3, and reads less than there is.  Its shell reads the rest."""
+    without_local_guest()
+    say(read_polling(3, 4))
+    need_home()
+    say(read_polling(3, 4))
+
+
+def fifos_from_home() -> None:
+    """One has a writer that waits for room.  The writer of the other has gone."""
+    without_local_guest()
+    full, ended = os.open("full", os.O_RDONLY | os.O_NONBLOCK), os.open("ended", os.O_RDONLY)
+    first = read_polling(full, 2), read_polling(ended, 2)
+    need_home()
+    say(hashlib.md5(first[0] + read_polling(full, 1 << 30)).hexdigest(), first[1], read_polling(ended, 99))
+
+
+def own_fifos() -> None:
+    """As make's jobserver, as a shell's semaphore that has lost its name, and one whose writer has gone."""
+    without_local_guest()
+    os.chdir(tempfile.mkdtemp())
+    for name in ("tokens", "removed", "left"):
+        os.mkfifo(name)
+    tokens, removed = os.open("tokens", os.O_RDWR), os.open("removed", os.O_RDWR)
+    left = os.open("left", os.O_RDONLY | os.O_NONBLOCK)
+    os.write(tokens, b"++"), os.write(removed, b"--"), os.remove("removed")
+    os.system("printf last > left")
+    need_home()
+    os.system("printf . > tokens"), os.write(removed, b".")
+    say(os.read(tokens, 9), os.read(removed, 9), read_polling(left, 9))
+
+
+def fifo_in_vfork() -> None:
+    """The child opens a FIFO, and then a file that needs home.  The reader must see no end of file in between."""
+    without_local_guest()
+    os.mkfifo(path := tempfile.mktemp())
+    reader = fork("reader", lambda: say(open(path).read().strip()))
+    opens = [(1, path, os.O_WRONLY, 0), (0, "/sys/class", os.O_RDONLY, 0)]
+    actions = [(os.POSIX_SPAWN_OPEN, *one) for one in opens]
+    for child in (os.posix_spawn("/bin/echo", ["echo", "spawned"], {}, file_actions=actions), reader):
+        os.waitpid(child, 0)
+    need_home()
+
+
+def passed_events() -> None:
+    """A child from before the move is passed a new eventfd.  The process of a pidfd has been reaped."""
+    without_local_guest()
+    counter, pidfd = os.eventfd(0), os.pidfd_open(child := fork("child", lambda: None))
+    os.waitpid(child, 0)
+    socket.send_fds(EARLY_PAIR[0], [b"x"], [counter])
+    EARLY_PAIR[0].recv(1)
+    need_home()
+    EARLY_PAIR[0].send(b"x")
+    say(os.eventfd_read(counter), select.select([pidfd], [], [], 0)[0] == [pidfd])
+    os.wait()
+
+
+def count_on_request() -> None:
+    (counter,) = socket.recv_fds(EARLY_PAIR[1], 1, 1)[1]
+    EARLY_PAIR[1].send(b"x"), EARLY_PAIR[1].recv(1)
+    os.eventfd_write(counter, 7)
+
+
 def workers() -> None:
     """Two children share new memory with their parent, which has pidfds of them.  Each has an epoll set of its own."""
 
@@ -452,6 +603,9 @@ if sys.argv[1] == "barred_from_the_start":
     bar_restore_in_place()
 if sys.argv[1] == "many_descriptors":
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+if sys.argv[1] == "passed_events":
+    EARLY_PAIR = socket.socketpair()
+    fork("counter", count_on_request)
 say("ready")
 sys.stdin.readline()
 globals()[sys.argv[1]]()

@@ -17,17 +17,16 @@ from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.tcp_queues import is_shut, read_received, read_sent
 from migrated.resources.inet.shortcuts import Direction
 
-_UNREAD_MAX_BYTES: Final = 8 << 20
-"""Half of the largest message."""
 _ESTABLISHED: Final = 1
 
 
 def connection_ends(
-    pids: Iterable[int], inside: Container[Direction], listed: list[InetSocket]
+    pids: Iterable[int], inside: Container[Direction], listed: list[InetSocket], callers: Container[str]
 ) -> dict[str, ConnectionEnd]:
     """The ends that can be replaced, by their /proc/PID/fd link.  Raises OSError.
 
     `inside`: the connections that the body has with itself.  `listed`: all sockets of its network namespace.
+    `callers`: the links of the clients in `ConnectionEnds.own_calls`.
     """
     holders = {link: (pid, fd) for pid in pids for link, fd in socket_links(pid).items()}
     connected = {link: found for link, holder in holders.items() if (found := _connected(*holder)) is not None}
@@ -37,7 +36,9 @@ def connection_ends(
     for link, found in connected.items():
         near, far = _addresses(found)
         with copy_socket(*holders[link]) as sock:
-            if not far[1]:
+            if link in callers:
+                end: ConnectionEnd | None = ConnectionEnd(found, PeerPlace.UNACCEPTED)
+            elif not far[1]:
                 end = _without_peer(sock, found, None)
             elif (ip_address(near[0]).packed, near[1], ip_address(far[0]).packed, far[1]) not in inside:
                 end = _with_home(sock, found)
@@ -48,7 +49,7 @@ def connection_ends(
                 end = _without_peer(sock, found, unowned.get((far, near)))
         if end is not None:
             ends[link] = end
-    return ends if sum(len(end.unread) for end in ends.values()) <= _UNREAD_MAX_BYTES else {}
+    return ends
 
 
 def _connected(pid: int, fd: int) -> OpenSocket | None:

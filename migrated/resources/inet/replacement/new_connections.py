@@ -12,15 +12,17 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
 
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.socket_state import OpenSocket
+from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.messages import ConnectionEnd, PeerPlace
 from migrated.resources.inet.namespaces import closed_namespace
+from migrated.resources.inet.replacement.own_calls import family_of
 from migrated.resources.inet.splice import SplicedConnection
 from omprotocol.timeouts import scaled
 
@@ -86,14 +88,20 @@ class NewConnections:
         sock.bind(address)
         return sock
 
-    def call_listeners(self) -> None:
-        """Connect the clients that were not accepted.  This cannot be undone.  Raises OSError."""
-        for link, sock in self.made.items():
-            if (end := self._ends[link]).peer is PeerPlace.UNACCEPTED:
-                sock.settimeout(_TIMEOUT_S)
-                with contextlib.suppress(OSError):  # the port is in use at home, so it gets another
-                    sock.bind(end.found.local)
-                sock.connect(end.found.remote)
+    def call_listeners(self, calls: Iterable[tuple[str, UnacceptedConnection]]) -> None:
+        """Repeat these `ConnectionEnds.own_calls`.  This cannot be undone.  Raises OSError."""
+        for link, call in calls:
+            if (sock := self.made.get(link)) is not None:
+                local, remote = self._ends[link].found.local, self._ends[link].found.remote
+            else:
+                with acting_as(self._user):
+                    sock = self._opened.enter_context(socket.socket(family_of(call.local)))
+                local, remote = call.remote, call.local
+            sock.settimeout(_TIMEOUT_S)
+            with contextlib.suppress(OSError), acting_as(self._user):  # the port is in use at home, so it gets another
+                sock.bind(local)
+            sock.connect(remote)
+            _fill(sock, call.data, is_last=call.has_ended)
 
     def joins(self) -> list[Callable[[], Awaitable[None]]]:
         """The process is at home, and the proxy about to be closed: the tasks that go on forwarding."""
