@@ -234,6 +234,8 @@ class HomeDispatcher:
                     self._link.post(LeaseGranted(number=number, changes=self._settings_watch.changes()))
             case UsageReport():
                 self._home.usage = message
+                if self._home.is_away:
+                    self._home.ids_away.update([*message.members, *message.threads])
             case Resumed():
                 self._resuming -= 1
 

@@ -180,6 +180,7 @@ def planned_return(home: HomeState, back: Return, *, with_new_children: bool) ->
 
     Raises NotInPlace, another MosixError or OSError.
     """
+    home.ids_away.close()
     new_children = NewChildren()
     if home.deputy is not None and home.deputy.pid != home.pid:  # a successor
         new_children.ancestors[home.deputy.pid] = home.pid

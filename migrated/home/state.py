@@ -40,6 +40,7 @@ from migrated.home.recovery.ledger import PointLedger
 from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_children import RemoteChildren
 from migrated.home.tree_locks import TreeLocks
+from migrated.inplace.reserve_pids import IdsAway
 from migrated.jail.guest_records import known_guests, read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
@@ -176,6 +177,7 @@ class HomeState:
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
     usage: UsageReport = field(default_factory=lambda: UsageReport(0.0, 0))
     remote_children: RemoteChildren = field(init=False)
+    ids_away: IdsAway = field(default_factory=IdsAway)
     remote_pids: range = field(default_factory=unused_pid_range)
     events: asyncio.Queue[SupervisedEvent] = field(default_factory=asyncio.Queue)
     """The supervisor's queue.  It is not read during a move."""
@@ -369,6 +371,7 @@ class HomeState:
         self.relays.close()
         self.remote_children.close()
         self.successor.close()
+        self.ids_away.close()
 
     async def flush(self) -> None:
         """The process has ended: wait, with a timeout, until its last output is delivered."""

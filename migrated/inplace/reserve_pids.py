@@ -2,7 +2,8 @@
 
 An unprivileged process can fork with a chosen PID only while the kernel's PID counter is set just below it. Any other
 fork in that window takes this PID or the following ones, which the siblings need. So the window is kept short, and the
-other wanted PIDs are reserved meanwhile. Source: set_tid in clone(2), sched(7).
+other wanted PIDs are reserved meanwhile. The ids of a tree that is away are also reserved while the counter passes
+them. Source: set_tid in clone(2), sched(7).
 """
 
 from __future__ import annotations
@@ -12,12 +13,17 @@ import ctypes
 import os
 import signal
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 from migrated.linux.libc import syscall_holding_gil
 from migrated.ptrace.tracee import WAIT_ALL
 
 _SYS_CLONE3 = 435
 _SET_TID, _FIELDS = 8, 10  # index of set_tid, and size of struct clone_args, in 64-bit words
+_AHEAD = 4096
+"""More ids than a large build uses between two reports of a host."""
+_NEW_MAX = 32
+"""How many ids one report may reserve, since each takes a fork."""
 
 
 class ReservedPids:
@@ -30,13 +36,40 @@ class ReservedPids:
         """Free a reserved PID by reaping its zombie. Blocks briefly."""
         if pid in self._held:
             self._held.remove(pid)
-            os.kill(pid, signal.SIGKILL)  # it hangs if another thread had asked for the GIL before the fork
             os.waitpid(pid, WAIT_ALL)
 
     def close(self) -> None:
         """Free all PIDs that are still reserved."""
         for pid in list(self._held):
             self.release(pid)
+
+
+class IdsAway(ReservedPids):
+    """Keeps home from giving away the ids of the lasting children and threads that a tree has created on its host.
+
+    They were free when the tree left, but home's counter reaches them sooner or later. Close it before a restore.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(())
+        self._reported: set[int] = set()
+
+    def update(self, ids: Iterable[int]) -> None:
+        """`ids`: those that the tree has now. Blocks for some milliseconds for each one that the counter is nearing."""
+        before, self._reported = self._reported, set(ids)
+        lasting = before & self._reported
+        near = _nearest(lasting) if lasting else []
+        for pid in self._held.difference(near):
+            self.release(pid)
+        free = [pid for pid in near if not os.path.exists(f"/proc/{pid}")]
+        self._held.update(pid for pid in free[:_NEW_MAX] if _hold(pid))
+
+
+def _nearest(ids: Iterable[int]) -> list[int]:
+    """Those that the kernel will assign soon, in that order."""
+    last, limit = (int(Path("/proc/sys/kernel", name).read_text()) for name in ("ns_last_pid", "pid_max"))
+    distances = {pid: (pid - last - 1) % limit for pid in ids if 0 < pid < limit}
+    return sorted((pid for pid, distance in distances.items() if distance < _AHEAD), key=distances.__getitem__)
 
 
 @contextlib.contextmanager
@@ -57,4 +90,6 @@ def _hold(pid: int) -> bool:
     child = syscall_holding_gil(ctypes.c_long(_SYS_CLONE3), arguments, ctypes.c_long(ctypes.sizeof(arguments)))
     if child == 0:
         os._exit(0)
+    if child == pid:
+        os.kill(pid, signal.SIGKILL)  # it hangs if another thread had asked for the GIL before the fork
     return bool(child == pid)

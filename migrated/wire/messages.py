@@ -284,7 +284,8 @@ class BodyContinued(Message, tag="BodyContinued"):
 class UsageReport(Message, tag="Usage"):
     """From the host: the root's CPU time, resident memory and run queue delay.
 
-    `members`: the CPU seconds and resident bytes of each descendant, by PID.
+    `members`: the CPU seconds and resident bytes of each descendant, by PID.  `threads`: the ids of the tree's other
+    threads.
     """
 
     is_effect = False
@@ -292,6 +293,7 @@ class UsageReport(Message, tag="Usage"):
     rss_bytes: int
     run_delay_s: float = 0.0
     members: dict[int, tuple[float, int]] = {}
+    threads: list[int] = []
 
 
 class Capture(Message, tag="Capture"):
