@@ -158,8 +158,10 @@ CASES = {
     ],
     "directory-lock": ["0", "libc.flock(os.open('/tmp', 0), 2)", "$ ! flock -n /tmp true"],
     "closed-file": [
-        "subprocess.run(['cp', '/bin/true', path]), (memory := mapped(path))",
-        "memory.close()",
+        "subprocess.run(['cp', '/bin/true', path]), (fd := os.open(path, os.O_WRONLY))",
+        BARRED,
+        "$ migrate PID home",
+        "os.close(fd)",
         "$ /tmp/PARENT",
     ],
     "removed-directory": [

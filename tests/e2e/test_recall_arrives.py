@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 import signal
 from collections.abc import Iterator
 
@@ -45,11 +46,14 @@ STATES = {
     "interfaces": ["moved"],
     "removed_on_overlay": ["moved"],
     "long_paths": ["moved"],
+    "beyond_path_max": ["placed"],
+    "barred_above": [],
     "execute_only": ["moved"],
     "subreaper": ["moved"],
 }
 """The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
+CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
 LOOP = 'seq 200000 | { read line; "$@" 3<&0 <&4; md5sum; }'
 LOOP_WITH_BACKGROUND = 'seq 2000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
 FIFOS = 'mkfifo full ended; seq 200000 > full & printf abcdef > ended & "$@"; exit'
@@ -63,6 +67,23 @@ far.close(), server.close(), near.recv(9), near.send(b"one"), near.send(b""), ne
 (client := socket.socket(1, socket.SOCK_SEQPACKET)).connect("socket"), client.send(b"a"), client.send(b"b")
 near.send(near.recv(9).upper()), job.wait()
 ' "$@"; exit"""
+THREAD_AND_CHILD = """
+import ctypes, os, threading
+print("ready", flush=True), input()
+reader, writer = os.pipe()
+(child := os.fork()) or (os.close(writer), os.read(reader, 1), os._exit(0))
+(thread := threading.Thread(target=os.read, args=(reader, 1), daemon=True)).start()
+print(child, thread.native_id, flush=True), input()
+ctypes.CDLL(None).inotify_init()
+print("away" if "Seccomp:\\t2" in open("/proc/self/status").read() else "home", flush=True)
+"""
+WRITER = """
+import mmap, os, sys
+memory = mmap.mmap(3, 0) if sys.argv[1] == "mapped" else open(os.devnull)
+print("ready", flush=True), input()
+memory.close(), os.close(3)
+print("closed", "away" if "Seccomp:\\t2" in open("/proc/self/status").read() else "home", flush=True), input()
+"""
 RISKS = """
 import ctypes, os, socket
 libc, server = ctypes.CDLL(None), socket.create_server(("127.0.0.1", 0))
@@ -175,6 +196,36 @@ def test_the_superuser_signals_all_processes_from_home(home: Node) -> None:
 def test_a_job_that_inherits_a_program_for_writing_starts_at_home(home: Node) -> None:
     script = f'f=$(mktemp); exec 3> $f; for mode in -x +x; do chmod $mode $f; mosrun -2 sh -c "{WHERE}"; done'
     assert home.run(["sh", "-c", script], user=USER).stdout.split() == ["away", "home"]
+
+
+@pytest.mark.parametrize("way", [slow("moved"), slow("placed")])
+def test_ids_from_the_host_stay_free_while_the_counter_at_home_passes_them(home: Node, way: str) -> None:
+    prefix, counter = ["mosrun", "-2"] * (way == "placed"), "/proc/sys/kernel/ns_last_pid"
+    with start(home, *prefix, PYTHON, "-ISc", THREAD_AND_CHILD, user=USER) as job:
+        if way == "moved":
+            migrate(home, job, 2)
+        ids = sorted(map(int, ask(job, "").split()))
+        before = home.run(["sh", "-c", f"cat {counter}; echo {ids[0] - 100} > {counter}"]).stdout
+        home.wait_for(lambda: all(home.path_of(f"/proc/{one}").exists() for one in ids), "the reservation")
+        crowd = f"until sleep 999 & [ $! -gt {ids[-1]} ]; do :; done; echo ready; wait"
+        with start(home, "sh", "-c", crowd, user=USER) as others:
+            try:
+                assert ask(job, "") == "home"
+            finally:
+                home.run(["sh", "-c", f"kill -KILL -{others.pid}; echo {int(before)} > {counter}"])
+
+
+@pytest.mark.parametrize("way", ["placed", slow("shared"), slow("mapped")])
+def test_a_program_that_a_job_has_written_and_closed_runs_at_home(home: Node, way: str) -> None:
+    path = f"/tmp/written-{way}"
+    command = f"exec {'mosrun -2' * (way == 'placed')} {PYTHON} -ISc {shlex.quote(WRITER)} {way}"
+    with start(home, "sh", "-c", f"exec 3<> {path}; cat /bin/true >&3; {command}", user=USER) as job:
+        other = f"exec 3>> {path}; echo ready; read go"
+        with start(home, "sh", "-c", other, user=USER) if way == "shared" else contextlib.nullcontext():
+            if way != "placed":
+                migrate(home, job, 2)
+        assert ask(job, "") == "closed away"
+        home.run(["sh", "-c", f"chmod +x {path}; {path}"], user=USER)
 
 
 @pytest.mark.parametrize(
