@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import msgspec
@@ -37,11 +37,13 @@ class Identities:
     """The identities at home of the files in one jail.  The default changes nothing.
 
     `served`: the device number of MFS.  `asks`: files that have no row must be looked up at home.
+    `no_exec`: whether a mount point is noexec at home; those that are missing are not.
     """
 
     served: int = 0
     rows: tuple[DeviceRow, ...] = ()
     asks: bool = False
+    no_exec: dict[str, bool] = field(default_factory=dict)
 
     def at_home(self, device: int, inode: int, atime_s: int, mode: int) -> tuple[int, int, int] | None:
         """The device, inode and access time at home of a file with this status; None if it must be looked up."""

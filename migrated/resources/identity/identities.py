@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
-from migrated.core.devices import DeviceRow, FileIdentity, Identities
+from migrated.core.devices import DeviceRow, FileIdentity, Identities, mount_point
 from migrated.jail.jail import Jail
 from migrated.jail.standing.packets import OWN_MOUNTS
 from migrated.linux.cached_stat import stat_cached
@@ -28,7 +28,7 @@ _FILES: Final = ("/dev", *(f"/dev/{name}" for name in _DEVICES))
 def describe_home(run_dir: Path) -> HomeNumbers:
     """At home: the numbers that a guest shim needs."""
     places = _identities("", (*_file_systems(mounted_here(run_dir)), *_FILES))
-    return HomeNumbers(places, restricted=_restricted_devices())
+    return HomeNumbers(places, restricted=_restricted_devices(), no_exec=_no_exec_points())
 
 
 def pair_with_home(home: HomeNumbers, jail: Jail) -> Identities:
@@ -47,7 +47,9 @@ def _pair(home: HomeNumbers, init_pid: int, mounts: Collection[str]) -> Identiti
     pairs = [(path, ours, home.places[path]) for path, ours in here.items() if path in home.places]
     systems = [DeviceRow(ours[0], 0, homes[0], 0) for path, ours, homes in pairs if path in mounts]
     files = [DeviceRow(*ours, *homes) for path, ours, homes in pairs if path in _FILES]
-    return Identities(here["/"][0], (DeviceRow(_RESTRICTED, 0, *home.restricted), *systems, *files))
+    return Identities(
+        here["/"][0], (DeviceRow(_RESTRICTED, 0, *home.restricted), *systems, *files), no_exec=home.no_exec
+    )
 
 
 def _restricted_devices() -> tuple[int, int]:
@@ -57,6 +59,12 @@ def _restricted_devices() -> tuple[int, int]:
         read_only |= bit if "ro" in mount.options else 0
         no_exec |= bit if "noexec" in mount.options else 0
     return read_only, no_exec
+
+
+def _no_exec_points() -> dict[str, bool]:
+    flags = {mount.point: "noexec" in mount.options for mount in read_mounts("self")}
+    restricted = {point: flag for point, flag in flags.items() if flag}
+    return {point: flag for point, flag in flags.items() if mount_point(point, restricted)}
 
 
 def _file_systems(cluster_files: str | None) -> tuple[str, ...]:

@@ -15,6 +15,8 @@ class HomeNumbers(Section):
     """Sent by c3951ee9, and ignored."""
     restricted: tuple[int, int] = (0, 0)
     """The devices that have a read-only mount, and those with a noexec one, as bits by minor number modulo 64."""
+    no_exec: dict[str, bool] = {}
+    """The mount points that are noexec or lie below one that is, and whether they are."""
 
 
 class SeenDevices(Section):

@@ -2,7 +2,7 @@
 
 Every C library calls set_tid_address(2) at the start of a program: after it has been loaded, and before the program has
 a second thread or a signal handler.  That call is intercepted, and the process is traced until it has the hooks.
-A program that would gain privileges at home is sent there instead (privileged_programs.py).
+A program that would gain privileges at home, or not be loaded there, is sent there instead (privileged_programs.py).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from migrated.ptrace.seize import release_all
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, PatientTracee, Tracee
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.identity.call_hooks import install_hooks, update_table
-from migrated.resources.identity.privileged_programs import gains_privileges, start_again_at_home
+from migrated.resources.identity.privileged_programs import forbidden_code, gains_privileges, start_again_at_home
 
 _log = logging.getLogger(__name__)
 SET_TID_ADDRESS: Final = 218
@@ -52,8 +52,9 @@ def hook_new_program(listener: int, call: InterceptedCall, identities: Identitie
             tracee.wait_stopped()
             mappings = read_layout(call.tid)
             if not update_table(tracee, identities, mappings):  # musl makes the call after a fork, too
-                if not is_local and gains_privileges(call.tid):
-                    start_again_at_home(tracee, mappings)
+                forbidden = forbidden_code(mappings, identities.no_exec)
+                if forbidden or (not is_local and gains_privileges(call.tid)):
+                    start_again_at_home(tracee, mappings, forbidden)
                     return
                 install_hooks(tracee, identities, mappings, tracee.registers().rip - len(SYSCALL_INSTRUCTION))
             if not is_local:

@@ -35,20 +35,21 @@ class PlacedIdentity:
         self._places = home.places
         self._shared = pair_standing_jail(home, jail.init_pid, jail.spec.mfs)
 
-    def identities_of(self, job: PlacedJob, restricted: tuple[int, int] = (0, 0)) -> Identities:
+    def identities_of(self, job: PlacedJob, later: HomeNumbers | None = None) -> Identities:
         """The translation for a job that is ready, with the file systems that it has to itself.
 
-        `restricted`: a later value of that field of HomeNumbers.
+        `later`: the flags of home's mounts, if they have changed.
         """
         first, *rows = self._shared.rows
-        if any(restricted):
-            first = DeviceRow(first.device, 0, *restricted)
+        no_exec = self._shared.no_exec
+        if later is not None and any(later.restricted):
+            first, no_exec = DeviceRow(first.device, 0, *later.restricted), later.no_exec
         own = (
             DeviceRow(device, 0, self._places[path][0], 0)
             for path, device in job.devices.items()
             if path in self._places
         )
-        return Identities(self._shared.served, (first, *rows, *own))
+        return Identities(self._shared.served, (first, *rows, *own), no_exec=no_exec)
 
 
 class JobIdentity(GuestSide):
@@ -63,7 +64,7 @@ class JobIdentity(GuestSide):
         super().__init__(guest, arrival)
         arrival.needs.intercepts_stats = True
         self._shared = shared
-        self._restricted = arrival.prepare.section(HomeNumbers).restricted
+        self._later = arrival.prepare.section(HomeNumbers)
         self._calls = ThreadedSyscalls(threads)
         self.emulators.append(self._calls)
 
@@ -83,7 +84,7 @@ class JobIdentity(GuestSide):
 
     @cached_property
     def _identities(self) -> Identities:
-        return self._shared.identities_of(self._job, self._restricted)
+        return self._shared.identities_of(self._job, self._later)
 
     @cached_property
     def _emulator(self) -> StatEmulator:

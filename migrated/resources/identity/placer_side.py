@@ -28,4 +28,5 @@ class PlacerIdentity(PlacerSide, HomeIdentity):
 
 @functools.lru_cache(maxsize=1)
 def _restricted_after(changes: int, run_dir: Path) -> HomeNumbers:
-    return HomeNumbers(restricted=describe_home(run_dir).restricted)
+    home = describe_home(run_dir)
+    return HomeNumbers(restricted=home.restricted, no_exec=home.no_exec)
