@@ -9,6 +9,7 @@ import socket
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 
+from migrated.guest.covers.kernel_mounts import open_cover_reason
 from migrated.guest.dump import PageRoute, SaveSink
 from migrated.guest.state import GuestState
 from migrated.linux.fork_child import fork_child
@@ -39,6 +40,8 @@ class _OnwardSink(SaveSink):
         guest = self._guest
         session = None if self._order.node == guest.spec.home else os.getsid(guest.body)
         if why := acquired_reason(guest.jail.pids(), session):
+            raise Stays(why)
+        if session is not None and (why := open_cover_reason(guest.jail.pids())):
             raise Stays(why)
 
     async def write_images(self, images: Mapping[str, bytes]) -> None:

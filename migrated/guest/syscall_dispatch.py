@@ -11,18 +11,21 @@ import asyncio
 import contextlib
 import os
 import select
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from migrated.core.compatibility import PATHS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
 from migrated.core.syscall_table import STATS_OPTION
 from migrated.guest.covers.examined_lookups import examine, is_examined, is_question
-from migrated.guest.covers.kernel_mounts import KernelMounts
+from migrated.guest.covers.kernel_mounts import KernelMounts, show_real_ancestors
 from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.interface import TreeJail
+from migrated.jail.served_paths import ancestors_of, with_ancestor
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
 from migrated.processors.on_host import PTRACE
 from omprotocol.paths import Paths
@@ -41,7 +44,7 @@ class GuestCalls:
         self.recalls = guest.recalls
         self._hpc = RecallMount(partial(self.recalls.enter_mount, cause=Cause.HPC_TREE))
         self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
-        self._kernel = KernelMounts(partial(self.recalls.enter_mount, cause=Cause.SYSTEM_CALL))
+        self._kernel = KernelMounts(self._enter_kernel_mount)
         self._lookups: set[asyncio.Task[None]] = set()
 
     def listen(self, listener: int, _: TreeJail) -> None:
@@ -60,8 +63,12 @@ class GuestCalls:
 
     async def cover_proc(self) -> None:
         """The same for /proc, once the body is made: CRIU writes to /proc/sys.  Raises OSError."""
-        if self._guest.jail.spec.root == "mfs":
-            await self._kernel.cover_proc(self._guest.jail.init_pid)
+        jail = self._guest.jail
+        if jail.spec.root == "mfs":
+            ancestors = ancestors_of(jail.spec) if self._guest.home_revision >= PATHS_REVISION else {}
+            await self._kernel.cover_proc(jail.init_pid, ancestors)
+        elif jail.spec.root == "local":
+            await show_real_ancestors(jail.init_pid, jail.spec)
 
     def begin_recalls(self) -> None:
         """Enable recalls.  Call this just before the guest runs, if its home shim supports them."""
@@ -110,6 +117,9 @@ class GuestCalls:
         self._hpc.close()
         self._mfs.close()
         self._kernel.close()
+
+    def _enter_kernel_mount(self, tid: int, end: Callable[[int], None], path: str) -> None:
+        self.recalls.enter_mount(tid, end, with_ancestor(path, self._guest.jail.spec), Cause.SYSTEM_CALL)
 
     def _on_notification(self) -> None:
         call = next_call(self._listener)

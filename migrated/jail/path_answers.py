@@ -7,7 +7,7 @@ import os
 import stat
 from typing import Final
 
-from migrated.jail.served_paths import SERVED, is_fetched
+from migrated.jail.served_paths import OF_AN_ANCESTOR, SERVED, is_fetched
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 
 _BYTES_MAX: Final = 4 << 20
@@ -28,7 +28,10 @@ def answer_about_path(wanted: RecallWanted, pid: int) -> RecallDeclined | None:
         if not is_fetched(path):
             os.lstat(here)
             return None
-        mode = os.stat(here).st_mode
+        status = os.stat(here)
+        if OF_AN_ANCESTOR.fullmatch(path) and status.st_uid != os.stat(f"/proc/{pid}").st_uid:
+            return None  # root reads more there than the user would
+        mode = status.st_mode
         needed = stat.S_IROTH | stat.S_IXOTH * stat.S_ISDIR(mode)  # the shim reads as root
         if mode & needed != needed:
             return None

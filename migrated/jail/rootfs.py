@@ -42,6 +42,8 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
     if spec.root == "local":
         syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
         syscalls.mount("proc", "/proc", "proc", _SAFE_FLAGS | syscalls.MS_NOEXEC)
+        # The kernel lets a sandbox in the guest mount its own /proc only if a /proc with nothing covered exists.
+        syscalls.mount("proc", os.path.join(spec.work_dir, "root"), "proc", _SAFE_FLAGS | syscalls.MS_NOEXEC)
         _bind(_open_path(spec.images_dir), spec.images_dir, _SAFE_FLAGS)
         if spec.tty_index is not None:  # the real terminal already has that number in this node's devpts
             _mount_devpts()

@@ -7,7 +7,12 @@ is a process that lists a directory above one of these paths, or /dev/pts.
 from __future__ import annotations
 
 import re
+from collections.abc import Container
 from typing import Final
+
+from migrated.catch.description import ProgramStart
+from migrated.core.deleted_suffix import DELETED
+from migrated.jail.spec import JailSpec
 
 STAND_INS: Final = "/dev/.home"
 """A directory in a jail.  A path below it stands for the same path at home, and is mounted where that is to be."""
@@ -52,12 +57,31 @@ _SERVED_PREFIXES: Final = tuple(f"{top}/{path}/" for top, paths in SERVED.items(
 _FETCHED: Final = tuple(f"{top}/{path}/" for top in _TABLE for path in _TABLE[top].get(_READ_AT_HOME, "").split())
 PROCESS_FILES: Final = tuple(dict.fromkeys(path.split("/")[3] for path in _FETCHED if path.startswith("/proc/self/")))
 """The entries of /proc/PID that would describe the jail.  They are covered by the stand-ins for those of /proc/self."""
-_OF_A_PROCESS: Final = re.compile(r"/proc/\d+(/task/\d+)?(?=/|$)")
+ANCESTORS: Final = ("/proc/parent", "/proc/leader")
+"""The stand-ins that cover the directories of a guest's parent and session leader, which in a jail are placeholders."""
+OF_AN_ANCESTOR: Final = re.compile(r"/proc/(parent|leader|\d+)/(comm|cmdline|stat|status)")
+"""The files there that are fetched from home if they are the user's.  Programs read them to identify their shell."""
+_OF_A_PROCESS: Final = re.compile(r"/proc/(\d+)(/task/\d+)?(?=/|$)")
 
 
 def is_fetched(path: str) -> bool:
     """Whether a guest may look up and read this path, with home's answer.  Also true for the directories above."""
-    return any(f"{path}/".startswith(one) or one.startswith(f"{path}/") for one in _FETCHED)
+    is_listed = any(f"{path}/".startswith(one) or one.startswith(f"{path}/") for one in _FETCHED)
+    return is_listed or OF_AN_ANCESTOR.fullmatch(path) is not None
+
+
+def ancestors_of(spec: JailSpec | ProgramStart) -> dict[str, str]:
+    """The directories in /proc of a jail's placeholders other than init, each with its stand-in."""
+    pairs = zip((spec.ppid, spec.sid), ANCESTORS, strict=True)
+    return {f"/proc/{pid}": STAND_INS + name for pid, name in pairs if pid not in (0, 1, spec.pid)}
+
+
+def with_ancestor(path: str, spec: JailSpec) -> str:
+    """`path`, with the real directory in place of one of ANCESTORS."""
+    for name, pid in zip(ANCESTORS, (spec.ppid, spec.sid), strict=True):
+        if f"{path}/".startswith(f"{name}/"):
+            return f"/proc/{pid}{path.removeprefix(name)}"
+    return path
 
 
 def needs_home(path: str) -> bool:
@@ -65,3 +89,14 @@ def needs_home(path: str) -> bool:
     if found := _OF_A_PROCESS.match(path):
         return f"{path}/".startswith("/net/", found.end())
     return path == "/dev/pts" or (f"{path}/".startswith(_TOPS) and not f"{path}/".startswith(_SERVED_PREFIXES))
+
+
+def is_covered_later(path: str, tree: Container[int]) -> bool:
+    """Whether an open file of this path would describe the jail after a move: it is restored before /proc is covered.
+
+    `tree`: the PIDs that move.
+    """
+    found = _OF_A_PROCESS.match(path)
+    if found is None or path.endswith(DELETED):  # that process has ended
+        return False
+    return int(found[1]) not in tree or path[found.end() + 1 :] in PROCESS_FILES

@@ -170,11 +170,41 @@ def test_the_other_processes_and_terminals_of_home_exist(home, way, command):
         assert ask(shell, command) == at_home(home, command)
 
 
-@pytest.mark.parametrize("expression", ["'{pid}' in os.listdir('/proc')", slow("os.path.exists('/proc/{pid}/fd')")])
-def test_a_local_guest_finds_the_other_processes_of_home(home, expression):
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "'{pid}' in os.listdir('/proc')",
+        slow("os.path.exists('/proc/{pid}/fd')"),
+        slow("'eth1' in open('/proc/net/dev').read()"),
+    ],
+)
+def test_a_local_guest_finds_the_other_processes_and_the_network_of_home(home, expression):
     with start(home, PYTHON, "-c", HOLDER, user="om") as other, local_guest(home) as process:
         assert (ask(process, "os.path.exists('/proc/4000000')"), ask(process, IS_IN_JAIL)) == ("False", "True")
         assert (ask(process, expression.format(pid=other.pid)), ask(process, IS_IN_JAIL)) == ("True", "False")
+
+
+@pytest.mark.parametrize("way", ["placed", "moved", "local"])
+def test_the_parent_and_the_session_leader_are_the_real_ones(home, way):
+    if way == "placed":
+        wait_until_placing(home)
+    child = [*["mosrun", "-2"] * (way == "placed"), PYTHON, "/tmp/recalled.py"]
+    with start(
+        home, "setsid", "-w", "sh", "-c", '"$@"; exit', "leader", "timeout", "--foreground", "600", *child, user="om"
+    ) as top:
+        pid, *ancestors = ask(top, "f'{os.getpid()} {os.getppid()} {os.getsid(0)}'").strip("'").split()
+        if way != "placed":
+            home.run(["migrate", pid, "2"])
+        if way == "local":
+            ask(top, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
+            home.run(["migrate", pid, "home"])
+        for ancestor in ancestors:
+            facts = "stat -c %U P; head -qn1 P/comm P/status; cut -d ' ' -f2-7 P/stat; wc -c <P/cmdline"
+            facts = facts.replace("P", f"/proc/{ancestor}")
+            assert ask(top, f"shell({facts!r})") == at_home(home, facts) + " (0)"
+        assert ask(top, IS_IN_JAIL) == "True"
+        links = "; ".join(f"readlink /proc/{one}/exe /proc/{one}/cwd /proc/{one}/fd/0" for one in ancestors)
+        assert ask(top, f"shell({links!r})") == at_home(home, links) + " (0)"
 
 
 def test_each_thread_and_forked_child_has_the_mounts_and_cgroups_of_home(home):
@@ -188,6 +218,23 @@ def test_each_thread_and_forked_child_has_the_mounts_and_cgroups_of_home(home):
             "not os.waitpid(os.fork() or os._exit(read('/proc/self') != wanted), 0)[1]",
         ):
             assert (ask(process, expression), where(home, process)) == ("True", 2)
+
+
+def test_a_process_stays_with_an_open_file_that_would_describe_the_jail(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        ask(process, "os.open('/proc/self/mountinfo', 0), os.open('/proc/1/stat', 0)")
+        with pytest.raises(MosixError, match=r"/mountinfo, which another node cannot use.*/proc/1/stat"):
+            migrate(home, process, 2)
+
+
+@pytest.mark.slow
+def test_a_guest_does_not_move_on_with_an_open_file_that_would_describe_the_next_jail(home):
+    with local_guest(home) as process:
+        fd = ask(process, "os.open('/proc/1/stat', 0)")
+        with pytest.raises(MosixError, match="/proc/1/stat, which another node cannot use"):
+            migrate(home, process, 2)
+        ask(process, f"os.close({fd})")
+        migrate(home, process, 2)
 
 
 def test_an_open_file_of_sysfs_keeps_its_name(home):
@@ -277,6 +324,11 @@ def test_a_program_on_a_noexec_mount_does_not_run(home, shell):
     shutil.copy("/usr/bin/true", program)
     command = "cat /run/noexec >/dev/null; env /run/noexec; echo $?"
     assert ask(shell, command) == at_home(home, command)
+
+
+def test_a_library_on_a_noexec_mount_is_not_loaded(home, shell):
+    shutil.copy("/usr/lib/x86_64-linux-gnu/libm.so.6", home.path_of("/run"))
+    assert ask(shell, "LD_PRELOAD=/run/libm.so.6 /bin/true 2>&1 | grep -c 'cannot be preloaded'") == "1"
 
 
 def test_a_file_has_its_time_of_birth(home, shell):

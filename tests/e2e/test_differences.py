@@ -80,16 +80,7 @@ BARRED = "os.mkdir(barred := path + '.barred'), os.chdir(barred), os.chmod(barre
 SEMAPHORE = "libc.sem_open(path[4:].encode(), os.O_CREAT, 0o600, 0)"
 CASES = {
     "processors": ["(cpus := os.sched_getaffinity(0))", "os.sched_getaffinity(0) == cpus"],
-    "other-process": ["0", "os.access('/tmp/../proc/SERVER', 0)"],
-    "parent": [
-        "(name := open('/proc/PARENT/status').readline().split())",
-        "open('/proc/PARENT/status').readline().split() == name",
-    ],
-    "thread-mounts": ["0", "open('/proc/thread-self/mounts').read() == open('/proc/mounts').read()"],
-    "kernel-file-name": [
-        "(fd := os.open(name := '/sys/kernel/uevent_seqnum', 0))",
-        "os.readlink(f'/proc/self/fd/{fd}') == name",
-    ],
+    "other-process": ["0", "libc.statfs(b'/proc/SERVER', ctypes.create_string_buffer(120)) == 0"],
     "timer-pause": [
         "signal.setitimer(0, 1000), (end := time.monotonic() + 1000)",
         "time.monotonic() + signal.getitimer(0)[0] < end + 0.001",
@@ -133,7 +124,10 @@ CASES = {
         "(name := '/proc/self/fdinfo/%d' % os.open('/tmp', 0)), (info := open(name).read())",
         "open(name).read() == info",
     ],
-    "noexec-library": ["0", "'cannot be preloaded' in shell('LD_PRELOAD=/run/libm.so.6 /bin/true')"],
+    "unhooked-access": [
+        "(code := mmap.mmap(-1, 8, mmap.MAP_PRIVATE, 7)).write(bytes.fromhex('b8150000000f05c3'))",  # access(2)
+        "ctypes.CFUNCTYPE(ctypes.c_int)(ctypes.addressof(ctypes.c_char.from_buffer(code)))(b'/run/true', os.X_OK) < 0",
+    ],
     "far-access-time": [
         "os.mkdir(name := '/dev/shm/PID'), os.utime(name, (1 << 40, 0))",
         "os.stat(name).st_atime == 1 << 40",
@@ -585,7 +579,7 @@ def lab(run_label):
         wait_for_map(cluster)
         stay(*cluster.nodes.values())
         shutil.copy(PROGRAMS / "recalled.py", home.path_of("/tmp"))
-        shutil.copy("/usr/lib/x86_64-linux-gnu/libm.so.6", home.path_of("/run"))
+        shutil.copy("/usr/bin/true", home.path_of("/run"))
         subprocess.run(["gcc", "-o", home.path_of("/tmp/vfork_pid"), PROGRAMS / "vfork_pid.c"], check=True)
         yield cluster
 

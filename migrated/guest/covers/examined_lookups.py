@@ -2,7 +2,8 @@
 
 These are a name that the jail's /proc or /dev/pts lacks, a listing of one of the two, a device outside /dev (MFS is
 mounted nodev), a program that may be executed but not read (the file server has the user's rights), and the name of an
-open file of sysfs.  On the way, the files in which /proc would describe the jail are covered.
+open file of sysfs.  On the way, the files in which /proc would describe the jail are covered.  A local guest
+has no covers, and needs home for /proc/net too.
 
 The hooks in a C library (resources/identity/) ask only after a result that leaves a doubt: see QUESTION_FLAGS.  Of a
 program that makes its system calls itself, as one of Go does, each lookup is examined: see `syscall_table.LOOKUPS`.
@@ -32,6 +33,7 @@ from migrated.probe.maps import read_status
 
 _NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
 _PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
+_NETWORK: Final = re.compile(r"/proc(/\d+(/task/\d+)?)?/net")
 _ALIASES: Final = f"/{KERNEL_DIRECTORY}/"
 _AT_SYMLINK_NOFOLLOW, _PATH_BYTES = 0x100, 4096
 _AT_FLAGS: Final = {"newfstatat": 3, "statx": 2, "faccessat2": 3}
@@ -71,7 +73,7 @@ def examine(call: InterceptedCall, *, is_local: bool) -> HomeNeed | None:
         if is_local and not os.path.samefile(f"/proc/{call.tid}/ns/user", "/proc/self/ns/user"):
             return None  # a sandbox, which has other processes than home's
         return _examine(_decode(call), is_local=is_local)
-    except (OSError, OverflowError, KeyError, Unresolved, ProcessGone):
+    except (OSError, OverflowError, KeyError, ProcessGone):
         return None  # the kernel reports the error
 
 
@@ -97,24 +99,22 @@ def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:
     root, only_path = f"/proc/{lookup.tid}/root", os.O_PATH | os.O_CLOEXEC
     served = 0 if is_local else stat_cached(root).st_dev
     with contextlib.ExitStack() as opened:
-        is_absolute = lookup.path.startswith(b"/")
+        is_absolute, no_follow = lookup.path.startswith(b"/"), lookup.flags & os.O_NOFOLLOW
         start = os.open(root, only_path) if is_absolute else open_descriptor(lookup.tid, lookup.directory)
         opened.callback(os.close, start)
-        found: int | HomeNeed | None = None
-        try:
-            if stat_cached(_link(start)).st_dev == served:  # one system call settles most paths
-                found = open_on_mount(start, lookup.path, only_path | lookup.flags & os.O_NOFOLLOW)
-        except OSError as error:
-            if error.errno not in (errno.EXDEV, errno.EAGAIN):
-                raise
-        if isinstance(found := _walk(lookup, start, is_local=is_local) if found is None else found, HomeNeed):
-            return found
-        opened.callback(os.close, found)
-        return _need_of_file(lookup, found, served)
+        if stat_cached(_link(start)).st_dev == served:  # one system call settles most paths
+            try:
+                opened.callback(os.close, fd := open_on_mount(start, lookup.path, only_path | no_follow))
+                return _need_of_file(lookup, fd, served)
+            except OSError as error:
+                if error.errno not in (errno.EXDEV, errno.EAGAIN):
+                    raise
+        return _walk(lookup, start, served, opened)
 
 
-def _walk(lookup: _Lookup, start: int, *, is_local: bool) -> int | HomeNeed:
-    """Returns a descriptor for the file, unless the jail lacks a process or a terminal on the way."""
+def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack) -> HomeNeed | None:
+    """Examine a path name by name.  `served`: the device of MFS, or 0 for a local guest."""
+    is_local = not served
     steps: list[str] = []
 
     def note(directory: int, name: bytes) -> None:
@@ -122,17 +122,19 @@ def _walk(lookup: _Lookup, start: int, *, is_local: bool) -> int | HomeNeed:
         steps.append(f"{os.readlink(_link(directory))}/{name.decode()}" if is_notable else "")
 
     proc_device = stat_cached(f"/proc/{lookup.tid}/root/proc").st_dev
+    follows, fd = not lookup.flags & os.O_NOFOLLOW, None
     try:
-        follows = not lookup.flags & os.O_NOFOLLOW
-        return open_path(lookup.tid, start, lookup.path, proc_device, follows=follows, on_step=note)
-    except (FileNotFoundError, Unresolved):
+        fd = open_path(lookup.tid, start, lookup.path, proc_device, follows=follows, on_step=note)
+        opened.callback(os.close, fd)
+    except (OSError, Unresolved):
         if steps and _NUMBERED.fullmatch(steps[-1]):
             return HomeNeed(f"use {steps[-1]}", steps[-1])
-        raise
-    finally:
-        for found in () if is_local else filter(None, map(_PROCESS_FILE.fullmatch, steps)):
-            with contextlib.suppress(OSError):  # that process has ended
-                cover_process_files(lookup.tid, found[1])
+    for step in steps:
+        if is_local and _NETWORK.fullmatch(step):
+            return HomeNeed(f"use {step}")
+        if not is_local and (found := _PROCESS_FILE.fullmatch(step)):
+            cover_process_files(lookup.tid, found[1])
+    return None if fd is None else _need_of_file(lookup, fd, served)
 
 
 def _need_of_file(lookup: _Lookup, fd: int, served: int) -> HomeNeed | None:

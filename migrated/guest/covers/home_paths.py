@@ -14,9 +14,10 @@ from typing import Final
 
 from migrated.guest.covers.recall_mount import Enter, RecallMount, is_own_thread
 from migrated.jail.process_files import cover_process_files
-from migrated.jail.served_paths import PROCESS_FILES, STAND_INS, is_fetched, needs_home
+from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, STAND_INS, is_fetched, needs_home
 from migrated.mfs.protocol import fuse_structs
 from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
+from migrated.mfs.protocol.fuse_wire import pack_attr_out
 from migrated.probe.status import is_javac
 
 _WRITING: Final = os.O_ACCMODE | os.O_TRUNC
@@ -72,6 +73,8 @@ class HomePaths(RecallMount):
                 self._reply(head.unique, self._contents[args.fh][args.offset : args.offset + args.size])
             else:  # the kernel too makes the text anew for each read from the start
                 self._fetch(head, path, partial(self._read, head.unique, args.fh, args.offset, args.size))
+        elif head.opcode == Opcode.GETATTR and _at_home(path) in ANCESTORS:
+            self._ask(head, path / "cmdline", partial(self._owned_by_user, head), is_read=False)
         elif head.opcode == Opcode.RELEASE:
             self._contents.pop(int.from_bytes(body[:8], "little"), None)
             self._reply(head.unique)
@@ -123,6 +126,10 @@ class HomePaths(RecallMount):
         if not self._entry(path):
             self._nodes.append((path, mode))
         self._reply(unique, self._entry(path))
+
+    def _owned_by_user(self, head: fuse_structs.Header, _: int, __: bytes) -> None:
+        """Home answers only for a process of the same user."""
+        self._reply(head.unique, pack_attr_out(0, 0, *self._attributes(head.nodeid, head.uid, head.gid)))
 
     def _opened(self, unique: int, _: int, __: bytes) -> None:
         self._reply(unique, fuse_structs.OPEN_OUT.pack(next(self._handles), OpenReply.DIRECT_IO, 0))

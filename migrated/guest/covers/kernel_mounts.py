@@ -2,7 +2,8 @@
 
 /dev and /sys each get a mount of HomePaths.  /proc must stay, for the directories of processes.  Each of its other
 entries is covered by its *stand-in*, an inode of the same type below STAND_INS in the mount on /dev.  The paths that
-the host serves are mounted again on top, where they cost no request.
+the host serves are mounted again on top, where they cost no request.  The directories of the placeholder
+ancestors are covered too: by stand-ins on a host, and by the real ones for a local guest.
 
 No mount can cover a PID that the jail lacks; see examined_lookups.py.  A home shim of an earlier release answers no
 questions, and recalls the process instead.
@@ -13,13 +14,21 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
+from collections.abc import Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from migrated.core.reasons.staying import Why
 from migrated.guest.covers.home_paths import HomePaths
 from migrated.guest.covers.recall_mount import Enter, in_jail
-from migrated.jail.served_paths import PROCESS_FILES, SERVED, STAND_INS, needs_home
+from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, SERVED, STAND_INS, ancestors_of, needs_home
+from migrated.jail.spec import JailSpec
 from migrated.linux import fs_syscalls
+from migrated.linux.cached_stat import stat_cached
+from migrated.probe.fds import read_descriptors
+from migrated.probe.status import ProcessVanished
+from omprotocol.reason import NO_REASON, Reason
 
 _TO_LAST_PID: Final = ("/proc/sys/kernel", "/proc/sys/kernel/ns_last_pid")
 """The subreaper writes this file before it forks CRIU."""
@@ -40,7 +49,7 @@ class KernelMounts:
     async def cover(self, init_pid: int, *, has_proc: bool) -> None:
         """Cover /dev and /sys in the jail of `init_pid`.  With `has_proc`, `cover_proc` follows.  Raises OSError."""
         of_processes = [f"/proc/self/{name}" for name in PROCESS_FILES]
-        modes = dict.fromkeys(("", "/proc", "/proc/self"), stat.S_IFDIR | 0o555)
+        modes = dict.fromkeys(("", "/proc", "/proc/self", *ANCESTORS), stat.S_IFDIR | 0o555)
         modes |= {
             path: os.lstat(path).st_mode
             for path in (*proc_covers(), *of_processes, *(_TO_LAST_PID if has_proc else ()))
@@ -56,18 +65,13 @@ class KernelMounts:
 
         await in_jail(init_pid, mount)
 
-    async def cover_proc(self, init_pid: int) -> None:
-        """After `cover`: apply `proc_covers`, which a job of a standing jail does itself.  Raises OSError."""
-        covers = proc_covers() | {_TO_LAST_PID[-1]: _TO_LAST_PID[-1]}
+    async def cover_proc(self, init_pid: int, ancestors: Mapping[str, str]) -> None:
+        """After `cover`: apply `proc_covers` and these, as a placed job does itself.  Raises OSError."""
+        covers = {**proc_covers(), **ancestors, _TO_LAST_PID[-1]: _TO_LAST_PID[-1]}
 
         def mount() -> None:
             with contextlib.ExitStack() as opened:
-                trees = {}
-                for path, source in covers.items():
-                    trees[path] = fs_syscalls.clone_tree(source, follows=False)
-                    opened.callback(os.close, trees[path])
-                for path, tree in trees.items():
-                    fs_syscalls.attach_tree(tree, path)
+                _attach(_clone(covers, opened))
 
         await in_jail(init_pid, mount)
 
@@ -75,3 +79,38 @@ class KernelMounts:
         """Stop serving them.  Idempotent."""
         self._dev.close()
         self._sys.close()
+
+
+async def show_real_ancestors(init_pid: int, spec: JailSpec) -> None:
+    """For a local guest: mount this node's directories of its ancestors in its /proc.  Raises OSError."""
+    with contextlib.ExitStack() as opened:
+        trees: dict[str, int] = {}
+        for path in ("/proc/1", *ancestors_of(spec)):
+            with contextlib.suppress(FileNotFoundError):  # it has ended
+                trees |= _clone({path: path}, opened)
+        await in_jail(init_pid, partial(_attach, trees))
+
+
+def open_cover_reason(pids: Iterable[int]) -> Reason:
+    """Why a guest cannot move on to a host: CRIU would open a file there before it is covered.  Empty if it can."""
+    for pid in pids:
+        with contextlib.suppress(ProcessVanished, FileNotFoundError, ProcessLookupError):
+            own = stat_cached(f"/proc/{pid}/root/proc").st_dev
+            for entry in read_descriptors(pid):
+                if entry.target.startswith("/proc/") and entry.device != own:
+                    return Why.KERNEL_FILE(fd=entry.fd, path=entry.target)
+    return NO_REASON
+
+
+def _clone(covers: Mapping[str, str], opened: contextlib.ExitStack) -> dict[str, int]:
+    trees = {}
+    for path, source in covers.items():
+        trees[path] = fs_syscalls.clone_tree(source, follows=False)
+        opened.callback(os.close, trees[path])
+    return trees
+
+
+def _attach(trees: Mapping[str, int]) -> None:
+    for path, tree in trees.items():
+        with contextlib.suppress(FileNotFoundError):  # a process that has ended
+            fs_syscalls.attach_tree(tree, path)

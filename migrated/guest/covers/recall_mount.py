@@ -159,12 +159,12 @@ class RecallMount:
         """The reply to a lookup; empty if only home knows it."""
         for node, (known, kind) in enumerate(self._nodes, 1):
             if known == path:
-                return pack_entry(node if kind else 0, 0, _FOREVER_S, _FOREVER_S, 0, 0, *self._attributes(node))
+                return pack_entry(node if kind else 0, 0, _FOREVER_S, 0, 0, 0, *self._attributes(node))
         return b""
 
-    def _attributes(self, node: int) -> tuple[int, ...]:
+    def _attributes(self, node: int, uid: int = 0, gid: int = 0) -> tuple[int, ...]:
         mode = self._nodes[node - 1][1]
-        return node, *(0,) * 8, mode, 2 if stat.S_ISDIR(mode) else 1, 0, 0, 0, 4096, 0
+        return node, *(0,) * 8, mode, 2 if stat.S_ISDIR(mode) else 1, uid, gid, 0, 4096, 0
 
     def _hold(self, head: fuse_structs.Header, path: Path) -> None:
         self._enter(head.pid, partial(self._fail, head.unique), str(path))

@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from migrated.catch.description import ProgramStart
+from migrated.core.compatibility import PATHS_REVISION
 from migrated.guest.body import BodyMaker
 from migrated.guest.standing.fork_count import ForkCount
 from migrated.guest.standing.inode_numbers import RealInodes, with_unique_inodes
@@ -16,6 +17,7 @@ from migrated.guest.standing.temporaries import JailTemporaries, JobTemporaries,
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.messages import JailReady, ReleaseBody
+from migrated.jail.served_paths import ancestors_of
 from migrated.jail.standing.placed_job import PlacedJob
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.mfs.client.job_numbers import JobNumbers
@@ -66,16 +68,18 @@ class ForkBodyMaker(BodyMaker):
             program = _with_inherited_paths(order, 0)
         if self.temporaries is not None:
             program = self.temporaries.adapt(program)
+        is_answered = arrival.prepare.revision >= PATHS_REVISION
+        covers = (ancestors_of(program) if is_answered else {}) | (self.temporaries.covers if self.temporaries else {})
         try:
             return self._jail.start(
                 _without_avx512(program) if arrival.prepare.hides_avx512 else program,
                 {fd: relays[number].body_fd for fd, number in order.relayed.items()},
                 range(*order.children),
                 needs.job_terminal,
-                order.parents_names,
+                {} if is_answered else order.parents_names,
                 stats=needs.intercepts_stats,
                 may_fork=order.may_fork,
-                covers=None if self.temporaries is None else self.temporaries.covers,
+                covers=covers,
             )
         finally:
             if needs.job_terminal is not None:

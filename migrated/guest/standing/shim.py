@@ -29,6 +29,7 @@ from migrated.guest.root import GuestRoot
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.guest.standing.temporaries import JailTemporaries
 from migrated.jail.guest_records import GuestSpec
+from migrated.jail.served_paths import with_ancestor
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
@@ -214,7 +215,7 @@ class StandingShim:
             pid = int(read_status(tid)["Tgid"]) if tid > 0 else 0
             for job in self._jobs:
                 if job.has_process(pid):
-                    job.guest.recalls.enter_mount(tid, end, path, cause)
+                    job.guest.recalls.enter_mount(tid, end, with_ancestor(path, job.guest.jail.spec), cause)
                     return
         end(errno.ENOENT)
 

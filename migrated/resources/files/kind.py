@@ -10,7 +10,7 @@ from functools import cached_property
 
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.staying import Why
-from migrated.jail.served_paths import needs_home
+from migrated.jail.served_paths import is_covered_later, needs_home
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kernel_file_systems
 from migrated.probe.other_holders import is_held_elsewhere
@@ -41,7 +41,7 @@ class FilesCheck(Check):
         if entry.kind not in ("file", "deleted", "directory") or os.major(entry.device):  # on a disk
             return None
         file_system = self._kernel_file_systems.get(entry.device, "")
-        is_of_kernel = file_system or entry.target.startswith("/sys/") or needs_home(entry.target)
+        is_of_kernel = file_system or entry.target.startswith("/sys/") or self._needs_home(entry.target)
         return kernel_file_reasons(pid, entry, file_system) if is_of_kernel else None
 
     def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
@@ -51,7 +51,10 @@ class FilesCheck(Check):
             return []
         if path.startswith(LONG_PATH):
             return [Why.PATH_TOO_LONG()]
-        return [Why.KERNEL_DIRECTORY(path=path)] if needs_home(path) else []
+        return [Why.KERNEL_DIRECTORY(path=path)] if self._needs_home(path) else []
+
+    def _needs_home(self, path: str) -> bool:
+        return needs_home(path) or is_covered_later(path, self.pids)
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         everything = [entry for one in tree for entry in one.descriptors]
