@@ -446,11 +446,11 @@ def locked_database(trial):
 
 @case("inline-eintr")
 def inline_eintr(trial):
-    """The code is: mov eax, 4; syscall; ret.  That is stat(2)."""
-    trial.step("(code := mmap.mmap(-1, 8, mmap.MAP_PRIVATE, 7)).write(bytes.fromhex('b8040000000f05c3'))")
+    """The code is: mov eax, edx; syscall; ret.  Call 4 is stat(2)."""
+    trial.step("(code := mmap.mmap(-1, 8, mmap.MAP_PRIVATE, 7)).write(bytes.fromhex('89d00f05c3'))")
     trial.step("(call := ctypes.CFUNCTYPE(ctypes.c_int)(ctypes.addressof(ctypes.c_char.from_buffer(code))))")
     trial.move()
-    interrupted = "(tick_soon(), call(b'/', ctypes.create_string_buffer(144)), signal.setitimer(0, 0))[1]"
+    interrupted = "(tick_soon(), call(b'/', ctypes.create_string_buffer(144), 4), signal.setitimer(0, 0))[1]"
     with trial.without(trial.host, "om-guest", f"{interrupted} != -errno.EINTR"):
         trial.let_go()
         trial.until_done()
