@@ -29,7 +29,7 @@ from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 from migrated.mfs.server.undo.control import UndoControl
-from migrated.probe.status import descendants
+from migrated.probe.status import ProcessVanished, descendants
 from migrated.probe.tree import Survey
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.wire.link import connect
@@ -151,7 +151,10 @@ def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPa
     credentials = Credentials(*facts.file_ids, facts.groups)
     # Until it is frozen the process may open files and fork.  The first request arrives after the freeze.
     stream.wait_for_bytes()
-    in_use = [use for pid in (facts.pid, *descendants(facts.pid), *home.local_pids()) for use in uses_of(pid)]
+    pids = [facts.pid, *home.local_pids()]
+    with contextlib.suppress(ProcessVanished):  # the move reports that
+        pids += descendants(facts.pid)
+    in_use = [use for pid in pids for use in uses_of(pid)]
     grants = Grants.collect(in_use, credentials.uid, credentials.gid, credentials.groups, file_server_of(home))
     paths = [use.path for use in in_use if not use.path.endswith(DELETED)]
     if session.undo is not None:

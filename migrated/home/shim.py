@@ -17,11 +17,14 @@ import msgspec
 
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
+from migrated.core.errors import ProcessGone
 from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory, close_session
 from migrated.home.requests.moves import HomeMoves
 from migrated.home.state import HomeState
 from migrated.linux.clock import now
+from migrated.probe.relatives import is_exiting
+from migrated.probe.status import state_of
 from migrated.wire.request_socket import decode_request, encode_line
 from migrated.wire.requests import (
     AnswerLine,
@@ -158,12 +161,18 @@ class HomeShim:
         except MosixError as error:
             failure = self._cause_of(error).to_wire()
         except Exception as error:
-            _log.exception("shim.request_failed", extra={"pid": home.pid})
-            message = f"Moving process {home.pid} failed ({error}); it is {self._location()}."
-            failure = MosixError("internal", message, 255).to_wire()
+            failure = self._unexpected(error).to_wire()
         is_needed = self._busy.locked() or self._moves.is_supervising  # the move or the supervisor ends the shim
         over = isinstance(request, MovingRequest) and home.state in _AT_REST and not is_needed
         return AnswerLine(ok=failure is None, over=over, result=result, error=failure)
+
+    def _unexpected(self, error: Exception) -> MosixError:
+        """Call this while `error` is being handled.  Any read of /proc may fail if the process is killed."""
+        pid = self._home.pid
+        if isinstance(error, OSError) and (is_exiting(pid) or state_of(pid) in "ZX"):
+            return ProcessGone(pid)
+        _log.exception("shim.request_failed", extra={"pid": pid})
+        return MosixError("internal", f"Moving process {pid} failed ({error}); it is {self._location()}.", 255)
 
     def _cause_of(self, error: MosixError) -> MosixError:
         """The daemon cannot see that a body has ended, since its deputy lives until the last output is read."""
