@@ -35,6 +35,7 @@ from migrated.core.syscall_table import (
     LOCAL_OPTION,
     LOOKUPS,
     MAY_CONFINE,
+    NEW_NAMESPACE,
     RECALL,
     STATS_OPTION,
     TABLE,
@@ -141,7 +142,7 @@ def _at_home(rule: Rule) -> Rule:
     if isinstance(rule, ByArgument):
         cases = {values: _at_home(case) for values, case in rule.cases.items()}
         return dataclasses.replace(rule, cases=cases, otherwise=_at_home(rule.otherwise))
-    return ANYWHERE if isinstance(rule, Recall) and rule.cause in _NO_CAUSE_AT_HOME else rule
+    return ANYWHERE if isinstance(rule, Recall) and rule.cause in _NO_CAUSE_AT_HOME and rule != NEW_NAMESPACE else rule
 
 
 def _intercept_own_code() -> _Code:

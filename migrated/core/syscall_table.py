@@ -89,12 +89,12 @@ _SCHEDULER: Final = ByArgument(
     mask=INT & ~_SCHED_RESET_ON_FORK,
 )
 _CLONE_NEW_ANY = 0x7E02_0080
-_NEW_NAMESPACES: Final = _if_any(0, _CLONE_NEW_ANY, Recall(Cause.SYSTEM_CALL, "create a namespace"), ANYWHERE)
+NEW_NAMESPACE: Final = Recall(Cause.SYSTEM_CALL, "create a namespace")
 _CLONE_FS_OR_FILES = 0x600
 _UNSHARE: Final = _if_any(
     0,
     _CLONE_NEW_ANY,
-    _NEW_NAMESPACES,
+    NEW_NAMESPACE,
     _if_any(0, _CLONE_FS_OR_FILES, Recall(Cause.PRECAUTION, "unshare its directory or descriptors"), ANYWHERE),
 )
 AFTER_VFORK: Final = Recall(Cause.PRECAUTION, "call {call} between vfork and execve")
@@ -104,11 +104,11 @@ _SHARING_VFORK: Final = Recall(Cause.PRECAUTION, "share more than memory with a 
 _CLONE: Final = _if_any(
     0,
     _CLONE_NEW_ANY,
-    _NEW_NAMESPACES,
+    NEW_NAMESPACE,
     _if_any(0, _CLONE_VFORK, _if_any(0, _CLONE_SHARING, _SHARING_VFORK, ANYWHERE), ANYWHERE),
 )
-_CLONE3: Final = ANYWHERE
-"""Starts every thread of glibc.  Its flags are in memory, which a filter cannot read."""
+_CLONE3: Final = Recall(Cause.PRECAUTION)
+"""Its flags are in memory, which a filter cannot read.  The guest shim reads them, and applies the rule of clone(2)."""
 _EXIT: Final = Recall(Cause.PRECAUTION, "end its main thread before the others")
 """Such a process could not be captured.  The guest shim lets any other thread exit; processes use exit_group(2)."""
 _SIGACTION: Final = ByArgument(1, {(0,): ANYWHERE}, ByOption(STATS_OPTION, ByOption(LOCAL_OPTION, ANYWHERE)))
@@ -671,3 +671,9 @@ def entry_for(number: int) -> tuple[str, Rule]:
     if number == FOREIGN:
         return "a system call of i386", Recall(Cause.PROGRAM_32_BIT)
     return TABLE.get(number, (f"system call {number}", RECALL))
+
+
+def entry_without_exec_for(number: int) -> tuple[str, Rule]:
+    """Like `entry_for`, for a process whose deputy could not become another program."""
+    name, rule = entry_for(number)
+    return name, Recall(Cause.PRECAUTION, "start a program") if name in ("execve", "execveat") else rule

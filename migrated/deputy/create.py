@@ -44,8 +44,9 @@ _ARGUMENTS_START, _ARGUMENTS_END = 45, 46
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
-# Preferred address of the deputy's pages; the kernel picks another if it is in use.
-_CODE_HINT = 0x7FFE_0000_0000
+_CODE_HINT = 0x7FFB_FF78_0000
+"""Preferred address of the deputy's pages, which no program that the body starts may get.  It is in the guard gap
+between the lowest place of an 8 MiB stack and the highest of a library.  Source: mmap_base in arch/x86/mm/mmap.c."""
 
 
 class Deputy(msgspec.Struct, frozen=True):

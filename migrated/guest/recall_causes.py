@@ -13,7 +13,8 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
-from migrated.core.syscall_table import AFTER_VFORK
+from migrated.core.syscall_table import AFTER_VFORK, NEW_NAMESPACE
+from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import new_mapping
 from migrated.linux.procfs import innermost_id
@@ -25,6 +26,7 @@ from migrated.probe.sysv_ipc import objects
 from migrated.wire.recall_messages import RecallWanted
 
 _SYSTEM_V_IDS_MAX: Final = 4096
+PRECAUTIONS: Final = frozenset({Cause.PRECAUTION, Cause.SECCOMP})
 CallTable = Callable[[int], tuple[str, Rule]]
 """Gives the name and the rule of a system call, by its number."""
 
@@ -33,6 +35,15 @@ def possible_recall(call: InterceptedCall, entry_for: CallTable) -> Recall | Non
     """The table's verdict if it is a recall, assuming that any process that the call names is outside the tree."""
     verdict = decide(entry_for(call.number)[1], call.words, ())
     return verdict if isinstance(verdict, Recall) else None
+
+
+def precaution_at_home(recall: Recall) -> Recall | None:
+    """For a call that works in a local guest, the precaution against a state that would keep it one; else None."""
+    if recall.cause is Cause.SYSTEM_V:
+        return Recall(Cause.PRECAUTION, "use a System V object")
+    if recall == NEW_NAMESPACE:
+        return Recall(Cause.PRECAUTION, recall.action)
+    return recall if recall.cause in PRECAUTIONS else None
 
 
 class RecallCauses:
@@ -49,7 +60,10 @@ class RecallCauses:
     def request_for(self, call: InterceptedCall) -> RecallWanted | None:
         """The recall request for a call, or None if it may run on this host.  Raises OSError, ProcessGone."""
         name, rule = self._entry_for(call.number)
-        verdict = decide(rule, call.words, _TreeIds(self._tree_pids))
+        if call.number == Call.CLONE3:
+            verdict = decide(self._entry_for(Call.CLONE)[1], [_flags_of_clone3(call)], ())
+        else:
+            verdict = decide(rule, call.words, _TreeIds(self._tree_pids))
         if not isinstance(verdict, Recall):
             return None
         status = read_status(call.tid)
@@ -67,6 +81,8 @@ class RecallCauses:
         tracer = foreign_tracer(call.tid, int(status["TracerPid"]))
         if tracer and int(read_status(tracer)["Tgid"]) not in self._tree_pids():
             return None  # CRIU's parasite
+        if self._is_local:
+            verdict = precaution_at_home(verdict) or verdict
         match verdict.cause:
             case Cause.MAPPING:
                 return new_mapping(call)
@@ -89,6 +105,15 @@ class RecallCauses:
             self._own_objects.clear()
         self._own_objects.add(wanted)
         return True
+
+
+def _flags_of_clone3(call: InterceptedCall) -> int:
+    """The first field of its struct clone_args.  Raises OSError, OverflowError."""
+    memory = os.open(f"/proc/{call.tid}/mem", os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        return int.from_bytes(os.pread(memory, 8, call.words[0]), "little")
+    finally:
+        os.close(memory)
 
 
 def _has_user_namespace(tid: int) -> bool:

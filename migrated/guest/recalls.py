@@ -23,9 +23,10 @@ import msgspec
 from migrated.core.compatibility import ORPHANS_REVISION, PATHS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import NEWER_CAUSES, RULES, Cause
+from migrated.core.syscall_rules import Recall
 from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.covers.home_paths import PathQuestion
-from migrated.guest.recall_causes import CallTable, RecallCauses, possible_recall
+from migrated.guest.recall_causes import PRECAUTIONS, CallTable, RecallCauses, possible_recall, precaution_at_home
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import mapped_files
 from migrated.linux.clock import now
@@ -56,6 +57,8 @@ class GuestRecalls:
         self._tree_pids: Callable[[], list[int]] = list
         self._causes = RecallCauses(list, table)
         self._has_remote_files = False
+        self._takes_precautions = False
+        """Whether a local guest does.  After one has failed, each further call would wait for home in vain."""
         self._home_revision = 0
         self._freezing_since = self._freezing_at = 0.0
         self._reported_at = -math.inf
@@ -91,7 +94,7 @@ class GuestRecalls:
     ) -> None:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
         self._causes = RecallCauses(tree_pids, self._table, is_local=not has_remote_files)
-        self._home_revision = home_revision
+        self._home_revision, self._takes_precautions = home_revision, home_revision > 0
         self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
         for wanted in mapped_files(tree_pids()) if has_remote_files and not home_revision else ():
             self._post(wanted)
@@ -107,7 +110,7 @@ class GuestRecalls:
     def take(self, listener: int, call: InterceptedCall) -> None:
         """Handle a system call that no resource kind has taken: let it run, or hold it and ask home."""
         recall = possible_recall(call, self._table) if self._listener >= 0 else None
-        if recall is not None and (self._has_remote_files or RULES[recall.cause].needs_place):
+        if recall is not None and (self._has_remote_files or self._applies_at_home(recall)):
             own = os.dup(listener)  # the original may be closed, and its number reused, meanwhile
             self._examined.add(call.id)
             examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
@@ -167,6 +170,7 @@ class GuestRecalls:
         """Home has declined the recall: fail the held call or let it run, as the message says."""
         wanted = message.wanted
         self._asked.discard(wanted)
+        self._takes_precautions &= wanted.cause not in PRECAUTIONS
         if wanted.cause is Cause.PROGRAM_32_BIT:
             self._staying_32_bit.add((wanted.pid, wanted.name))
         if isinstance(end := self._held.pop(wanted, None), PathQuestion) and message.mode:
@@ -195,6 +199,9 @@ class GuestRecalls:
         if any(wanted in self._in_mounts for wanted in self._held):
             freeze()
             self.restart(for_a_move=True)
+
+    def _applies_at_home(self, recall: Recall) -> bool:
+        return RULES[recall.cause].needs_place or (self._takes_precautions and precaution_at_home(recall) is not None)
 
     def _about(self, path: str, wanted: RecallWanted, *, is_read: bool = False) -> RecallWanted:
         if self._home_revision < PATHS_REVISION:

@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
 from migrated.core.recall import Cause
-from migrated.core.syscall_table import entry_for
+from migrated.core.syscall_rules import Rule
+from migrated.core.syscall_table import entry_for, entry_without_exec_for
 from migrated.guest.descendants import GuestDescendants
 from migrated.guest.recall_causes import CallTable
 from migrated.guest.recalls import GuestRecalls
@@ -55,8 +56,8 @@ class GuestState:
         self.affinities: dict[int, list[int]] = {}
         """By thread id at home: the processors that were asked for before it came, or since then at home."""
         self.home_revision = 0
-        self.call_table = table
-        self.recalls = GuestRecalls(link.post, table)
+        self._table = table
+        self.recalls = GuestRecalls(link.post, self.call_table)
         self.tracing: GuestTracing | None = None
         """Set before the body runs, if the tree has run on a processor of another kind."""
         self.kinds: list[GuestSide] = []
@@ -77,6 +78,11 @@ class GuestState:
     def served_jail(self) -> int | None:
         """A process of the jail if its root is served by home; otherwise None."""
         return self.jail.init_pid if self.spec.root == "mfs" else None
+
+    def call_table(self, number: int) -> tuple[str, Rule]:
+        """The name of a system call, and the rule by which the jail's filter treats it."""
+        may_exec = self.started_jail is None or self.started_jail.spec.may_exec
+        return self._table(number) if may_exec else entry_without_exec_for(number)
 
     async def expect(self, event: type[JailEvent]) -> None:
         """Wait for the jail's next event, which must be this one.  Raises MosixError, TimeoutError."""

@@ -6,6 +6,7 @@ import os
 
 from migrated.core.compatibility import REVISION
 from migrated.home.state import HomeState
+from migrated.inplace.replace_exe import can_replace_program
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
 from migrated.mfs.mount_point import recorded_mount_point
@@ -53,4 +54,5 @@ def _jail_facts(home: HomeState) -> JailFacts:
         "children_from": home.remote_pids.start,
         "children_until": home.remote_pids.stop,
         "limits": limits_of(facts.pid),
+        "may_exec": can_replace_program(facts.pid),
     }

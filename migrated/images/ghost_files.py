@@ -20,6 +20,7 @@ from migrated.images.processes import tasks
 REMAPS = "remap-fpath.img"
 """The image that lists the open files whose name is gone."""
 _ID_BITS = 30
+_RELOCATED = re.compile(r"/.*/deleted-[0-9a-f]+-of-([0-9]+)/[^/]+")
 _GHOST_DIRECTORY = re.compile(r"removed\.cr\.[0-9a-f]+\.ghost")
 
 
@@ -86,9 +87,15 @@ def relocate_ghosts(images_dir: str, uid: int) -> None:
             is_written = ghost in written
             if (is_written or not is_foreign) and _can_create(file.name, status.mode, uid, is_written=is_written):
                 continue
-            directory = Path(images_dir, f"deleted-{ghost:x}")
+            origin = "" if is_written else f"-of-{original_inode(os.fsdecode(file.name)) or status.ino}"
+            directory = Path(images_dir, f"deleted-{ghost:x}{origin}")
             directory.mkdir(exist_ok=True)
             file.name = os.path.join(os.fsencode(directory), os.path.basename(file.name) or b"#")
+
+
+def original_inode(path: str) -> int:
+    """For the path of a read-only copy from `relocate_ghosts`, the inode number of the file at home; otherwise 0."""
+    return int(match[1]) if (match := _RELOCATED.fullmatch(path)) else 0
 
 
 def _can_create(name: bytes, mode: int, uid: int, *, is_written: bool) -> bool:

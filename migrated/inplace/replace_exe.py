@@ -8,10 +8,12 @@ PR_SET_MM_MAP(2const); prctl_set_mm_map in kernel/sys.c.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import signal
 import struct
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -20,6 +22,7 @@ from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.inject_fd import inject_descriptor
+from migrated.linux import syscalls
 from migrated.linux.cached_stat import size_and_mtime, stat_cached
 from migrated.probe.maps import Mapping, read_stat
 from migrated.probe.status import read_auxv
@@ -37,6 +40,26 @@ _SCRATCH_BYTES = 2048
 _MOVE_THERE = 3  # MREMAP_MAYMOVE | MREMAP_FIXED
 _STACK = 0x132  # MAP_GROWSDOWN | MAP_ANONYMOUS | MAP_FIXED | MAP_PRIVATE
 _CLONE_VM, _CLONE_NEWUSER = 0x100, 0x1000_0000
+_FORBIDDING = {
+    "user/max_user_namespaces": "0",
+    "kernel/unprivileged_userns_clone": "0",  # Debian
+    "kernel/apparmor_restrict_unprivileged_userns": "1",  # Ubuntu: it can be created, but gives no capability
+}
+"""The sysctls, with their values, that deny a user the capability in a new user namespace."""
+
+
+def can_replace_program(pid: int) -> bool:
+    """Whether this node's settings let the deputy of `pid` set its `exe` link.  Raises ProcessGone."""
+    return syscalls.has_capability(syscalls.CAP_SYS_ADMIN, pid) or allows_user_namespaces()
+
+
+def allows_user_namespaces() -> bool:
+    """Whether no sysctl takes from ordinary users what `_call_as_capable` needs."""
+    for name, forbidding in _FORBIDDING.items():
+        with contextlib.suppress(FileNotFoundError):  # this kernel lacks it
+            if Path("/proc/sys", name).read_text().strip() == forbidding:
+                return False
+    return True
 
 
 def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:
@@ -101,14 +124,19 @@ def become_program(
     for one in present:
         if not one.is_special:
             main.call(Call.MUNMAP, one.start, one.end - one.start)
-    if distance := _distance(present, state.mappings):
-        for one in sorted((one for one in present if one.is_special), key=lambda one: -distance * one.start):
-            size = one.end - one.start
-            main.call(Call.MREMAP, one.start, size, size, _MOVE_THERE, one.start + distance)
+    move_vdso(main, present, state.mappings)
     for one in state.mappings:
         if one.name == "[stack]":
             main.call(Call.MMAP, one.start, one.end - one.start, one.protection, _STACK, WORD, 0)
     _set_mm_map(main, deputy, state, exe)
+
+
+def move_vdso(main: Tracee, present: list[Mapping], wanted: list[Mapping]) -> None:
+    """Move the kernel's own mappings to their address in `wanted`, over whatever is there.  Raises OSError."""
+    if distance := _distance(present, wanted):
+        for one in sorted((one for one in present if one.is_special), key=lambda one: -distance * one.start):
+            size = one.end - one.start
+            main.call(Call.MREMAP, one.start, size, size, _MOVE_THERE, one.start + distance)
 
 
 def _set_mm_map(main: Tracee, deputy: Deputy, state: BodyState, exe: int | None) -> None:

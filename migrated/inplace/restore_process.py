@@ -41,6 +41,7 @@ from migrated.inplace.replace_exe import (
     become_program,
     is_other_program,
     kept_mappings,
+    move_vdso,
     program_reasons,
     with_names_at_home,
 )
@@ -206,7 +207,10 @@ class InPlaceRestore:
     def layouts(self) -> tuple[list[Mapping], list[Mapping]]:
         """The mappings that the deputy keeps, without its own pages, and those of the body."""
         present, wanted = self._present_mappings(), self._layout.mappings
-        return kept_mappings(present, wanted) if self.is_other_program else present, wanted
+        kept = kept_mappings(present, wanted)
+        if not self.is_other_program:
+            kept += without([one for one in present if not one.is_special], *((one.start, one.end) for one in kept))
+        return sorted(kept, key=lambda one: one.start), wanted
 
     def begin(self, precopied: Sequence[Run] = ()) -> None:
         """Seize the deputy and give it the body's threads and memory layout.
@@ -229,6 +233,8 @@ class InPlaceRestore:
                 state = replace(self._state, mappings=self._layout.mappings)
                 old = without(self._present_mappings(), *((start, start + length) for start, length in precopied))
                 become_program(main, self._deputy, old, state, self._mapped.get(state.program.path))
+            else:
+                move_vdso(main, self._present_mappings(), self._layout.mappings)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise InPlaceRestoreFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present_mappings(), self._layout.mappings):

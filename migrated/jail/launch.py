@@ -132,7 +132,9 @@ def launch(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
         is_at_home = spec.root == "local"
-        intercepted = filter_program(members, future_pids, stats=stats, polls=polls, is_at_home=is_at_home)
+        intercepted = filter_program(
+            members, future_pids, stats=stats, polls=polls, is_at_home=is_at_home, may_exec=spec.may_exec
+        )
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + intercepted
         started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)

@@ -83,19 +83,22 @@ def filter_program(
     stats: bool,
     polls: bool = False,
     is_at_home: bool = False,
+    may_exec: bool = True,
 ) -> bytes:
     """Build the filter.  With `stats` it intercepts the calls in STATS too, and with `polls` those in POLLS.
 
     Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
     threads created on the host.  `is_at_home`: the jail is on the home node, where 32-bit programs may run.
+    `may_exec`: see JailSpec.
     """
     options = {
         syscall_table.STATS_OPTION: stats,
         syscall_table.POLLS_OPTION: polls,
         syscall_table.LOCAL_OPTION: is_at_home,
     }
+    entries = syscall_table.entry_for if may_exec else syscall_table.entry_without_exec_for
     return syscall_filter.compile_filter(
-        members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home
+        members, unborn, frozenset(filter(options.get, options)), allows_i386=is_at_home, entries=entries
     )
 
 

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from migrated.catch.description import JobOwner
+from migrated.inplace.replace_exe import allows_user_namespaces
 from migrated.linux import syscalls
 from migrated.linux.fork_child import fork_child
 from omprotocol.errors import MosixError
@@ -25,7 +26,7 @@ async def check_can_return(owner: JobOwner) -> None:
     with contextlib.suppress(TimeoutError):
         await child.wait(_TIMEOUT_S)
     child.kill()
-    if child.status != 0:
+    if child.status != 0 or not allows_user_namespaces():
         text = f"User {owner.uid} may not create a user namespace, which a placed process needs in order to come home"
         raise MosixError("no-user-namespace", f"{text}; this user's programs start at home.", 255)
 

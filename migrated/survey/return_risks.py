@@ -11,20 +11,14 @@ import os
 import socket
 from collections.abc import Iterator
 
-from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct
-from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags, socket_links
-from migrated.probe.maps import maps_lines
 from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.socket_state import copy_socket, describe
-from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
+from migrated.probe.status import ProcessVanished, descendants, read_facts
 from migrated.probe.sysv_ipc import attached_segments, own_queues, own_semaphores
 from omprotocol.reason import Reason
-
-_MEMORY = ("/dev/", "/memfd:", "/SYSV")
-"""How /proc names shared memory, which it shows as deleted files."""
 
 
 def return_risks(pid: int) -> list[Reason]:
@@ -34,9 +28,7 @@ def return_risks(pid: int) -> list[Reason]:
         with contextlib.suppress(ProcessVanished):
             tree.append(read_facts(child))
     pids = {one.pid for one in tree}
-    risks = [Why.REPLACED_LIBRARY(path=path) for one in tree for path in _replaced_files(one)]
-    if any(map(_has_other_root, pids)):
-        risks.append(Why.OTHER_ROOT())
+    risks = [Why.OTHER_ROOT()] if any(map(_has_other_root, pids)) else []
     if attached_segments(pids) or own_semaphores(tree).all or own_queues(tree).all:
         risks.append(Why.SYSTEM_V_OBJECTS())
     if connections := {link: fd for one in pids for link, fd in _passed_connections(one)}:
@@ -57,16 +49,6 @@ def _has_other_root(pid: int) -> bool:
     with contextlib.suppress(OSError):  # it has ended
         return os.readlink(f"/proc/{pid}/root") != "/"
     return False
-
-
-def _replaced_files(facts: ProcessStatus) -> Iterator[str]:
-    """The deleted files that it has mapped and that its user could not recreate."""
-    with contextlib.suppress(OSError):  # it has ended, or has just unmapped one
-        for line in maps_lines(facts.pid, DELETED):
-            if not line.name.startswith(_MEMORY):
-                owner = stat_cached(f"/proc/{facts.pid}/map_files/{line.map_file}").st_uid
-                if owner != facts.uid or line.name.startswith("/usr/"):
-                    yield line.name.removesuffix(DELETED)
 
 
 def _passed_connections(pid: int) -> Iterator[tuple[str, int]]:

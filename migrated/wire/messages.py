@@ -120,6 +120,7 @@ class JailFacts(TypedDict, total=False):
     children_until: int
     limits: JobLimits
     has_ipv6: bool
+    may_exec: bool
     clocks_ns: tuple[int, int]
     """Home's CLOCK_MONOTONIC and CLOCK_BOOTTIME."""
     mfs_at_home: str

@@ -50,10 +50,31 @@ STATES = {
     "barred_above": [],
     "execute_only": ["moved"],
     "subreaper": ["moved"],
+    "moved_vdso": [],
+    "large_memfd": [],
 }
 """The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
 CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
+CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
+CHANGES = {
+    "replaced": "for f in sh lib/libm.so data; do cp $f new; mv new $f; done",
+    "removed": "rm -r $PWD",
+    "renamed": "mv sh old; mv lib libs; cp old sh",
+    "touched": "touch sh lib/libm.so",
+    "unreadable": "chmod 111 sh; chmod 0 lib/libm.so",
+    "hidden": "chmod 0 .",
+}
+"""What happens at home to a job's program, library and open file."""
+IS_FILTERED = "while read name value; do [ $name = Seccomp: ] && echo $value; done < /proc/self/status"
+"""Starts no program."""
+EVALUATES = """
+import ctypes, os, struct, subprocess, sys
+libc, allow = ctypes.CDLL(None), ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0x7FFF_0000))
+print("ready", flush=True)
+for line in sys.stdin:
+    print(eval(line), flush=True)
+"""
 LOOP = 'seq 200000 | { read line; "$@" 3<&0 <&4; md5sum; }'
 LOOP_WITH_BACKGROUND = 'seq 2000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
 FIFOS = 'mkfifo full ended; seq 200000 > full & printf abcdef > ended & "$@"; exit'
@@ -187,6 +208,77 @@ def test_new_clients_wait_at_home_while_a_server_is_recalled(home: Node) -> None
             assert read_line(server) == "home", home.log()
 
 
+@pytest.mark.parametrize(
+    ("change", "steps"),
+    [
+        ("replaced", "start change move"),
+        ("replaced", "move start change settle"),
+        ("unreadable", "move start change"),
+        *(slow(change, "place start change") for change in ("replaced", "removed", "unreadable")),
+        *(slow(change, "start move change") for change in CHANGES),
+        *(slow(change, "move start change") for change in CHANGES if change != "unreadable"),
+        *(slow(change, "move start settle change") for change in CHANGES if change != "hidden"),
+        slow("removed", "start change move"),
+        slow("removed", "move start change settle"),
+    ],
+)
+def test_a_job_comes_home_with_the_very_files_that_it_uses(lab: Cluster, home: Node, change: str, steps: str) -> None:
+    """They are root's, as in an upgrade.  "settle" makes the job a local guest."""
+    install = "cd $(mktemp -d); chmod 755 .; mkdir lib; cp /bin/dash sh; cp /lib/x86*/libm.so.6 lib/libm.so; : > data"
+    path, *inodes = home.run(["sh", "-ec", f"{install}; pwd; stat -c%i sh lib/libm.so data"]).stdout.split()
+    prefix = ["mosrun", "-2"] if "place" in steps else []
+    with contextlib.ExitStack() as after, start(home, *prefix, "sh", "-c", ANSWERS, user=USER) as shell:
+        for step in steps.split():
+            if step == "start":
+                line = f"LD_PRELOAD={path}/lib/libm.so exec {path}/sh -c 'unset LD_PRELOAD; {ANSWERS}' 3< {path}/data"
+                assert ask(shell, line) == "ready"
+            elif step == "change":
+                home.run(["sh", "-ec", CHANGES[change]], directory=path)
+            elif step == "move":
+                migrate(home, shell, 2)
+            elif step == "place":  # a recalled job of mosrun is moved to its node again, if that accepts it
+                after.callback(lab.nodes[2].run, ["mosctl", "noblock"])
+                lab.nodes[2].run(["mosctl", "block"])
+            else:
+                assert ask(shell, "sleep 999 & echo started") == "started"
+                migrate(home, shell, "home")
+        assert ask(shell, IS_FILTERED) == "2"
+        assert ask(shell, f"ionice -p 1 > /dev/null; {IS_FILTERED}") == "0", home.log()
+        links = f"cd /proc/{shell.pid}; stat -Lc%i exe map_files/$(grep -m1 libm.so maps | cut -d' ' -f1) fd/3"
+        assert home.run(["sh", "-ec", links]).stdout.split() == inodes
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "libc.prctl(38, 1, 0, 0, 0), libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow)))",
+        slow("libc.shmctl(one := libc.shmget(0, 1, 0o600), 0 * libc.shmat(one, 0, 0), 0)"),
+        slow("libc.unshare(0x1000_0000)"),
+    ],
+)
+def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: str) -> None:
+    with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
+        namespace = ask(job, "os.readlink('/proc/self/ns/pid')")
+        migrate(home, job, 2)
+        assert ask(job, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
+        migrate(home, job, "home")
+        assert ask(job, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
+        assert ask(job, call) in ("0", "(0, 0)")
+        assert ask(job, "os.readlink('/proc/self/ns/pid')") == namespace
+
+
+def test_a_job_starts_programs_at_home_if_its_user_gets_no_user_namespace(home: Node) -> None:
+    sysctl = "/proc/sys/user/max_user_namespaces"
+    home.run(["sh", "-ec", f"echo 0 > /tmp/sysctl; mount --bind /tmp/sysctl {sysctl}"])
+    try:
+        with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
+            migrate(home, shell, 2)
+            assert ask(shell, IS_FILTERED) == "2"
+            assert ask(shell, WHERE) == "home"
+    finally:
+        home.run(["umount", sysctl])
+
+
 def test_the_superuser_signals_all_processes_from_home(home: Node) -> None:
     with start(home, "sh", "-c", ANSWERS, user="root") as shell:
         migrate(home, shell, 2)
@@ -232,7 +324,7 @@ def test_a_program_that_a_job_has_written_and_closed_runs_at_home(home: Node, wa
     ("state", "reason"),
     [
         ("libc.shmctl(one := libc.shmget(0, 1, 0o600), 0 * libc.shmat(one, 0, 0), 0)", "it has System V objects"),
-        ("ctypes.CDLL('/tmp/old/libm.so'), os.remove('/tmp/old/libm.so')", "it uses /tmp/old/libm.so, which has been"),
+        ("ctypes.CDLL('/tmp/old/libm.so'), os.remove('/tmp/old/libm.so')", ""),
         ("(sock := connection()).set_inheritable(True), hand_on(sock)", "it shares a TCP connection"),
         ("hand_on(sock := connection())", ""),
         ("os.chroot('/tmp/old')", "it has changed its root directory"),

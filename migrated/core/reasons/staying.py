@@ -241,7 +241,6 @@ class Why(Catalog):
 
     # Only the balancer refuses these: the process could not be restored in place.
     SYSTEM_V_OBJECTS = "it has System V objects, which cannot be put back at home", _BY_HAND
-    REPLACED_LIBRARY = "it uses {path}, which has been replaced and cannot be put back at home", _BY_HAND
     OTHER_ROOT = "it has changed its root directory, and cannot be restored there", _BY_HAND
     SHARED_CONNECTION = "it shares a TCP connection (descriptor {fd}), whose input cannot be put back at home", _BY_HAND
 

@@ -110,6 +110,7 @@ _SHARED_FILE: Final = ByArgument(2, {(_PROT_READ,): ANYWHERE}, _recall("map a fi
 _CHANGED_FOR_COMPILERS: Final[dict[str, Rule]] = {
     "open": AT_HOME,  # the file server finds a FIFO
     "openat": AT_HOME,
+    "clone3": ANYWHERE,  # its only use is posix_spawn(3)
     "pipe": ANYWHERE,  # GCC makes none between vfork and execve
     "pipe2": ANYWHERE,
     "socket": _SOCKET,

@@ -1,8 +1,9 @@
 """Reopens the deleted files, removed working directories and memfds of a returning tree.
 
 Ghost files and files deleted while away are already at home, held open by the tree's file server.  They are reopened
-from there through the deputies' own mounts, which CRIU must be able to find at the next dump.  The contents of memfds
-arrive with the captured state.  A file or directory whose path is too long is treated as deleted (probe/paths.py).
+from there through the deputies' own mounts, which CRIU must be able to find at the next dump.  So is a mapped file that
+the user may no longer open.  The contents of memfds arrive with the captured state.  A file or directory whose path is
+too long is treated as deleted (probe/paths.py).
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import contextlib
 import fcntl
 import os
 from collections.abc import Hashable, Iterable, Iterator
+from functools import cached_property
 from pathlib import Path
 
 import msgspec
@@ -18,9 +20,10 @@ import msgspec
 from migrated.core.deleted_suffix import DELETED
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.procfs import fdinfo_lines, fields_of, read_mount
-from migrated.mfs.server.open_fd_access import served_files
+from migrated.mfs.server.open_fd_access import Use, served_files
 from migrated.mfs.server.shared_descriptions import open_in_mount_of
 from migrated.probe.maps import Mapping
+from migrated.probe.other_holders import identity
 from migrated.probe.paths import LONG_PATH, read_path, usable_path
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS
 from migrated.ptrace.process_state import BodyState, OpenFile
@@ -31,7 +34,7 @@ from migrated.resources.files.messages import MemfdState
 class DeletedFiles:
     """The deleted files and memfds of the tree of `pid`.  `server` is the PID of its file server.
 
-    Call `close` once the descriptors have been injected.
+    `others`: further files that the tree may have.  Call `close` once the descriptors have been injected.
     """
 
     def __init__(
@@ -39,18 +42,17 @@ class DeletedFiles:
         pid: int,
         user: Credentials,
         server: int | None,
-        states: Iterable[BodyState],
         memories: Iterable[MemfdState],
+        others: Iterable[Use] = (),
     ) -> None:
         self._root = f"/proc/{pid}/root"
         self._user = user
         self._server = server
         self._held = contextlib.ExitStack()
         self._opened: dict[tuple[int, int, int, Hashable], int] = {}
-        names = [one.name for state in states for one in state.mappings]
-        names += [one.link for state in states for one in state.files]
-        are_there_any = any(name.endswith(DELETED) for name in names)
-        self._served = served_files(server) if server is not None and are_there_any else {}
+        self._others = others
+        self._by_path: set[tuple[str, int, int]] = set()
+        """Path, inode number and access mode of the mapped files that the deputies open themselves."""
         self._memories = {one.inode: create_memfd(one) for one in memories}
         self._handed_out: set[int] = set()
         for memory in self._memories.values():
@@ -68,15 +70,45 @@ class DeletedFiles:
     def rename(self, state: BodyState) -> tuple[list[Mapping], dict[str, int]]:
         """The process's mappings, with unique names for deleted files, and the shim's descriptor for each such name."""
         renamed, files = [], {}
+        named: dict[tuple[str, int], bool] = {}
         for one in state.mappings:
+            writes = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
             if (name := usable_path(one.name, one.inode)).endswith(DELETED) and not one.is_shared_anonymous:
-                writes = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
                 ours = self._open(name, one.inode, os.O_RDWR if writes else os.O_RDONLY)
                 if ours is not None:
                     one = msgspec.structs.replace(one, name=f"{one.inode} {one.flags} {one.name}, ours")
                     files[one.name] = ours
+            elif one.is_file and not one.is_shared_anonymous:
+                named[name, one.inode] = writes or named.get((name, one.inode), False)
             renamed.append(one)
+        wanted = {(name, inode, os.O_RDWR if writes else os.O_RDONLY) for (name, inode), writes in named.items()}
+        self._by_path |= self._reachable(wanted - self._by_path)
+        for name, inode, access in wanted - self._by_path:
+            if (ours := self._open(name, inode, access)) is not None:
+                files[name] = ours
         return renamed, files
+
+    def replaced_meanwhile(self) -> list[str]:
+        """The paths of mapped files that lead elsewhere since `rename`.  A deputy may have mapped the wrong file."""
+        return [name for name, inode, _ in self._by_path if identity(self._root + name)[1] != inode]
+
+    def _reachable(self, files: set[tuple[str, int, int]]) -> set[tuple[str, int, int]]:
+        """Those that the user can open by their paths."""
+        same = [one for one in files if identity(self._root + one[0])[1] == one[1]]
+        modes = {os.O_RDONLY: os.R_OK, os.O_RDWR: os.R_OK | os.W_OK}
+        root = os.open(self._root, os.O_PATH | os.O_CLOEXEC)
+        try:
+            with acting_as(self._user):
+                return {one for one in same if os.access(f".{one[0]}", modes[one[2]], dir_fd=root, effective_ids=True)}
+        finally:
+            os.close(root)
+
+    @cached_property
+    def _served(self) -> dict[tuple[int, int], list[Use]]:
+        found = {} if self._server is None else served_files(self._server)
+        for use in self._others:
+            found.setdefault(identity(use.link), []).append(use)
+        return found
 
     def directory_of(self, state: BodyState) -> int | None:
         """The shim's descriptor for the process's working directory; None unless that has been removed."""

@@ -10,9 +10,10 @@ from contextlib import AbstractContextManager
 from functools import partial
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.images.ghost_files import ghost_directories
+from migrated.images.ghost_files import ghost_directories, ghost_inodes
 from migrated.linux.clock import now
 from migrated.linux.credentials import acting_as
+from migrated.mfs.server.open_fd_access import Use, served_files, uses_of
 from migrated.probe.file_users import mapped_files
 from migrated.probe.mounts import kinds_of_mounts
 from migrated.resources.files.busy_files import BusyFiles
@@ -20,6 +21,7 @@ from migrated.resources.files.final_offsets import apply_final_offsets
 from migrated.resources.files.fstatfs_emulation import mount_facts
 from migrated.resources.files.kernel_files import KernelFiles
 from migrated.resources.files.messages import FilePlan, OffsetMoved
+from migrated.resources.files.originals import Originals
 from migrated.resources.files.renamed import FileNames, check_names, names_held, names_served
 from migrated.resources.files.return_side import ReturningFiles
 from migrated.resources.files.shared_files import SharedFiles
@@ -40,6 +42,7 @@ class HomeFiles(HomeSide):
         self._kernel = KernelFiles(home.pid)
         self._written = WrittenFiles(home)
         self._busy = BusyFiles(home)
+        self._originals = Originals()
         self._names_before: FileNames = set()
         self._ghosts: dict[Session, list[str]] = {}
         """Directories that a restore creates at home for a moment, to open deleted files in them."""
@@ -52,7 +55,9 @@ class HomeFiles(HomeSide):
 
     @contextlib.contextmanager
     def holding(self) -> Iterator[None]:
-        with contextlib.closing(self._kernel), contextlib.closing(self._files), contextlib.closing(self._busy):
+        with contextlib.ExitStack() as held:
+            for part in (self._originals, self._kernel, self._files, self._busy):
+                held.callback(part.close)
             self._files.take(self.home.tree, self.home.user)
             self._kernel.take(self.home.tree)
             self._written.take()
@@ -91,6 +96,8 @@ class HomeFiles(HomeSide):
     def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:
         images = self._with_paths_for_target(move)
         self._ghosts[move.target] = ghost_directories(images)
+        if copied := ghost_inodes(images):
+            self._originals.keep(self._uses(move.source), copied)
         move.images = self._kernel.with_aliases(images)
         if not move.target.has_file_server:
             move.images, shared_files = self._files.pass_to_local_guest(move.images)
@@ -122,7 +129,7 @@ class HomeFiles(HomeSide):
             self.home.recall_needed.set()
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        return contextlib.closing(ReturningFiles(self.home, back, self._files, self._kernel))
+        return contextlib.closing(ReturningFiles(self.home, back, self._files, self._kernel, self._originals))
 
     @contextlib.contextmanager
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:
@@ -152,6 +159,11 @@ class HomeFiles(HomeSide):
         tracked = {key: number for key, number in files.tracked.items() if dumped is None or key in dumped.offsets}
         file_systems = kinds_of_mounts(self.home.pid) | self._kernel.file_systems
         return FilePlan(tracked, files.offsets.followed, files.has_tmpfiles, file_systems, mount_facts())
+
+    def _uses(self, source: Session | None) -> list[Use]:
+        if source is not None and source.file_server_pid is not None:
+            return [use for uses in served_files(source.file_server_pid).values() for use in uses]
+        return [use for pid in (self.home.pids if source is None else self.home.local_pids()) for use in uses_of(pid)]
 
     def _names(self, source: Session | None) -> FileNames:
         """The files that the tree has open or mapped, by the names that they have at home now."""

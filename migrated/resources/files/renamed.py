@@ -78,6 +78,9 @@ def update_paths(pid: int, server: int, states: Sequence[BodyState]) -> None:
     }
     for state in states:
         state.mappings = [replace(one, name=new.get((one.inode, one.name), one.name)) for one in state.mappings]
+        for one in state.mappings:
+            if (one.inode, one.name) in served:  # the very file, though the host may not know its latest mtime
+                state.program.versions.pop(one.name, None)
         for file in state.files:
             file.link = new.get((file.inode, file.link), file.link)
             file.is_served = (file.inode, file.link) in served

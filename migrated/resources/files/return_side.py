@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.credentials import acting_as
+from migrated.mfs.server.open_fd_access import Use, uses_of
 from migrated.probe.paths import read_path
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.final_offsets import merged_offset
 from migrated.resources.files.kernel_files import KernelFiles, is_alias
 from migrated.resources.files.messages import MemoryFiles
+from migrated.resources.files.originals import Originals
 from migrated.resources.files.renamed import update_paths
 from migrated.resources.files.shared_files import SharedFiles
 from migrated.resources.files.shared_memory_return import NewSharedMemory
@@ -22,10 +25,11 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 
 
 class ReturningFiles(ReturnSide):
-    def __init__(self, home: Home, back: Return, shared: SharedFiles, kernel: KernelFiles) -> None:
+    def __init__(self, home: Home, back: Return, shared: SharedFiles, kernel: KernelFiles, copied: Originals) -> None:
         super().__init__(home, back)
         self._shared = shared
         self._kernel = kernel
+        self._originals = copied
         self._server = back.source.file_server_pid
         self._nameless: DeletedFiles | None = None
         self._memory = NewSharedMemory()
@@ -33,10 +37,11 @@ class ReturningFiles(ReturnSide):
         self._deputy = next(iter(home.deputies))
         if self._server is not None:
             update_paths(self._deputy, self._server, back.states)
+        copied.replace_copies(back.states)
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         memfds = self.back.captured.section(MemoryFiles).own_memory
-        self._nameless = DeletedFiles(self._deputy, self.home.user, self._server, self.back.states, memfds)
+        self._nameless = DeletedFiles(self._deputy, self.home.user, self._server, memfds, self._unserved())
         for process in tree:
             process.injected |= self._shared.logs_to_inject(process.files)
             self._keep_home_offsets(process)
@@ -52,6 +57,11 @@ class ReturningFiles(ReturnSide):
         is_in_deputy = self._inodes.get((process.state.pid, file.fd)) == file.inode
         return None if is_in_deputy else self._nameless.descriptor_for(file)
 
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
+        assert self._nameless is not None
+        if paths := self._nameless.replaced_meanwhile():
+            raise NotInPlace(self.home.pid, [WhyNotBack.OTHER_FILE(path=path) for path in paths])
+
     def let_go(self) -> None:
         self.back.source.release_files()
         self._shared.close()
@@ -61,6 +71,12 @@ class ReturningFiles(ReturnSide):
         self._memory.close()
         if self._nameless is not None:
             self._nameless.close()
+
+    def _unserved(self) -> Iterator[Use]:
+        """The tree's files that no file server has.  A local guest's own shim reports its access truthfully."""
+        yield from self._originals.uses
+        for pid in self.home.local_pids():
+            yield from (use._replace(access=os.O_RDWR) for use in uses_of(pid))
 
     def _working_directory(self, state: BodyState) -> int | None:
         """The shim's descriptor for it, if the deputy cannot enter it by its path.

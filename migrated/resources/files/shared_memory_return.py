@@ -1,11 +1,14 @@
-"""Recreates the anonymous memory that the processes of a returning tree have first shared while away."""
+"""Recreates the anonymous memory that the processes of a returning tree share.
+
+The deputies' own memory at the same address is empty, and may be shared between other processes than the bodies' is.
+"""
 
 from __future__ import annotations
 
 import ctypes
 import mmap
 import os
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -26,15 +29,17 @@ class NewSharedMemory:
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         """Have each process map it like a deleted file.  Its contents arrive as pages.  Raises OSError."""
         users: dict[int, list[Mapping]] = defaultdict(list)
-        new = set()
+        in_deputies: dict[int, int] = {}
         for state in (process.state for process in tree):
             if shared := [one for one in state.mappings if one.is_shared_anonymous]:
-                places = {_place(one) for one in read_mappings(state.pid) if one.is_shared_anonymous}
-                new |= {one.inode for one in shared if _place(one) not in places}
+                places = {_place(one): one.inode for one in read_mappings(state.pid) if one.is_shared_anonymous}
+                in_deputies |= {one.inode: places[_place(one)] for one in shared if _place(one) in places}
                 for one in shared:
                     users[one.inode].append(one)
-        for inode in (inode for inode in new if len(users[inode]) > 1):
-            self._fds[inode] = _create(max(one.offset + one.end - one.start for one in users[inode]))
+        claims = Counter(in_deputies.values())
+        for inode, mappings in users.items():
+            if len(mappings) > 1 or claims[in_deputies.get(inode, 0)] > 1:
+                self._fds[inode] = _create(max(one.offset + one.end - one.start for one in mappings))
         for process in tree:
             for at, one in enumerate(process.state.mappings):
                 if one.is_shared_anonymous and one.inode in self._fds:

@@ -9,6 +9,7 @@ import fcntl
 import hashlib
 import mmap
 import os
+import re
 import resource
 import select
 import shutil
@@ -594,6 +595,58 @@ def system_v() -> None:
     say(libc.msgctl(queue, 0, None))
 
 
+def moved_vdso() -> None:
+    """It is moved back before the C library can miss it."""
+
+    def move(origin: int, target: int) -> None:
+        for start, end in parts:
+            arguments = origin + start, end - start, end - start, 3, target + start  # MREMAP_MAYMOVE | MREMAP_FIXED
+            assert libc.syscall(25, *map(ctypes.c_long, arguments)) != -1
+
+    with open("/proc/self/maps") as maps:
+        found = [[int(edge, 16) for edge in line.split()[0].split("-")] for line in maps if re.search(r"\[v[vd]", line)]
+    first = found[0][0]
+    parts = [(start - first, end - first) for start, end in found]
+    move(first, 1 << 40)
+    libc.inotify_init()
+    move(1 << 40, first)
+    say("away" if is_away() else "home")
+    say(time.time() > 0)
+
+
+def shared_otherwise() -> None:
+    """Parent and child have shared memory from the start.  The child replaces its own, at the same address."""
+    address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(SHARED)))
+    SHARED[0] = 1
+
+    def work() -> None:
+        libc.mmap(address, mmap.PAGESIZE, 3, mmap.MAP_SHARED | mmap.MAP_ANONYMOUS | 0x10, -1, 0)  # MAP_FIXED
+        SHARED[0] = 2
+        need_home()
+        say("child", SHARED[0])
+
+    os.waitpid(fork("child", work), 0)
+    say("parent", SHARED[0])
+
+
+def clone3_namespace() -> None:
+    python = ctypes.PyDLL(None)
+    arguments = struct.pack("8Q", 0x1000_0000, 0, 0, 0, signal.SIGCHLD, 0, 0, 0)  # CLONE_NEWUSER
+    if not (child := python.syscall(435, arguments, len(arguments))):
+        need_home()
+        os._exit(0)
+    os.waitpid(child, 0)
+
+
+def large_memfd() -> None:
+    os.ftruncate(fd := os.memfd_create("large"), 20 << 20)
+    with mmap.mmap(fd, 0) as memory:
+        memory[:] = b"x" * len(memory)
+        need_home()
+        memory[0] = 0
+        say(os.pread(fd, 2, 0), memory[-1])
+
+
 def subreaper() -> None:
     """A child adopts its grandchild, and waits for it."""
 
@@ -670,6 +723,8 @@ if sys.argv[1] == "locked_twice":
         fcntl.lockf(EARLY, fcntl.LOCK_EX)
 if sys.argv[1] == "locks_renumbered":
     LOCKED = lock_early()
+if sys.argv[1] == "shared_otherwise":
+    SHARED = mmap.mmap(-1, mmap.PAGESIZE)
 if sys.argv[1] == "adopted":
     libc.prctl(36, 1, 0, 0, 0)  # PR_SET_CHILD_SUBREAPER
 if sys.argv[1] == "barred_from_the_start":

@@ -44,7 +44,7 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
             state = snapshot.state
             memories = read_memfds({process.pid: state}, 1 << 20)
             assert read_memfds({process.pid: state}, 10) == []
-            with closing(DeletedFiles(process.pid, Credentials(0, 0), process.pid, [state], memories)) as files:
+            with closing(DeletedFiles(process.pid, Credentials(0, 0), process.pid, memories)) as files:
                 ends = {file.link.split("/")[-1]: files.descriptor_for(file) for file in state.files}
                 deleted, memory = ends["doomed (deleted)"], ends["memfd:named (deleted)"]
                 assert deleted is not None

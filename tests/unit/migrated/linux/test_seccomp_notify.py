@@ -144,7 +144,7 @@ def passed_with(mark, address=0):
 def test_the_pass_mark_passes_only_calls_that_are_injected_into_guests():
     rules = {call: childless_entry_for(call)[1] for call in Call}
     intercepted = {call for call, rule in rules.items() if any(map(is_intercepted, verdicts(rule)))}
-    not_into_guests = {Call.CLONE, Call.VFORK, Call.PIPE2, Call.SOCKETPAIR, Call.SCHED_SETSCHEDULER}
+    not_into_guests = {Call.CLONE, Call.CLONE3, Call.VFORK, Call.PIPE2, Call.SOCKETPAIR, Call.SCHED_SETSCHEDULER}
     of_the_spawner = {STAT, SENDMSG, EXECVE}
     with_allowed_arguments = {Call.MMAP, Call.UNSHARE}
     assert passed_with(PASS_MARK) == intercepted - not_into_guests - with_allowed_arguments | of_the_spawner
@@ -187,7 +187,7 @@ def test_the_verdict(name, words, cause):
     assert getattr(decide(rule, (*words, 0, 0, 0, 0, 0, 0), {40}), "cause", None) is cause
 
 
-@pytest.mark.parametrize("number", [0, WRITE, 3, 14, 24, 39, EXECVE, 202, 228, 435])
+@pytest.mark.parametrize("number", [0, WRITE, 3, 14, 24, 39, EXECVE, 202, 228])
 def test_the_kernel_can_skip_the_filter_for_common_calls(number):
     """It does so where the verdict is reached without reading an argument."""
     program = filter_program([40], range(1000, 2000), stats=False)
