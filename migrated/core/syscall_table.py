@@ -20,6 +20,8 @@ SEMAPHORE_PID: Final = MARKER_PID + 1
 """With getsid(2) of this PID, a guest asks for a call on a semaphore at home."""
 PRIVILEGED_PID: Final = MARKER_PID + 2
 """With getsid(2) of this PID, a guest asks to come home because its new program would gain privileges there."""
+NO_EXEC_PID: Final = MARKER_PID + 3
+"""The same for a new program that has loaded code from a mount that is noexec at home."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
 LOCAL_OPTION: Final = "local"
@@ -78,6 +80,7 @@ _GETSID: Final = ByArgument(
         (MARKER_PID,): Recall(Cause.COMMAND),
         (SEMAPHORE_PID,): EMULATED,
         (PRIVILEGED_PID,): Recall(Cause.SYSTEM_CALL, "start a program that gains privileges"),
+        (NO_EXEC_PID,): Recall(Cause.SYSTEM_CALL, "load code from a noexec mount"),
     },
     _self_or_tree(0),
 )

@@ -15,7 +15,7 @@ import struct
 from typing import Final
 
 from migrated.core.devices import mount_point
-from migrated.core.syscall_table import PRIVILEGED_PID
+from migrated.core.syscall_table import NO_EXEC_PID, PRIVILEGED_PID
 from migrated.core.x86 import WORD, Call
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import status_fields
@@ -66,7 +66,7 @@ def start_again_at_home(tracee: Tracee, mappings: list[Mapping], forbidden: list
     stack = int(stat_fields(tracee.tid)[_START_STACK])
     (count,) = struct.unpack("=Q", tracee.read(stack, 8))
     calls: list[tuple[int, int, int]] = [(Call.MUNMAP, one.start, one.end - one.start) for one in forbidden]
-    calls.append((_GETSID, PRIVILEGED_PID, 0))
+    calls.append((_GETSID, NO_EXEC_PID if forbidden else PRIVILEGED_PID, 0))
     code = b"".join(_code_for(*call) for call in calls) + _CODE
     tracee.write(start, code + _FAILURE + path + b"\0")
     registers.rip, registers.orig_rax = start, WORD
