@@ -80,7 +80,7 @@ from omprotocol.reason import Reason
 _MAP_FIXED, _MAP_ANONYMOUS, _MAP_SHARED, _MAP_PRIVATE = 0x10, 0x20, 1, 2
 _PROT_WRITE = 2
 _O_CLOEXEC = 0o2000000
-_SIG_IGN = 1
+_SIG_IGN, _FIRST_REAL_TIME = 1, 32
 
 
 class InPlaceRestore:
@@ -480,7 +480,8 @@ class InPlaceRestore:
         own = int(read_status(self.pid).get("NSpid", str(self.pid)).split()[-1])
         scratch = self._deputy.stack
         newer = set(map(signal_number, main.pending(shared=True)))
-        for info in (*self._state.pending, *late):
+        older = [*self._state.pending, *late]
+        for info in (*older, *_take_newer(main, older, scratch)):
             if not is_superseded(signal_number(info), newer):
                 main.write(scratch, info)
                 main.call(Call.RT_SIGQUEUEINFO, own, signal_number(info), scratch)
@@ -491,3 +492,13 @@ class InPlaceRestore:
                 signo = signal_number(info)
                 # The kernel accepts a siginfo with SI_TKILL only from the receiving thread itself.
                 threads[thread.tid].call(Call.RT_TGSIGQUEUEINFO, own, thread.tid, signo, scratch)
+
+
+def _take_newer(main: Tracee, older: list[bytes], scratch: int) -> list[bytes]:
+    """Dequeue the real-time signals that have arrived during the restore, and would overtake one of `older`."""
+    numbers = {signo for signo in map(signal_number, older) if signo >= _FIRST_REAL_TIME}
+    newer = [info for info in main.pending(shared=True) if signal_number(info) in numbers]
+    for info in newer:
+        main.write(scratch, struct.pack("=Q16x", 1 << signal_number(info) - 1))  # signal set, zero timeout
+        main.call(Call.RT_SIGTIMEDWAIT, scratch, 0, scratch + 8, 8)
+    return newer

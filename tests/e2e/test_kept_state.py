@@ -13,7 +13,7 @@ from migrated.linux.kernel_features import Feature
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
-from tests.support.fault_lab import held
+from tests.support.fault_lab import Mover, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -99,3 +99,16 @@ def test_terabytes_of_address_space_are_never_dumped(home: Node) -> None:
 
 def test_ports_and_locks_are_free_when_wait_returns(home: Node) -> None:
     assert home.run([PYTHON, "/tmp/restarter.py", "/tmp/restarted-"], user="om").stdout == "2 free\n"
+
+
+def test_a_real_time_signal_that_arrives_during_a_return_keeps_its_turn(home: Node) -> None:
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        ask(process, "signal.pthread_sigmask(signal.SIG_BLOCK, [40])")
+        migrate(home, process, 2)
+        home.run(["/bin/kill", "-s", "40", "-q", "1", str(process.pid)])
+        with held(home, "home-refilled") as reached:
+            mover = Mover(home, process, "home")
+            reached()
+            home.run(["/bin/kill", "-s", "40", "-q", "2", str(process.pid)])
+        assert mover.result().returncode == 0
+        assert ask(process, "[signal.sigwaitinfo([40]).si_status for _ in range(2)]") == "[1, 2]"
