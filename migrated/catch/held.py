@@ -30,7 +30,7 @@ from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
 from migrated.linux.procfs import pending_for_process
 from migrated.linux.syscalls import pidfd_getfd
 from migrated.probe.status import ProcessVanished
-from migrated.ptrace.landlock import is_process_confined, origin_of
+from migrated.ptrace.sandboxes import is_process_confined, origin_of
 from omprotocol.reason import Reason
 
 log = logging.getLogger(__name__)

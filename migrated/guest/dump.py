@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from migrated.core.page_runs import Run
-from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.guest.freeze import freeze_for_dump, freeze_jail
 from migrated.guest.state import GuestState
@@ -93,8 +92,6 @@ class GuestDump:
         self._waits, lasting = await freeze_for_dump(guest, self._calls)
         if why := listed(flag_reasons(jail.pids())) or lasting:
             raise Stays(why)
-        if guest.recalls.has_used_landlock:
-            raise Stays(Why.LANDLOCK())
         if guest.tracing is not None:
             guest.tracing.detach_frozen(guest.pids())
             await freeze_jail(jail, self._calls)

@@ -87,6 +87,8 @@ async def freeze_settled(jail: TreeJail, body: int, calls: GuestCalls, *, with_o
     Raises Stays, MosixError, TimeoutError.
     """
     for attempt in range(_TRIES):
+        if confined := calls.recalls.sandboxes.reason(jail.pids(), body):
+            raise Stays(confined)
         # Check before freezing too, since the obstacle may last long.
         why = _why_not_now(jail.pids(), body, with_orphans=with_orphans)
         undoes = why == Why.CHILD_IN_VFORK() and calls.recalls.is_asking and attempt % _VFORK_TRIES == _VFORK_TRIES - 1

@@ -34,12 +34,12 @@ from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import orphans_among
 from migrated.probe.status import foreign_tracer
+from migrated.survey.entered_sandboxes import EnteredSandboxes
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
 _LONG_FREEZE_S: Final = 0.25
 _REPORT_COUNTS_S: Final = 5.0
-_LANDLOCK_RESTRICT_SELF: Final = 446
 
 
 class GuestRecalls:
@@ -50,8 +50,7 @@ class GuestRecalls:
         self._threads = ThreadPoolExecutor(thread_name_prefix="recalls")
         self._examined: set[int] = set()
         """The ids of the calls that are neither answered nor held yet.  The threads remove from it too."""
-        self.has_used_landlock = False
-        """A process of this local guest may be in a sandbox, which a dump would lose."""
+        self.sandboxes = EnteredSandboxes()
         self._post = post
         self._listener = -1
         self._tree_pids: Callable[[], list[int]] = list
@@ -116,7 +115,7 @@ class GuestRecalls:
             examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
             examining.add_done_callback(Future.result)  # an exception in a callback is logged
         else:
-            self.has_used_landlock |= call.number == _LANDLOCK_RESTRICT_SELF
+            self.sandboxes.note(call)
             answer(listener, call, None)
 
     def hold(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", path: str = "") -> None:
@@ -124,7 +123,8 @@ class GuestRecalls:
 
         `path`: the call fails without a recall if home lacks this path.
         """
-        if self._listener < 0 or (cause is Cause.HOME_PATH and self._home_revision < PATHS_REVISION):
+        is_in_vain = cause is Cause.PRECAUTION and not (self._has_remote_files or self._takes_precautions)
+        if self._listener < 0 or is_in_vain or (cause is Cause.HOME_PATH and self._home_revision < PATHS_REVISION):
             answer(listener, call, None)
         else:
             self._hold(self._about(path, recall_request(call.tid, cause, name)), partial(self._end_call, call))

@@ -12,13 +12,11 @@ import contextlib
 import signal
 import time
 from collections.abc import Awaitable, Callable
-from functools import partial
 
 from migrated.core import precopy_policy
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
-from migrated.core.reasons.staying import Why
 from migrated.criu.dump import local_helper
 from migrated.home.become_deputies import become_deputies, begin_serving
 from migrated.home.bodies.criu_bodies import FromOriginal
@@ -42,8 +40,8 @@ from migrated.probe.thread_activity import until_asleep
 from migrated.probe.tree import Survey
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.freezer import Freezer
-from migrated.ptrace.landlock import OutsiderFor, is_confined, outsiders
 from migrated.ptrace.parasite_pages import remove_parasites
+from migrated.ptrace.sandboxes import OutsiderFor, outsiders, sandbox_reason
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import Move
@@ -53,7 +51,7 @@ from migrated.wire.memory_messages import MemoryLayout
 from migrated.wire.offer import Reservation
 from migrated.wire.requests import Destination, MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
-from omprotocol.reason import Reason
+from omprotocol.reason import NO_REASON, Reason
 from omprotocol.timeouts import scaled
 
 SILENCE_TIMEOUT_S = scaled(10.0)
@@ -236,9 +234,9 @@ async def _take_frozen(
     pids = [one.facts.pid for one in found.all_processes]
     if reasons := flag_reasons(pids, precopy.areas):
         raise CannotMove(home.pid, reasons)
+    _refuse_for(sandbox_reason(outsider_for, pids, freezer), pids, freezer)
     if has_amx():
-        _refuse_if(is_permitted, USES_AMX, pids, freezer)
-    _refuse_if(partial(is_confined, outsider_for), Why.LANDLOCK(), pids, freezer)
+        _refuse_for(USES_AMX if is_permitted(pids, freezer) else NO_REASON, pids, freezer)
     home.tree_locks.hold(one.facts.pid for one in home.survey.members)
     home.descendants = Descendants.take(home.survey, home.tree_locks)
     home.record.members = home.descendants.start_ticks
@@ -254,12 +252,11 @@ def _movable(pid: int, found: Survey) -> Survey:
     return found
 
 
-def _refuse_if(asks: Callable[[list[int], Freezer], bool], why: Reason, tree_pids: list[int], freezer: Freezer) -> None:
-    """Raise CannotMove if the frozen tree has a state that only an injected call can reveal."""
-    has_state = asks(tree_pids, freezer)
+def _refuse_for(why: Reason, tree_pids: list[int], freezer: Freezer) -> None:
+    """After a check by injected calls: wait until the tree is frozen again, and raise CannotMove if it found `why`."""
     freezer.freeze(FREEZE_TIMEOUT_S)
     until_asleep(tree_pids)
-    if has_state:
+    if why:
         raise CannotMove(tree_pids[0], [why])
 
 

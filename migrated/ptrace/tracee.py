@@ -36,7 +36,7 @@ from omprotocol.timeouts import scaled
 _CONT, _SINGLESTEP, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 9, 12, 13, 17, 24
 _SETOPTIONS, _GETEVENTMSG, _GETREGSET, _SETREGSET = 0x4200, 0x4201, 0x4204, 0x4205
 _SEIZE, _INTERRUPT, _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4206, 0x4207, 0x4209, 0x420A, 0x420B
-_GET_RSEQ_CONFIGURATION = 0x420F
+_GET_RSEQ_CONFIGURATION, _GET_USER_DISPATCH = 0x420F, 0x4211
 _O_TRACESYSGOOD, _O_TRACECLONE, _O_EXITKILL = 1, 8, 0x100000
 _EVENT_CLONE, _EVENT_STOP = 3, 128
 _SYSEMU = 31
@@ -283,6 +283,15 @@ class Tracee:
         except OSError:  # a kernel built without CONFIG_RSEQ
             return Rseq(0, 0, 0)
         return Rseq(*struct.unpack("QII", buffer.raw[:16]))
+
+    def dispatches_calls(self) -> bool:
+        """Whether the thread has switched on syscall user dispatch.  False before Linux 6.4, which does not tell."""
+        settings = (ctypes.c_ulong * 4)()  # struct ptrace_sud_config, which begins with the mode
+        try:
+            _ptrace(_GET_USER_DISPATCH, self.tid, ctypes.sizeof(settings), ctypes.addressof(settings))
+        except OSError:
+            return False
+        return bool(settings[0])
 
     def pending(self, shared: bool) -> list[bytes]:
         """siginfo (128 bytes each) of the signals queued for the process (`shared`) or this thread, in order."""

@@ -83,15 +83,33 @@ os.execlp("setpriv", "setpriv", "--reuid=om", "--regid=om", "--init-groups", "sh
         assert ask(process, "after") == "after"
 
 
-def test_a_local_guest_that_enters_a_sandbox_stays_at_home(home: Node) -> None:
+SANDBOXES = {
+    "confined by Landlock": "libc.prctl(38, 1, 0, 0, 0) or libc.syscall("
+    "446, rules := libc.syscall(444, struct.pack('Q', 1 << 11), 8, 0), 0) or libc.close(rules)",
+    "confined by PR_SET_MDWE": "libc.prctl(65, 1, 0, 0, 0)",
+    "syscall user dispatch": "libc.prctl(59, 1, 0, 0, ctypes.byref(selector := ctypes.c_char()))",
+}
+
+
+@pytest.mark.parametrize("reason", list(SANDBOXES)[1:])
+def test_a_restriction_that_proc_does_not_show_keeps_a_process_at_home(home: Node, reason: str) -> None:
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        assert ask(process, SANDBOXES[reason]) == "0"
+        with pytest.raises(MosixError, match=reason):
+            migrate(home, process, 2)
+        assert ask(process, "1 + 1") == "2"
+
+
+@pytest.mark.parametrize("reason", list(SANDBOXES)[:2])
+def test_a_local_guest_that_enters_a_sandbox_stays_in_it(home: Node, reason: str) -> None:
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)
         assert ask(process, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
         migrate(home, process, "home")
         assert ask(process, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
-        assert ask(process, "libc.prctl(38, 1, 0, 0, 0)") == "0"
-        confine = "libc.syscall(446, rules := libc.syscall(444, struct.pack('Q', 1 << 11), 8, 0), 0), os.close(rules)"
-        assert ask(process, confine) == "(0, None)"
-        with pytest.raises(MosixError, match="confined by Landlock"):
-            migrate(home, process, 2)
+        assert ask(process, SANDBOXES[reason]) == "0"
+        assert ask(process, "child.communicate()") == "(None, None)"  # nothing else prevents a restore in place
+        for destination in (2, "home"):
+            with pytest.raises(MosixError, match=reason):
+                migrate(home, process, destination)
         assert ask(process, "1 + 1") == "2"

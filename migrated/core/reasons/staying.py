@@ -42,6 +42,8 @@ class Why(Catalog):
     )
     SECCOMP = "seccomp filter", _START_THERE
     LANDLOCK = "confined by Landlock", _START_THERE
+    MDWE = "confined by PR_SET_MDWE (no memory that is both writable and executable)", _START_THERE
+    USER_DISPATCH = "it uses syscall user dispatch, as Wine does", _START_THERE
     INTERRUPTING_HANDLER = (
         "it has a signal handler without SA_RESTART, which only programs with a known glibc can have on a host",
         _START_THERE,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 
@@ -15,7 +14,6 @@ from migrated.core.x86 import Call
 from migrated.jail.jail import Jail
 from migrated.jail.process_files import cover_new_program
 from migrated.linux.cached_stat import stat_cached
-from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import STATS, InterceptedCall, answer
 from migrated.probe.fds import has_directory_open
 from migrated.probe.maps import read_layout
@@ -29,10 +27,8 @@ from migrated.resources.identity.signal_handlers import take_sigaction
 from migrated.resources.identity.stat_emulation import StatEmulator, translate_by_table
 from migrated.resources.identity.untagged import translate_by_path
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
-from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-_ASKING_S = scaled(5.0)
 
 
 class GuestIdentity(GuestSide):
@@ -47,8 +43,6 @@ class GuestIdentity(GuestSide):
         self._emulator: StatEmulator | None = None
         """None while the callers are CRIU's."""
         self._hooks_programs = False
-        self._asks_until_s = math.inf
-        """A local guest that cannot be restored in place stops asking for that at each new signal handler."""
         self._programs = NewPrograms()
         self.emulators.append(self._programs)
         seen = arrival.prepare.section(SeenDevices).devices
@@ -99,9 +93,8 @@ class GuestIdentity(GuestSide):
             self._emulator.take(listener, call)
         elif call.number == SET_TID_ADDRESS and self._hooks_programs:
             self._programs.take(listener, call, self._identities, is_local=self._is_local)
-        elif call.number == Call.RT_SIGACTION and self._hooks_programs and now() < self._asks_until_s:
-            if take_sigaction(self.guest, listener, call) and self._is_local:
-                self._asks_until_s = min(self._asks_until_s, now() + _ASKING_S)
+        elif call.number == Call.RT_SIGACTION and self._hooks_programs:
+            take_sigaction(self.guest, listener, call)
         else:
             answer(listener, call, None)
         return True

@@ -35,8 +35,8 @@ _FAULTS: Final = (signal.SIGILL, signal.SIGTRAP, signal.SIGABRT, signal.SIGBUS, 
 """A thread causes these itself, and so not during another call.  Every Rust program has handlers for two of them."""
 
 
-def take_sigaction(guest: Guest, listener: int, call: InterceptedCall) -> bool:
-    """Handle an rt_sigaction(2) that has not come through the hooks.  True if it is held.  Raises ProcessGone."""
+def take_sigaction(guest: Guest, listener: int, call: InterceptedCall) -> None:
+    """Handle an rt_sigaction(2) that has not come through the hooks.  Raises ProcessGone."""
     try:
         is_harmless = call.integer(0) in _FAULTS or not _interrupts(_read(call.tid, call.words[1], _ACTION.size))
     except (OSError, OverflowError):
@@ -45,7 +45,6 @@ def take_sigaction(guest: Guest, listener: int, call: InterceptedCall) -> bool:
         guest.recall(listener, call, Cause.PRECAUTION, "install a signal handler without SA_RESTART")
     else:
         answer(listener, call, None)
-    return not is_harmless
 
 
 def unprotected(pids: Sequence[int]) -> list[int]:

@@ -1,7 +1,8 @@
-"""Checks whether a process is confined by Landlock, which no move can carry.
+"""Finds the restrictions that /proc does not show and no move can carry: Landlock, MDWE and syscall user dispatch.
 
-The kernel shows the rules to nobody.  But a confined thread may not inspect a process outside its sandbox, so it is
-made to call kcmp(2) on a new process of its own user.  Source: Documentation/userspace-api/landlock.rst of Linux.
+The kernel shows Landlock's rules to nobody.  But a confined thread may not inspect a process outside its sandbox, so it
+is made to call kcmp(2) on a new process of its own user.
+Sources: userspace-api/landlock.rst and admin-guide/syscall-user-dispatch.rst in Linux's documentation; prctl(2).
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
+from migrated.core.reasons.staying import Why
 from migrated.core.x86 import Call
 from migrated.linux import fs_syscalls
 from migrated.linux.procfs import status_field, status_fields
@@ -21,15 +23,16 @@ from migrated.probe.status import stat_fields
 from migrated.ptrace.seize import Freezable, release_all, seize_tree
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
+from omprotocol.reason import NO_REASON, Reason
 
-_KCMP_VM, _SECBIT_NOROOT = 1, 1
+_KCMP_VM, _SECBIT_NOROOT, _PR_GET_MDWE = 1, 1, 66
 _PARENT, _START_TICKS = 1, 19
 OutsiderFor = Callable[[int], int]
 """Returns the PID of a process outside any sandbox, with the real ids of a given thread."""
 
 
-def is_confined(outsider_for: OutsiderFor, pids: Sequence[int], freezer: Freezable) -> bool:
-    """Whether a frozen process tree is in a sandbox.
+def sandbox_reason(outsider_for: OutsiderFor, pids: Sequence[int], freezer: Freezable) -> Reason:
+    """The restriction that keeps a frozen process tree at home; empty if there is none.
 
     Start the root's outsider first.  The seize must be short, because the tree dies if this process does.
     The tree is being frozen again on return; the caller must wait for that.  Raises ProcessGone, OSError, TimeoutError.
@@ -37,16 +40,20 @@ def is_confined(outsider_for: OutsiderFor, pids: Sequence[int], freezer: Freezab
     tree = seize_tree(pids, freezer)
     threads = [thread for one in tree.values() for thread in one]
     try:
+        if any(one.dispatches_calls() for one in threads):  # first, since an injected call would be dispatched too
+            return Why.USER_DISPATCH()
+        if any(_denies_write_execute(main) for main, *_ in tree.values()):
+            return Why.MDWE()
         # Only root can confine a thread that lacks no_new_privs.  Such a sandbox is taken to cover its process.
         asked = (one for one in threads if one.tid in tree or status_field(one.tid, "NoNewPrivs") == "1")
-        return not all(_may_inspect(one, outsider_for(one.tid)) for one in asked)
+        return NO_REASON if all(_may_inspect(one, outsider_for(one.tid)) for one in asked) else Why.LANDLOCK()
     finally:
         freezer.refreeze()
         release_all(threads)
 
 
 def is_process_confined(pid: int) -> bool:
-    """Like `is_confined`, for one process that is not frozen.  If it is root's, it must have all capabilities."""
+    """Whether Landlock confines a process that is not frozen.  If it is root's, it must have all capabilities."""
     with outsiders() as outsider_for:
         outsider = outsider_for(pid) if _owner_of(pid) else os.getpid()
         with stopped_transparently(pid) as main:
@@ -93,6 +100,18 @@ def _start_outsider(uid: int, gid: int) -> subprocess.Popen[bytes]:
         fs_syscalls.prctl(fs_syscalls.PR_SET_SECUREBITS, _SECBIT_NOROOT)
     # Not a mere fork: the user may read the memory of this process, which must not hold our keys.
     return subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, user=uid, group=gid, extra_groups=[], env={})
+
+
+def _denies_write_execute(main: Tracee) -> bool:
+    main.prepare()
+    try:
+        return bool(main.call(Call.PRCTL, _PR_GET_MDWE))
+    except InjectedCallFailed as error:
+        if error.errno != errno.EINVAL:  # before Linux 6.3
+            raise
+        return False
+    finally:
+        main.put_back()
 
 
 def _may_inspect(thread: Tracee, pid: int) -> bool:
