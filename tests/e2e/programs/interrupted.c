@@ -56,7 +56,9 @@ static void storm(const char *path) {
     int unconnected = socket(AF_UNIX, SOCK_STREAM, 0);
     tick(500);
     TRY(stat(path, &status)) TRY(fstat(fd, &status)) TRY(fstatfs(fd, &system)) TRY(syscall(SYS_fstatfs, fd, &system))
-    TRY(OWN(SYS_stat, path, &status, 0)) TRY(OWN(SYS_openat, AT_FDCWD, "/nowhere/file", O_RDONLY))
+    for (int round = 0; round < 4; round++) {
+        TRY(OWN(SYS_stat, path, &status, 0)) TRY(OWN(SYS_openat, AT_FDCWD, "/nowhere/file", O_RDONLY))
+    }
     TRY(kill(0, 0)) TRY(sigqueue(getpid(), SIGWINCH, (union sigval){0}))
     TRY(epoll_ctl(pair[0], EPOLL_CTL_DEL, fd, 0))
     TRY(open("/nowhere/file", O_WRONLY | O_NONBLOCK)) TRY(open("/nowhere/file", O_WRONLY)) TRY(open("/nowhere/file", O_RDONLY))
