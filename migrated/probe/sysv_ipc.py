@@ -129,15 +129,15 @@ def has_objects(pid: int | None = None) -> bool:
     return any(objects(kind, pid) for kind in KINDS)
 
 
-def would_lose_objects(bodies: Sequence[int]) -> bool:
+def would_lose_objects(bodies: Sequence[int], *, may_have_undo: bool = True) -> bool:
     """Whether restoring these bodies in place might lose System V state.  May fork.  Raises OSError.
 
     Objects in our own namespace survive.  Attachments do not, nor do semaphore undo values, which the kernel does not
-    report.
+    report.  `may_have_undo`: one of them has called semop(2).
     """
     if not _in_our_namespace(bodies[0]):
         return has_objects(bodies[0])
-    return bool(attached_segments(bodies) or _table("sem"))
+    return bool(attached_segments(bodies) or (may_have_undo and _table("sem")))
 
 
 def objects(kind: str, pid: int | None = None) -> list[int]:

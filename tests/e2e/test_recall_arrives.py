@@ -257,7 +257,9 @@ def test_a_job_comes_home_with_the_very_files_that_it_uses(lab: Cluster, home: N
     ],
 )
 def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: str) -> None:
-    with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
+    """Another user's semaphores at home do not prevent that."""
+    with contextlib.ExitStack() as after, start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
+        after.callback(home.run, ["ipcrm", "-s", home.run(["ipcmk", "-S", "1"]).stdout.split()[-1]])
         namespace = ask(job, "os.readlink('/proc/self/ns/pid')")
         migrate(home, job, 2)
         assert ask(job, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Mapping, Sequence
 
+from migrated.core.x86 import Call
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.sysv_ipc import objects, would_lose_objects
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
@@ -13,13 +15,22 @@ from migrated.resources.sysv.sem_undo import read_undo, restore_undo
 from omprotocol.timeouts import scaled
 
 _FREEZE_TIMEOUT_S = scaled(10.0)
+_SEMTIMEDOP = 220
 
 
 class GuestSystemV(GuestSide):
+    syscalls = (Call.SEMOP, _SEMTIMEDOP)
+
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        if arrival.prepare.section(SemaphoreUndo).undo:
+        self._may_have_undo = bool(arrival.prepare.section(SemaphoreUndo).undo)
+        if self._may_have_undo:
             arrival.needs.adjusting = True
+
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        """Only notes the call.  A local guest uses home's semaphores, whose SEM_UNDO values cannot be read."""
+        self._may_have_undo = True
+        return False
 
     def adjust(self, arrival: Arrival, held: Mapping[int, Sequence[Tracee]]) -> None:
         for pid, changes in arrival.prepare.section(SemaphoreUndo).undo.items():
@@ -30,7 +41,7 @@ class GuestSystemV(GuestSide):
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         jail = self.guest.jail
         if departure.states is not None:
-            departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids)))
+            departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids, may_have_undo=self._may_have_undo)))
         elif sets := objects("sem", self.guest.body):
             found = read_undo(departure.pids, jail, sets)
             jail.freeze(_FREEZE_TIMEOUT_S)
