@@ -39,6 +39,10 @@ def tell(process: NodeProcess, line: str) -> None:
     process.stdin.write(line.encode() + b"\n")
 
 
+def is_in_jail(process: NodeProcess) -> bool:
+    return ask(process, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
+
+
 def refusal(home: Node, process: NodeProcess) -> str:
     return home.run(["migrate", str(process.pid), "2"], check=False).stderr
 
@@ -47,12 +51,13 @@ def refusal(home: Node, process: NodeProcess) -> str:
 def test_an_opener_waits_until_the_mapper_is_home(home: Node, new: Start, is_local_guest: bool) -> None:
     mapper, other, path = new(2), new(), f"/tmp/mapped-away-{is_local_guest}"
     if is_local_guest:
-        ask(mapper, "(kept := become_local_guest())")
+        ask(mapper, "become_local_guest()")
     assert ask(mapper, f"(memory := mapped('{path}')).write(b'a')") == "1"
     assert where(home, mapper) == 2
     assert ask(other, f"(memory := mapped('{path}')).read(1), memory.write(b'b')") == "(b'a', 1)"
     assert ask(mapper, "memory[:2]") == "b'ab'"
     assert "together" in refusal(home, mapper)
+    assert is_in_jail(mapper) == is_local_guest
 
 
 def test_a_reader_moves_only_while_nobody_may_write(home: Node, new: Start) -> None:
@@ -117,7 +122,7 @@ def test_an_opener_goes_on_when_the_shim_dies(home: Node, new: Start) -> None:
 def test_a_lock_on_one_byte_is_never_free_in_a_recall(new: Start, is_local_guest: bool) -> None:
     job, other = new(2), new()
     if is_local_guest:
-        ask(job, "(kept := become_local_guest())")
+        ask(job, "become_local_guest()")
     ask(other, "(memory := mmap.mmap(fd := opened('/tmp/mapped-locked'), 0))")
     assert ask(job, "lock_byte(fd := opened('/tmp/mapped-locked'))") == "None"
     assert ask(other, "compete(fd)") == "competing"
@@ -125,6 +130,7 @@ def test_a_lock_on_one_byte_is_never_free_in_a_recall(new: Start, is_local_guest
     assert ask(other, "") == "0"
     assert ask(other, "memory[:5]") == "b'hello'"
     assert ask(job, "fcntl.lockf(fd, fcntl.LOCK_UN)") == ask(other, "lock_byte(fd)") == "None"
+    assert is_in_jail(job) == is_local_guest
 
 
 def test_a_lock_taken_at_home_outlasts_a_mapping_made_away(home: Node, new: Start) -> None:

@@ -60,10 +60,11 @@ def take(unit: ctypes.c_void_p) -> int:
     return int(libc.sem_timedwait(unit, (ctypes.c_long * 2)(int(time.time()) + 60, 0)))
 
 
-def become_local_guest() -> mmap.mmap:
-    """A process with a mapped memfd is not restored in place."""
-    os.ftruncate(fd := os.memfd_create("kept"), mmap.PAGESIZE)
-    return mmap.mmap(fd, 0)
+def become_local_guest() -> None:
+    """A process is not restored in place in a directory that it may not enter again."""
+    os.mkdir(path := f"/tmp/barred-{os.urandom(8).hex()}")
+    os.chdir(path)
+    os.chmod(path, 0)
 
 
 def execute(path: str, statement: str, times: int = 1) -> object:
