@@ -35,7 +35,8 @@ static int may_be_tail(code load) {
 static int may_be_bypassed(code page, code load, code end) {
     for (code at = page; at < page + PAGE_BYTES - 4; at++) {
         int is_short = *at == 0xEB || (*at >> 4 == 7 && at < load && at >= load - 16); /* jmp, or a branch around it */
-        code target = is_short ? at + 2 + (signed char)at[1] : *at == 0xE9 ? at + 5 + *(const int *)(at + 1) : 0;
+        int is_near = *at == 0xE9 || (*at >> 4 == 8 && at > page && at[-1] == 0x0F); /* jmp, or any branch */
+        code target = is_short ? at + 2 + (signed char)at[1] : is_near ? at + 5 + *(const int *)(at + 1) : 0;
         if (target > load && target <= end) return 1;
     }
     return 0;

@@ -28,6 +28,7 @@ CODE_AT, CALLER_AT, RAX, RCX, RIP, EINTR = 1024, 8192 + 256, 18, 19, 21, -4
         ("b807000000 eb05 b804000000", None),  # two calls share the instruction
         ("b807000000 e905000000 b804000000", None),
         ("b807000000 7405 b804000000", None),
+        ("b807000000 0f8405000000 b804000000", None),
     ],
 )
 def test_what_is_repeated(before, number):
