@@ -69,7 +69,8 @@ async def freeze_settled(pid: int, freezer: Freezer, locks: TreeLocks) -> list[W
         except PermissionError:  # the survey has found no tracer, so the catcher has come since
             transient = Why.BEING_PLACED()
         waits_briefly = attempt < COMPARING_TRIES and (may_compare_files(tree_pids) or is_in_handler(tree_pids))
-        if not (transient or waits_briefly) and (time.monotonic() > soon_s or not is_unsettled(tree_pids)):
+        is_late = time.monotonic() > soon_s or attempt == _FREEZE_TRIES - 1
+        if not (transient or waits_briefly) and (is_late or not is_unsettled(tree_pids)):
             return waits
         thaw_and_resume(tree_pids, freezer, waits)
         await until_settled(is_unsettled, tree_pids)

@@ -76,7 +76,7 @@ for line in sys.stdin:
     print(eval(line), flush=True)
 """
 LOOP = 'seq 200000 | { read line; "$@" 3<&0 <&4; md5sum; }'
-LOOP_WITH_BACKGROUND = 'seq 2000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
+LOOP_WITH_BACKGROUND = 'seq 15000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
 FIFOS = 'mkfifo full ended; seq 200000 > full & printf abcdef > ended & "$@"; exit'
 PACKETS = f"""{PYTHON} -ISc '
 import os, socket, subprocess, sys
@@ -197,6 +197,17 @@ def test_a_tcp_connection_with_full_buffers_comes_home(home: Node) -> None:
         port = ask(peer, "")
         assert outcome(home, "tcp_unread", "moved", port) == (["True", "True True", "home"], 0), home.log()
         peer.send_signal(signal.SIGKILL)
+
+
+@pytest.mark.slow
+def test_a_server_moves_although_a_client_keeps_waiting(home: Node) -> None:
+    """With scaled time-outs, the attempts to freeze it at a better moment run out before the time for them."""
+    sock = "import socket; s = socket.socket(socket.AF_UNIX); s.{}; print('ready', flush=True); input(); "
+    serve = sock.format("bind('/tmp/waited'); s.listen()") + "print(s.accept()[0].recv(9).decode(), flush=True)"
+    call = sock.format("connect('/tmp/waited'); s.send(b'waited')")
+    with start(home, PYTHON, "-c", serve, user=USER) as server, start(home, PYTHON, "-c", call, user=USER):
+        migrate(home, server, 2)
+        assert ask(server, "") == "waited"
 
 
 def test_new_clients_wait_at_home_while_a_server_is_recalled(home: Node) -> None:

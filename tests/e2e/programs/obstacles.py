@@ -342,7 +342,7 @@ def read_polling(fd: int, count: int) -> bytes:
 def shared_pipe() -> None:
     """It polls descriptor 3, and reads less than there is.  Its shell reads the rest."""
     without_local_guest()
-    say(read_polling(3, 4))
+    say(len(read_polling(3, 70001)))  # more than is copied to it before it asks
     need_home()
     say(read_polling(3, 4))
 
