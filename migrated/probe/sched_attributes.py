@@ -7,6 +7,7 @@ by thread id; a thread without one has the defaults.  Nothing here fails: a node
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -86,7 +87,9 @@ def attributes_of_thread(tid: int) -> Attributes:
 def add_process_attributes(pid: int, attributes: Attributes) -> None:
     """Add to the attributes of a main thread those that belong to its process.  Raises OSError."""
     attributes.oom_score_adj = int(read_proc(pid, "oom_score_adj", _NUMBER_BYTES))
-    attributes.coredump_filter = int(read_proc(pid, "coredump_filter", _NUMBER_BYTES), 16)
+    if not (coredump_filter := read_proc(pid, "coredump_filter", _NUMBER_BYTES)):
+        raise ProcessLookupError(errno.ESRCH, f"process {pid} is exiting")  # the value is kept with its memory
+    attributes.coredump_filter = int(coredump_filter, 16)
 
 
 def _arrived_with(tid: int, pid: int, affinities: Mapping[int, list[int]]) -> list[int]:
