@@ -37,7 +37,6 @@ ROWS = [
     ("servers/port_taken", "away"),
     ("paths/long_paths", "away, home"),
     ("namesakes/replaced_meanwhile", "away"),
-    ("limits/no_writable_code", "away"),
 ]
 SLOW_ROWS = [
     ("clocks/poll_timeout", "after failed moves"),

@@ -76,11 +76,12 @@ def test_a_socket_in_flight_is_refused_until_it_is_received(home: Node) -> None:
         migrate(home, process, 2)
 
 
-def test_a_pipe_in_flight_keeps_a_process_on_its_host(home: Node) -> None:
+def test_a_pipe_in_flight_allows_only_a_move_home(home: Node) -> None:
     with holder(home, "pipe_in_flight") as process:
         migrate(home, process, 2)
         ask(process, "begin")
-        assert "is not received yet" in refusal(home, process, "home")
+        assert "is not received yet" in refusal(home, process, 3)
+        migrate(home, process, "home")
         assert ask(process, "report") == "through"
 
 
