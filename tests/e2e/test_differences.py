@@ -342,6 +342,10 @@ class Trial:
     def until_no_guest(self):
         self.host.wait_for(lambda: not processes_named(self.host, "om-guest"), "the end of the guest shim")
 
+    def until_no_shims(self):
+        self.until_no_guest()
+        self.home.wait_for(lambda: not processes_named(self.home, "om-home"), "the end of the home shim")
+
     @contextlib.contextmanager
     def stopped(self, node, helper):
         pids = processes_named(node, helper)
@@ -400,7 +404,7 @@ def killed_children(trial):
         trial.let_go()
         trial.until_done()
         trial.kill()
-    trial.until_no_guest()
+    trial.until_no_shims()  # its file server holds the lock
     return trial.step("$ ! flock -w 3 /tmp/PARENT/lock true && fuser -k /tmp/PARENT/lock")
 
 
