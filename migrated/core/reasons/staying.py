@@ -182,6 +182,7 @@ class Why(Catalog):
         "holds both ends of a FIFO that others hold too: {path}",
         "If that is the jobserver of GNU make, run make with --jobserver-style=pipe. " + _PARENT,
     )
+    UNREAD_FIFO = "it has data of a FIFO to read first", _MOMENT
     CONSOLE = "leads the session of a console", "Move the programs that it starts instead."
     SHARED_MASTER = (
         "holds a terminal that others use: descriptor {fd} is its master",

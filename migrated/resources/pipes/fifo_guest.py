@@ -12,10 +12,11 @@ import contextlib
 import itertools
 import os
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from migrated.jail.interface import TreeJail
+from migrated.linux.queues import unread_bytes
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.thread_activity import Activity
@@ -162,6 +163,17 @@ class GuestFifos(PendingSyscalls):
             self._ready.add(relay)
             self._is_ready.set()
 
+    def has_unread_at_home(self, tree_pids: Iterable[int]) -> bool:
+        """Whether a local guest reads one of home's FIFOs directly, and that holds data.  Raises OSError.
+
+        A dump would copy the data and leave it there, so that it could be read twice.
+        """
+        held = held_fifos(tree_pids) if self._is_at_home else {}
+        return any(
+            fifo.is_read and not fifo.is_written and self._relay_of(inode) is None and _ask(fifo, unread_bytes)
+            for inode, fifo in held.items()
+        )
+
     def stop(self, tree_pids: Iterable[int]) -> None:
         """The body is frozen for a move: stop changing relays until `resume`.
 
@@ -302,8 +314,12 @@ def _is_relayed(relay: GuestRelay) -> bool:
 
 def _is_at_end(fifo: HeldFifo) -> bool:
     """Whether the FIFO has had a writer and has none now, which is also its state after CRIU reopens it."""
+    return _ask(fifo, hung_up)
+
+
+def _ask(fifo: HeldFifo, question: Callable[[int], int]) -> bool:
     fd = copy_descriptor(fifo.pid, fifo.number)
     try:
-        return hung_up(fd)
+        return bool(question(fd))
     finally:
         os.close(fd)
