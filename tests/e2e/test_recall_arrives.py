@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import shutil
 import signal
 from collections.abc import Iterator
 
@@ -53,7 +54,7 @@ STATES = {
     "moved_vdso": [],
     "large_memfd": [],
 }
-"""The functions of `obstacles.py`, each with the ways that are not left to the slow tests."""
+"""The functions of `obstacles`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
 CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
 CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
@@ -123,6 +124,11 @@ def hand_on(sock):
 
 
 @pytest.fixture(scope="module", autouse=True)
+def obstacles(lab: Cluster) -> None:
+    shutil.copytree(PROGRAMS / "obstacles", lab.nodes[1].path_of("/tmp/obstacles"), dirs_exist_ok=True)
+
+
+@pytest.fixture(scope="module", autouse=True)
 def overlay(lab: Cluster) -> Iterator[None]:
     layers = "lowerdir=lower,upperdir=upper,workdir=work"
     script = f"cd /tmp; mkdir -m 777 overlay lower upper work; mount -t overlay -o {layers} none overlay"
@@ -132,9 +138,8 @@ def overlay(lab: Cluster) -> Iterator[None]:
 
 
 def outcome(home: Node, state: str, way: str, *more: str) -> tuple[list[str], int]:
-    """The sorted output of `obstacles.py`, and its status."""
-    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
-    argv = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles.py", state, *more]
+    """The sorted output of `obstacles`, and its status."""
+    argv = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles", state, *more]
     with contextlib.closing(home.popen(argv, user=USER, stdin=PIPE, stdout=PIPE, directory="/tmp")) as process:
         assert process.stdin is not None
         assert read_line(process) == "ready"
@@ -180,20 +185,18 @@ def test_unread_input_from_home_is_kept(home: Node, script: str, state: str, way
 
 
 def output_of(home: Node, script: str, state: str, way: str) -> list[str]:
-    """The output of a script that stays at home, and starts `obstacles.py` with "$@"."""
-    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
-    job = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles.py", state]
+    """The output of a script that stays at home, and starts `obstacles` with "$@"."""
+    job = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles", state]
     with start(home, "bash", "-c", f"cd $(mktemp -d); exec 4<&0; {script}", "bash", *job, user=USER) as shell:
         if way == "moved":
-            pid = home.run(["pgrep", "-f", f"^{PYTHON} -IS /tmp/obstacles.py {state}"]).stdout.strip()
+            pid = home.run(["pgrep", "-f", f"^{PYTHON} -IS /tmp/obstacles {state}"]).stdout.strip()
             home.run(["migrate", pid, "2"])
         assert bool(jobs(home)) == (way == "placed")
         return [ask(shell, ""), *iter(lambda: read_line(shell), "")]
 
 
 def test_a_tcp_connection_with_full_buffers_comes_home(home: Node) -> None:
-    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
-    with start(home, PYTHON, "-IS", "/tmp/obstacles.py", "tcp_peer", user=USER) as peer:
+    with start(home, PYTHON, "-IS", "/tmp/obstacles", "tcp_peer", user=USER) as peer:
         port = ask(peer, "")
         assert outcome(home, "tcp_unread", "moved", port) == (["True", "True True", "home"], 0), home.log()
         peer.send_signal(signal.SIGKILL)
@@ -211,8 +214,7 @@ def test_a_server_moves_although_a_client_keeps_waiting(home: Node) -> None:
 
 
 def test_new_clients_wait_at_home_while_a_server_is_recalled(home: Node) -> None:
-    home.path_of("/tmp/obstacles.py").write_bytes((PROGRAMS / "obstacles.py").read_bytes())
-    with start(home, PYTHON, "-IS", "/tmp/obstacles.py", "busy_server", user=USER) as server:
+    with start(home, PYTHON, "-IS", "/tmp/obstacles", "busy_server", user=USER) as server:
         migrate(home, server, 2)
         calls = f"echo ready; while : <> /dev/tcp/127.0.0.1/{ask(server, '')}; do sleep 0.01; done 2> /dev/null"
         with start(home, "bash", "-c", calls, user=USER):

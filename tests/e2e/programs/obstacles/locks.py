@@ -1,0 +1,85 @@
+"""States of file locks."""
+
+import contextlib
+import fcntl
+import os
+import sys
+import tempfile
+
+from common import (
+    WAS_PLACED,
+    bar_restore_in_place,
+    fork,
+    libc,
+    need_home,
+    say,
+    without_local_guest,
+)
+
+
+def is_free(lock, name: str) -> bool:
+    def attempt() -> None:
+        with open(name, "w") as file, contextlib.suppress(BlockingIOError):
+            lock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os._exit(1)
+
+    return bool(os.waitpid(fork("rival", attempt), 0)[1])
+
+
+def locked_twice() -> None:
+    """Each locked file is open twice.  The record lock is from before the move."""
+    without_local_guest()
+    with tempfile.NamedTemporaryFile() as first, open(first.name) as second, open(EARLY.name) as again:
+        fcntl.flock(second, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.close(0)
+        need_home()
+        say(WAS_PLACED or not is_free(fcntl.lockf, again.name), is_free(fcntl.flock, first.name))
+        fcntl.flock(second, fcntl.LOCK_UN)
+        say(is_free(fcntl.flock, first.name), os.write(first.fileno(), b"ab"), second.read())
+
+
+def lock_early() -> list[str]:
+    """Lock descriptors 20 to 24, and return their names.  An orphan at home shares 20, like flock(1)."""
+    names = []
+    for number, lock in enumerate([fcntl.flock] * 4 + [fcntl.lockf], 20):
+        fd, name = tempfile.mkstemp()
+        os.dup2(fd, number), os.close(fd), names.append(name)
+        lock(number, fcntl.LOCK_EX)
+        if number == 20:
+            without_local_guest()
+    return names
+
+
+def locks_renumbered() -> None:
+    """The locks are from before the move.  Their descriptors are closed, moved, duplicated, or left to a child."""
+    turn, give_turn = os.pipe()
+    child = fork("child", lambda: (os.close(21), os.close(22), os.read(turn, 1)))
+    os.dup2(21, 31), os.dup2(22, 12), os.dup2(24, 14), os.write(31, b"ab")
+    for fd in (20, 21, 23):
+        os.close(fd)
+    without_local_guest()
+    need_home()
+    say([is_free(fcntl.flock, name) for name in LOCKED[:4]], is_free(fcntl.lockf, LOCKED[4]))
+    say(os.lseek(31, 0, os.SEEK_CUR), os.write(14, b"abc"), os.lseek(24, 0, os.SEEK_CUR))
+    os.write(give_turn, b"x"), os.waitpid(child, 0)
+    fcntl.flock(31, fcntl.LOCK_UN), fcntl.flock(12, fcntl.LOCK_UN)
+    say([is_free(fcntl.flock, name) for name in LOCKED[1:4]])
+
+
+def locked_as_local_guest() -> None:
+    barred = bar_restore_in_place()
+    os.close(libc.inotify_init())
+    with tempfile.NamedTemporaryFile() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        os.chmod(barred, 0o700)
+        os.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
+        need_home()
+        say(is_free(fcntl.flock, file.name), fcntl.flock(file, fcntl.LOCK_UN), is_free(fcntl.flock, file.name))
+
+
+if sys.argv[1] == "locked_twice":
+    EARLY = tempfile.NamedTemporaryFile()
+    if not WAS_PLACED:  # it would be recalled
+        fcntl.lockf(EARLY, fcntl.LOCK_EX)
+if sys.argv[1] == "locks_renumbered":
+    LOCKED = lock_early()

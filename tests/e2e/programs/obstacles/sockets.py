@@ -1,0 +1,209 @@
+"""States of sockets."""
+
+import contextlib
+import ctypes
+import fcntl
+import hashlib
+import os
+import select
+import socket
+import struct
+import sys
+import tempfile
+import threading
+import time
+
+from common import (
+    WAS_PLACED,
+    bar_restore_in_place,
+    is_away,
+    libc,
+    need_home,
+    say,
+    without_local_guest,
+)
+
+
+def unread_connections() -> None:
+    """As gpg-agent: a daemon needs home before it has accepted its client.  A second client has an answer unread."""
+    without_local_guest()
+    with tempfile.TemporaryDirectory() as directory:
+        server, early, late = (socket.socket(socket.AF_UNIX) for _ in range(3))
+        server.bind(f"{directory}/socket")
+        server.listen()
+        early.connect(server.getsockname())
+        accepted = server.accept()[0]
+        accepted.send(b"unread")
+        late.connect(server.getsockname())
+        late.send(b"unaccepted")
+        select.select([early], [], [])
+        select.select([server], [], [])
+        early.shutdown(socket.SHUT_WR)
+        need_home()
+        with contextlib.suppress(BrokenPipeError):
+            say("sent after shutdown", early.send(b"x"))
+        socket.send_fds(accepted, [b", later"], [1])
+        accepted.close()
+        late.shutdown(socket.SHUT_WR)
+        say(early.recv(6), early.getpeername() == server.getsockname())
+        data, (fd,), _, _ = socket.recv_fds(early, 99, 1)
+        say(data, os.path.sameopenfile(fd, 1), early.recv(1))
+        with server.accept()[0] as second:
+            say(second.recv(99), second.recv(1), second.send(b"answer"))
+        say(late.recv(99), late.recv(1))
+
+
+def flood(sock: socket.socket) -> int:
+    """Send the start of STREAM until all buffers are full, and return its length."""
+    sent = 0
+    while sent < len(STREAM) and select.select([], [sock], [], 0.3)[1]:
+        sent += sock.send(STREAM[sent : sent + 65536], socket.MSG_DONTWAIT)
+    return sent
+
+
+def read_to_end(sock: socket.socket) -> bytes:
+    return b"".join(iter(lambda: sock.recv(1 << 20), b""))
+
+
+def tcp_to_itself() -> None:
+    """One connection is full and half closed, one has lost its peer, one is not accepted, and one is from home."""
+    without_local_guest()
+    for end in EARLY_ENDS:
+        end.send(b"early")
+    for end in EARLY_ENDS:
+        select.select([end], [], [])
+    server = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True)
+    port = server.getsockname()[1]
+    full, accepted = socket.create_connection(("127.0.0.1", port)), server.accept()[0]
+    sent, names = flood(full), (full.getsockname(), full.getpeername(), accepted.getpeername())
+    full.shutdown(socket.SHUT_WR)
+    accepted.send(b"back")
+    with socket.create_connection(("::1", port)) as closed:
+        left = server.accept()[0]
+        closed.send(b"last")
+    late = socket.create_connection(("127.0.0.1", port))
+    need_home()
+    say(names == (full.getsockname(), full.getpeername(), accepted.getpeername()), read_to_end(left))
+    say(read_to_end(accepted) == STREAM[:sent], accepted.send(b" again"), accepted.close(), read_to_end(full))
+    say(server.accept()[0].send(b"late"), read_to_end(late))
+    say(EARLY_ENDS[0].send(b"later"), EARLY_ENDS[0].recv(5), EARLY_ENDS[1].recv(10, socket.MSG_WAITALL))
+
+
+def tcp_unread() -> None:
+    """All buffers are full in both directions.  The peer is at home, and answers with a digest of what it has got."""
+    without_local_guest()
+    sock = socket.create_connection(("127.0.0.1", int(sys.argv[2])))
+    sent, names = flood(sock), (sock.getsockname(), sock.getpeername())
+    need_home()
+    say(names == (sock.getsockname(), sock.getpeername()), sock.recv(len(STREAM), socket.MSG_WAITALL) == STREAM)
+    sock.shutdown(socket.SHUT_WR)
+    say(read_to_end(sock) == hashlib.sha256(STREAM[:sent]).digest())
+
+
+def tcp_peer() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        say(server.getsockname()[1])
+        while sock := server.accept()[0]:
+            with sock:
+                sock.sendall(STREAM)
+                sock.sendall(hashlib.sha256(read_to_end(sock)).digest())
+
+
+def tcp_unaccepted() -> None:
+    """Of three clients of its own, one has sent nothing, one has sent a request, and one has closed."""
+    without_local_guest()
+    server = socket.create_server(("127.0.0.1", 0))
+    silent, asking, closed = (socket.create_connection(server.getsockname()) for _ in range(3))
+    asking.send(b"request"), asking.shutdown(socket.SHUT_WR), closed.send(b"last"), closed.close()
+    need_home()
+    (first, one), (second, other), (third, _) = (server.accept() for _ in range(3))
+    say((one, other) == (silent.getsockname(), asking.getsockname()), os.get_blocking(asking.fileno()))
+    say(read_to_end(second), read_to_end(third), first.send(b"1"), second.send(b"2"), silent.recv(9), asking.recv(9))
+
+
+def tcp_over_a_frame() -> None:
+    """Its connections to itself hold more than one message between shims can."""
+    without_local_guest()
+    server, filled = socket.create_server(("127.0.0.1", 0)), []
+    while sum(sent for _, _, sent in filled) < 20 << 20:
+        client = socket.create_connection(server.getsockname())
+        filled.append((client, server.accept()[0], flood(client)))
+    need_home()
+    say(all(end.recv(sent, socket.MSG_WAITALL) == STREAM[:sent] for _, end, sent in filled))
+
+
+def packets() -> None:
+    """Packets wait in a pair, and datagrams in a pair and from a peer that has gone.  Then it listens for packets."""
+    without_local_guest()
+    pairs = [socket.socketpair(type=kind) for kind in (socket.SOCK_SEQPACKET, socket.SOCK_DGRAM, socket.SOCK_DGRAM)]
+    for sender, _ in pairs:
+        sender.send(b"one"), sender.send(b""), sender.send(b"two")
+    pairs[-1][0].close()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
+        server.bind(tempfile.mktemp())
+        server.listen()
+        need_home()
+    say([[receiver.recv(9) for _ in range(3)] for _, receiver in pairs])
+
+
+def packets_from_home() -> None:
+    """It inherits a connection and a listener.  Its parent sends packets to both."""
+    without_local_guest()
+    connection, server = (socket.socket(fileno=int(fd)) for fd in sys.argv[2:])
+    connection.send(b"go")
+    select.select([connection], [], []), select.select([server], [], [])
+    need_home()
+    say([connection.recv(9) for _ in range(3)], connection.send(b"back"), connection.recv(9))
+    with server.accept()[0] as second:
+        say(second.recv(9), second.recv(9))
+
+
+def forkserver() -> None:
+    """As Python's: a client passes a pipe before the server has accepted it.  Another client only sends data."""
+    was_away = is_away()
+    server, passing, plain = (socket.socket(socket.AF_UNIX) for _ in range(3))
+    server.bind(tempfile.mktemp())
+    server.listen()
+    plain.connect(server.getsockname()), plain.send(b"plain"), passing.connect(server.getsockname())
+    reader, writer = os.pipe()
+    socket.send_fds(passing, [b"pipe"], [writer])
+    os.close(writer), passing.close()
+    assert WAS_PLACED or is_away() == was_away
+    without_local_guest()
+    need_home()
+    for data, fds, _, _ in [socket.recv_fds(server.accept()[0], 9, 9) for _ in range(2)]:
+        say(data, [(os.write(fd, b"x"), os.close(fd)) for fd in fds])
+    say(os.read(reader, 9), os.read(reader, 9))
+
+
+def busy_server() -> None:
+    """Clients at home call faster than a thread accepts them."""
+
+    def serve() -> None:
+        while server.accept()[0].close() is None:
+            if select.select([server], [], [], 0)[0]:
+                queued.set()
+            time.sleep(0.05)
+
+    server, queued = socket.create_server(("127.0.0.1", 0), backlog=32), threading.Event()
+    threading.Thread(target=serve, daemon=True).start()
+    say(server.getsockname()[1])
+    queued.wait()
+    libc.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call; os.getpriority would keep the GIL
+    need_home()
+
+
+def interfaces() -> None:
+    bar_restore_in_place()
+    with socket.socket() as sock:
+        listed = ctypes.create_string_buffer(4000)
+        size, _ = struct.unpack("iP", fcntl.ioctl(sock, 0x8912, struct.pack("iP", 4000, ctypes.addressof(listed))))
+    say([(name, socket.if_nametoindex(name)) for _, name in socket.if_nameindex()], listed.raw[:size].hex())
+    say("home")
+
+
+if sys.argv[1].startswith("tcp_"):
+    STREAM = hashlib.shake_128().digest(24 << 20)
+if sys.argv[1] == "tcp_to_itself":
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        EARLY_ENDS = socket.create_connection(listener.getsockname()), listener.accept()[0]
