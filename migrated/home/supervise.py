@@ -241,12 +241,14 @@ class Supervisor:
             turn = self._note_sigcont(True)
             self._home.session.link.post(Signal(signo=signal.SIGCONT, info=b"", group=True, turn=turn))
             return
+        if is_in_background:
+            # Stop the job's other processes first.  Once the deputy has stopped, its shell may continue the job, and
+            # this signal would then discard the pending SIGCONT.
+            self._is_job_stopped = True
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(os.getpgid(self._home.pid), signo)
         if self._home.stop_state.body(stopped=True):
             channel.stop(signo)
-        if is_in_background:
-            self._is_job_stopped = True
-            with contextlib.suppress(ProcessLookupError):  # stop the job's other processes too
-                os.killpg(os.getpgid(self._home.pid), signo)
 
     async def _body_ended(self, event: BodyEnded, dispatcher: HomeDispatcher) -> None:
         timeout_s = _LAST_OUTPUT_S if self._home.is_root_killed else None
