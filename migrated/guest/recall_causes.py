@@ -17,7 +17,7 @@ from migrated.core.syscall_table import AFTER_VFORK, NEW_NAMESPACE
 from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import new_mapping
-from migrated.linux.procfs import innermost_id
+from migrated.linux.procfs import has_other_user_namespace, innermost_id, read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status, read_threads
 from migrated.probe.relatives import in_vfork
@@ -61,7 +61,8 @@ class RecallCauses:
         """The recall request for a call, or None if it may run on this host.  Raises OSError, ProcessGone."""
         name, rule = self._entry_for(call.number)
         if call.number == Call.CLONE3:
-            verdict = decide(self._entry_for(Call.CLONE)[1], [_flags_of_clone3(call)], ())
+            flags = int.from_bytes(read_memory(call.tid, call.words[0], 8), "little")  # the first field of clone_args
+            verdict = decide(self._entry_for(Call.CLONE)[1], [flags], ())
         else:
             verdict = decide(rule, call.words, _TreeIds(self._tree_pids))
         if not isinstance(verdict, Recall):
@@ -73,7 +74,7 @@ class RecallCauses:
             return None
         if int(status["Tgid"]) not in self._tree_pids():
             return None  # CRIU
-        if self._is_local and verdict.cause is Cause.NAMESPACE and _has_user_namespace(call.tid):
+        if self._is_local and verdict.cause is Cause.NAMESPACE and has_other_user_namespace(call.tid):
             return None  # it has left home's namespaces, as a sandbox does before it mounts
         if self._is_local and (name == "pkey_alloc" or (name.startswith("pkey_") and self._has_own_keys)):
             self._has_own_keys = True
@@ -105,19 +106,6 @@ class RecallCauses:
             self._own_objects.clear()
         self._own_objects.add(wanted)
         return True
-
-
-def _flags_of_clone3(call: InterceptedCall) -> int:
-    """The first field of its struct clone_args.  Raises OSError, OverflowError."""
-    memory = os.open(f"/proc/{call.tid}/mem", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        return int.from_bytes(os.pread(memory, 8, call.words[0]), "little")
-    finally:
-        os.close(memory)
-
-
-def _has_user_namespace(tid: int) -> bool:
-    return not os.path.samefile(f"/proc/{tid}/ns/user", "/proc/self/ns/user")
 
 
 class _TreeIds:

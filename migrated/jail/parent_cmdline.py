@@ -1,8 +1,8 @@
 """Shows a guest the name and command line of its parent at home; programs read them to identify their shell.
 
 In the jail, the subreaper has the parent's PID.  Its /proc/PID/comm and cmdline are covered by bind mounts, so the host
-still sees the real ones.  That is only for a home of an earlier release.  Any other answers for the parent's whole
-directory (guest/covers/).
+still sees the real ones.  That is used only if home or the host is of an earlier release, so home always sends the
+names.  Otherwise home answers for the parent's whole directory (guest/covers/).
 """
 
 from __future__ import annotations

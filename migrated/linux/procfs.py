@@ -1,4 +1,4 @@
-"""Parsers for stat, status, fdinfo, mountinfo and cgroup in /proc/PID, which `migrated.linux` itself needs.
+"""Readers of /proc/PID, and the parsers for stat, status, fdinfo, mountinfo and cgroup that `migrated.linux` needs.
 
 The other files are parsed in `migrated.probe`.  Every reader raises OSError, and its caller decides what that means.
 Source: proc_pid_stat(5) and the related pages.
@@ -48,6 +48,20 @@ def read_proc(task: TaskPath, name: str, limit: int = -1) -> bytes:
         return b"".join(parts)
     finally:
         os.close(fd)
+
+
+def read_memory(task: TaskPath, address: int, size: int) -> bytes:
+    """Up to `size` bytes of the task's memory; fewer if a mapping ends.  Also raises OverflowError."""
+    fd = os.open(f"/proc/{task}/mem", os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        return os.pread(fd, size, address)
+    finally:
+        os.close(fd)
+
+
+def has_other_user_namespace(task: TaskPath) -> bool:
+    """Whether the task's user namespace differs from the caller's."""
+    return not os.path.samefile(f"/proc/{task}/ns/user", "/proc/self/ns/user")
 
 
 def read_stat_line(task: TaskPath) -> tuple[bytes, list[str]]:

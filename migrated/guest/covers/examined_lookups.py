@@ -27,6 +27,7 @@ from migrated.jail.process_files import cover_process_files
 from migrated.jail.served_paths import PROCESS_FILES
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import acting_as
+from migrated.linux.procfs import has_other_user_namespace, read_memory
 from migrated.linux.seccomp_notify import NEWFSTATAT, InterceptedCall
 from migrated.linux.syscalls import open_on_mount
 from migrated.probe.maps import read_status
@@ -70,7 +71,7 @@ def is_examined(call: InterceptedCall) -> bool:
 def examine(call: InterceptedCall, *, is_local: bool) -> HomeNeed | None:
     """Why the call needs home; None if it may run here.  May block."""
     try:
-        if is_local and not os.path.samefile(f"/proc/{call.tid}/ns/user", "/proc/self/ns/user"):
+        if is_local and has_other_user_namespace(call.tid):
             return None  # a sandbox, which has other processes than home's
         return _examine(_decode(call), is_local=is_local)
     except (OSError, OverflowError, KeyError, ProcessGone):
@@ -88,8 +89,7 @@ def _decode(call: InterceptedCall) -> _Lookup:
         directory, address = AT_FDCWD, call.words[0]
     elif name in _AT_FLAGS and not is_question(call) and call.integer(_AT_FLAGS[name]) & _AT_SYMLINK_NOFOLLOW:
         flags = os.O_NOFOLLOW
-    with open(f"/proc/{call.tid}/mem", "rb", buffering=0) as memory:
-        path = os.pread(memory.fileno(), _PATH_BYTES, address).partition(b"\0")[0]
+    path = read_memory(call.tid, address, _PATH_BYTES).partition(b"\0")[0]
     return _Lookup(call.tid, verb, directory, path, flags)
 
 

@@ -18,6 +18,7 @@ from typing import Final
 
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
 from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import read_memory
 from migrated.probe.maps import read_layout
 from migrated.ptrace.tracee import Tracee, raw_syscall
 from migrated.resources.semaphores import futex
@@ -54,11 +55,8 @@ def substitutes_of(pid: int) -> dict[int, int]:
 
 def number_at(tid: int, address: int) -> int | None:
     """The number in the substitute at `address`; None if there is none, or the thread has ended."""
-    with (
-        contextlib.suppress(OSError, OverflowError, struct.error),
-        open(f"/proc/{tid}/mem", "rb", buffering=0) as memory,
-    ):
-        head, _, number = _LAYOUT.unpack(os.pread(memory.fileno(), _LAYOUT.size, address))
+    with contextlib.suppress(OSError, OverflowError, struct.error):
+        head, _, number = _LAYOUT.unpack(read_memory(tid, address, _LAYOUT.size))
         return int(number) if head == _HEAD else None
     return None
 

@@ -8,7 +8,6 @@ or for all processes, takes both paths.
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -16,6 +15,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
 from migrated.images.zombie_status import marked_status
+from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import KILL, QUEUE, InterceptedCall, answer, still_waits
 from migrated.probe.maps import own_id, read_status
 from migrated.probe.status import children_or_empty
@@ -93,7 +93,7 @@ class GuestSignals(GuestSide):
         info = b""
         if call.number == QUEUE:
             try:
-                info = _read(call.tid, call.words[2])
+                info = read_memory(call.tid, call.words[2], _SIGINFO_BYTES)
             except OSError:
                 answer(self._listener, call, errno.EFAULT)
                 return
@@ -135,11 +135,3 @@ def _is_target(one: _Process, request: _Request) -> bool:
     if request.target == ALL_PROCESSES:
         return one.pid != request.sender
     return one.group == -request.target
-
-
-def _read(tid: int, address: int) -> bytes:
-    memory = os.open(f"/proc/{tid}/mem", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        return os.pread(memory, _SIGINFO_BYTES, address)
-    finally:
-        os.close(memory)
