@@ -21,7 +21,7 @@ import pytest
 
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, read_line, start
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
-from tests.support.fault_lab import held
+from tests.support.fault_lab import barring, held
 from tests.support.placed_lab import PLACING, is_placed, processes_named, send_signal, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.slow]
@@ -75,8 +75,7 @@ def python(expression):
 CHILD = "(child := os.fork()) or (libc.prctl(1, 9), signal.pause())"
 TAKE_TERMINAL = "os.getsid(0) == os.getpid() or os.setsid(), fcntl.ioctl(ends[1], termios.TIOCSCTTY, 0)"
 UNREAD = "fcntl.ioctl(9, termios.FIONREAD, bytes(4))[0]"
-BARRED = "os.mkdir(barred := path + '.barred'), os.chdir(barred), os.chmod(barred, 0)"
-"""A directory that its deputy may not enter rules out a restore in place."""
+BARRED = "bar_restore_in_place()"
 SEMAPHORE = "libc.sem_open(path[4:].encode(), os.O_CREAT, 0o600, 0)"
 CASES = {
     "processors": ["(cpus := os.sched_getaffinity(0))", "os.sched_getaffinity(0) == cpus"],
@@ -602,7 +601,8 @@ def last_answer(lab, server, name, *, is_away):
     of_parent = steps[0].removeprefix("parent ") if steps[0].startswith("parent ") else ""
     if launcher := ["mosrun", "-2"] * (is_away and name in PLACED):
         wait_until_placing(home)
-    with start(home, PYTHON, "-c", PARENT, of_parent or "0", *launcher, user="om") as parent:
+    command = PYTHON, "-c", PARENT, of_parent or "0", *launcher
+    with barring(home.path_of("/tmp")), start(home, *command, user="om") as parent:
         trial = Trial(lab, parent, server, is_away=is_away)
         try:
             assert is_placed(home, trial.pid) == bool(launcher)

@@ -1,28 +1,33 @@
-"""A job that cannot come home is ended with a notice.  A vfork that reopens a deleted file cannot be undone."""
+"""A job that cannot come home is ended with a notice.  The administrator has closed its working directory."""
 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 
 import pytest
 
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON
 from tests.support.clusters import configure, own_cluster, start_daemons, wait_for_map
+from tests.support.fault_lab import barring
 from tests.support.placed_lab import wait_until_placing
 from tests.support.shell_screen import PROMPT, Screen
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-SPAWNS = """
-import os, sys, tempfile
+NEEDS_HOME = """
+import contextlib, os, sys, time
 print("ready", os.getpid(), ".", flush=True)
 if sys.argv[1:]:
     input()
-deleted, name = tempfile.mkstemp()
-os.unlink(name)
-paths = f"/proc/self/fd/{deleted}", "/run/openmosix/hpc/admin"
-actions = [(os.POSIX_SPAWN_OPEN, fd, path, os.O_RDONLY, 0) for fd, path in enumerate(paths, 8)]
-os.waitpid(os.posix_spawn("/bin/true", ["true"], {}, file_actions=actions), 0)
+with contextlib.suppress(PermissionError):  # after it has started anew
+    os.chdir("/tmp/barred")
+open("/tmp/bar", "w").close()
+while os.access("/tmp/barred", os.X_OK):
+    time.sleep(0.02)
+if sys.argv[1:]:
+    os.system("sleep 99 &")  # an orphan rules out a local guest
+os.listdir("/run/openmosix/hpc")
 """
 SENDS = """
 import socket, subprocess, sys
@@ -37,13 +42,20 @@ print("status", job.wait())
 """
 NOTICE = (
     "It had to come home because it was about to use the hpc tree, and could not:"
-    " a child of it has not yet begun its own program."
+    " it may no longer enter its working directory /tmp/barred."
 )
 
 
+@pytest.fixture
+def barred(home: Node) -> Iterator[None]:
+    with barring(home.path_of("/tmp")):
+        yield
+
+
+@pytest.mark.usefixtures("barred")
 def test_a_job_without_a_recovery_point_is_killed(home: Node, screen: Screen) -> None:
-    home.path_of("/tmp/spawns.py").write_text(SPAWNS)
-    screen.type(f"{PYTHON} -IS /tmp/spawns.py waits; echo status $?\n")
+    home.path_of("/tmp/needs_home.py").write_text(NEEDS_HOME)
+    screen.type(f"{PYTHON} -IS /tmp/needs_home.py waits; echo status $?\n")
     screen.expect("ready")
     pid = screen.expect(".").split()[0]
     home.run(["migrate", pid, "2"])
@@ -54,6 +66,7 @@ def test_a_job_without_a_recovery_point_is_killed(home: Node, screen: Screen) ->
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("barred")
 def test_a_job_that_cannot_receive_a_descriptor_is_ended(home: Node, screen: Screen) -> None:
     home.path_of("/tmp/sends.py").write_text(SENDS)
     screen.type(f"{PYTHON} -S /tmp/sends.py\n")
@@ -68,9 +81,9 @@ def test_a_placed_job_starts_anew_at_home(run_label: str) -> None:
         start_daemons(*cluster.nodes.values())
         wait_for_map(cluster)
         wait_until_placing(home)
-        home.path_of("/tmp/spawns.py").write_text(SPAWNS)
-        with contextlib.closing(Screen(home, "om")) as screen:
-            screen.type(f"mosrun -2 {PYTHON} -IS /tmp/spawns.py; echo status $?\n")
+        home.path_of("/tmp/needs_home.py").write_text(NEEDS_HOME)
+        with barring(home.path_of("/tmp")), contextlib.closing(Screen(home, "om")) as screen:
+            screen.type(f"mosrun -2 {PYTHON} -IS /tmp/needs_home.py; echo status $?\n")
             screen.expect(NOTICE)
             screen.expect("goes on at home")
             assert "status 0" in screen.expect(PROMPT)

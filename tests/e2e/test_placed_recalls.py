@@ -14,7 +14,7 @@ from omlab.node import Node
 from omlab.process import PIPE
 from tests.e2e.conftest import PYTHON, ask, read_line
 from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, lab, placed_shell, recalled, run_at_home, shell  # noqa: F401
-from tests.support.fault_lab import BAR_RESTORE_IN_PLACE
+from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
 from tests.support.placed_lab import processes_named
 
 BUSY = """
@@ -165,8 +165,8 @@ def test_a_job_comes_home_without_its_program_and_directory(home: Node) -> None:
 
 def test_a_precaution_that_cannot_bring_the_job_home_lets_the_call_run(home: Node) -> None:
     memfd = f"{PYTHON} -IS -c \"import os; os.memfd_create('x'); print('made')\""
-    with placed_shell(home) as process:
-        assert ask(process, f"bash -c 'cd $(mktemp -d); {BAR_RESTORE_IN_PLACE}; \"$@\"; :' - {memfd}") == "made"
+    with barring(home.path_of("/tmp")), placed_shell(home) as process:
+        assert ask(process, f"bash -c '{BAR_RESTORE_IN_PLACE}; \"$@\"; :' - {memfd}") == "made"
         assert ask(process, WHERE) == "away"
 
 

@@ -11,6 +11,7 @@ import pytest
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.fault_lab import barring
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 Start = Callable[[], NodeProcess]
@@ -131,8 +132,9 @@ def test_the_hpc_tree_is_that_of_home(home: Node, away: NodeProcess) -> None:
 
 
 def test_callers_that_expect_a_refusal_get_it_if_they_cannot_come_home(home: Node, away: NodeProcess) -> None:
-    assert ask(away, "bar_the_way_home() or ring()") == "ENOSYS"  # a ring would keep it on its host for good
-    said = ask(away, "shell('mps')")
+    with barring(home.path_of("/tmp")):
+        assert ask(away, "bar_the_way_home() or ring()") == "ENOSYS"  # a ring would keep it on its host for good
+        said = ask(away, "shell('mps')")
     assert "could not be brought home" in said
     assert said.endswith("(1)")
     assert where(home, away) == 2

@@ -17,6 +17,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
+from tests.support.fault_lab import barring
 from tests.support.placed_lab import processes_named
 from tests.support.tiers import slow
 
@@ -140,7 +141,10 @@ def overlay(lab: Cluster) -> Iterator[None]:
 def outcome(home: Node, state: str, way: str, *more: str) -> tuple[list[str], int]:
     """The sorted output of `obstacles`, and its status."""
     argv = [*(["mosrun", "-2"] if way == "placed" else []), PYTHON, "-IS", "/tmp/obstacles", state, *more]
-    with contextlib.closing(home.popen(argv, user=USER, stdin=PIPE, stdout=PIPE, directory="/tmp")) as process:
+    with (
+        barring(home.path_of("/tmp")),
+        contextlib.closing(home.popen(argv, user=USER, stdin=PIPE, stdout=PIPE, directory="/tmp")) as process,
+    ):
         assert process.stdin is not None
         assert read_line(process) == "ready"
         assert (process.pid in jobs(home)) == (way == "placed")

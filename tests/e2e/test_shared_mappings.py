@@ -10,7 +10,7 @@ import pytest
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
-from tests.support.fault_lab import held
+from tests.support.fault_lab import barring, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 Start = Callable[..., NodeProcess]
@@ -19,7 +19,7 @@ Start = Callable[..., NodeProcess]
 @pytest.fixture
 def new(home: Node) -> Iterator[Start]:
     """Start a process that evaluates the expressions sent to it, at home or on the given node."""
-    with contextlib.ExitStack() as stack:
+    with barring(home.path_of("/tmp")), contextlib.ExitStack() as stack:
 
         def started(node: int = 0) -> NodeProcess:
             process = stack.enter_context(start(home, PYTHON, "/tmp/mapper.py", user="om"))
@@ -51,7 +51,7 @@ def refusal(home: Node, process: NodeProcess) -> str:
 def test_an_opener_waits_until_the_mapper_is_home(home: Node, new: Start, is_local_guest: bool) -> None:
     mapper, other, path = new(2), new(), f"/tmp/mapped-away-{is_local_guest}"
     if is_local_guest:
-        ask(mapper, "become_local_guest()")
+        ask(mapper, "bar_restore_in_place()")
     assert ask(mapper, f"(memory := mapped('{path}')).write(b'a')") == "1"
     assert where(home, mapper) == 2
     assert ask(other, f"(memory := mapped('{path}')).read(1), memory.write(b'b')") == "(b'a', 1)"
@@ -122,7 +122,7 @@ def test_an_opener_goes_on_when_the_shim_dies(home: Node, new: Start) -> None:
 def test_a_lock_on_one_byte_is_never_free_in_a_recall(new: Start, is_local_guest: bool) -> None:
     job, other = new(2), new()
     if is_local_guest:
-        ask(job, "become_local_guest()")
+        ask(job, "bar_restore_in_place()")
     ask(other, "(memory := mmap.mmap(fd := opened('/tmp/mapped-locked'), 0))")
     assert ask(job, "lock_byte(fd := opened('/tmp/mapped-locked'))") == "None"
     assert ask(other, "compete(fd)") == "competing"

@@ -16,7 +16,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, held
+from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -112,9 +112,9 @@ def _child_with_children_away(home: Node, then: str) -> Iterator[NodeProcess]:
 
 
 def test_nothing_is_left_of_children_forked_away_that_cannot_come_home(home: Node) -> None:
-    child = f"(cd $(mktemp -d); {BAR_RESTORE_IN_PLACE}; exec sleep 778)"
+    child = f"({BAR_RESTORE_IN_PLACE}; exec sleep 778)"
     then = f"{child} & until grep -q sleep /proc/$!/comm; do sleep 0.02; done"
-    with _child_with_children_away(home, then) as shell:
+    with barring(home.path_of("/tmp")), _child_with_children_away(home, then) as shell:
         refused = home.run(["migrate", str(shell.pid), "2"], user="om", check=False)
         assert re.search(
             r"unmovable: a child of it is away.*may no longer enter its working directory", refused.stderr

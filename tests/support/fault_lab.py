@@ -22,8 +22,8 @@ from omlab.process import PIPE, NodeProcess
 from tests.support.clusters import start_daemons, stay, wait_for_map
 
 PYTHON = "/usr/bin/python3"
-BAR_RESTORE_IN_PLACE = "mkdir barred; cd barred; chmod 600 ."
-"""Shell commands that enter a directory which the deputy of an ordinary user cannot enter."""
+BAR_RESTORE_IN_PLACE = "cd ${top=/tmp}/barred; : > $top/bar; while [ -x $top/barred ]; do sleep 0.02; done"
+"""Shell commands for a job under `barring`."""
 PROGRAM = Path(__file__).parents[1] / "e2e" / "programs" / "sequence.py"
 LEASE_S, GRACE_S = 2.0, 4.0
 _HOOKS = "/run/openmosix/fault-points"
@@ -60,6 +60,32 @@ def held(node: Node, step: str) -> Iterator[Callable[..., int]]:
     finally:
         hook_file.unlink(missing_ok=True)
         reached.unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def barring(top: Path) -> Iterator[None]:
+    """Act as an administrator who closes the directory `top`/barred to users when the file `top`/bar appears.
+
+    A job that has entered it while away then cannot be restored in place.  It can still become a local guest.  The
+    directory is opened again when that file is made executable.
+    """
+    directory, request, is_over = top / "barred", top / "bar", threading.Event()
+
+    def follow() -> None:
+        while not is_over.wait(0.02):
+            mode = 0o700 if os.access(request, os.F_OK) and not os.access(request, os.X_OK) else 0o755
+            if mode != directory.stat().st_mode & 0o777:
+                directory.chmod(mode)
+
+    directory.mkdir(exist_ok=True)
+    directory.chmod(0o755)
+    (thread := threading.Thread(target=follow, name="administrator")).start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+        request.unlink(missing_ok=True)
 
 
 @contextlib.contextmanager

@@ -60,11 +60,12 @@ def take(unit: ctypes.c_void_p) -> int:
     return int(libc.sem_timedwait(unit, (ctypes.c_long * 2)(int(time.time()) + 60, 0)))
 
 
-def become_local_guest() -> None:
-    """A process is not restored in place in a directory that it may not enter again."""
-    os.mkdir(path := f"/tmp/barred-{os.urandom(8).hex()}")
-    os.chdir(path)
-    os.chmod(path, 0)
+def bar_restore_in_place() -> None:
+    """See `barring` in fault_lab.py."""
+    os.chdir("/tmp/barred")
+    open("/tmp/bar", "w").close()
+    while os.access(".", os.X_OK):
+        time.sleep(0.02)
 
 
 def execute(path: str, statement: str, times: int = 1) -> object:

@@ -10,6 +10,7 @@ import socket  # noqa: F401
 import struct
 import subprocess
 import sys
+import time
 
 libc = ctypes.CDLL(None, use_errno=True)
 libc.mmap.restype = ctypes.c_long
@@ -85,11 +86,17 @@ def failed_execs(times: int) -> int:
     return failed
 
 
+def bar_restore_in_place() -> None:
+    """See `barring` in fault_lab.py."""
+    os.chdir("/tmp/barred")
+    open("/tmp/bar", "w").close()
+    while os.access(".", os.X_OK):
+        time.sleep(0.02)
+
+
 def bar_the_way_home() -> None:
-    """An orphan rules out a local guest, and a directory that it may not enter again a restore in place."""
-    os.mkdir(path := f"/tmp/barred-{os.urandom(8).hex()}")
-    os.chdir(path)
-    os.chmod(path, 0)
+    """An orphan also rules out a local guest."""
+    bar_restore_in_place()
     if not (child := os.fork()):
         if not os.fork():
             hangup = select.poll()

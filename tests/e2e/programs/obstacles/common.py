@@ -2,7 +2,6 @@
 
 import ctypes
 import os
-import tempfile
 import time
 
 libc = ctypes.CDLL(None, use_errno=True)
@@ -58,10 +57,12 @@ def without_local_guest() -> None:
 
 
 def bar_restore_in_place() -> str:
-    """A moved job can only become a local guest while it may not enter the returned directory, which it is in."""
-    os.chdir(path := tempfile.mkdtemp())
-    os.chmod(path, 0o700 if WAS_PLACED else 0)
-    return path
+    """A moved job can only become a local guest until the returned file is executable.  See `barring` in fault_lab."""
+    os.chdir("/tmp/barred")
+    os.close(os.open("/tmp/bar", os.O_CREAT, 0o700 if WAS_PLACED else 0o600))
+    while not WAS_PLACED and os.access(".", os.X_OK):
+        time.sleep(0.02)
+    return "/tmp/bar"
 
 
 WAS_PLACED = is_away()

@@ -10,7 +10,7 @@ import pytest
 
 from migrated.core.recovery.terms import RecoveryTerms
 from migrated.wire.loss_records import take_losses
-from tests.support.fault_lab import BAR_RESTORE_IN_PLACE
+from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
 from tests.support.placer_rig import PlacerRig, RigJob, placer_rig, until
 from tests.support.standing_lab import LIMIT_S
 
@@ -108,9 +108,11 @@ async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None
 @pytest.mark.slow
 async def test_a_job_that_cannot_come_home_for_a_call_starts_anew_there() -> None:
     async with placer_rig() as rig:
-        blocked = f"fifo=$PWD/fifo; {BAR_RESTORE_IN_PLACE}; exec 3<> $fifo; echo through >&3; read word <&3; echo $word"
-        job = await rig.place(f"echo once >> log; bash -c '{blocked}'; cat log", "mkfifo fifo")
-        assert await job.finish() == (0, b"through\nonce\n")
+        blocked = f"top=$PWD; {BAR_RESTORE_IN_PLACE}; exec 3<> $top/fifo; echo through >&3; read word <&3; echo $word"
+        waits = "until [ -e barred ]; do sleep 0.02; done"
+        job = await rig.place(f"echo once >> log; {waits}; bash -c '{blocked}'; cat log", "mkfifo fifo")
+        with barring(job.directory):
+            assert await job.finish() == (0, b"through\nonce\n")
         assert [loss.is_recovered for loss in take_losses(rig.run_dir)] == [True]
 
 
