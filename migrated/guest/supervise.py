@@ -21,15 +21,18 @@ from migrated.guest.exit_reports import report
 from migrated.guest.recall_request import recall_request
 from migrated.guest.standing.exec_report import report_running, until_running
 from migrated.guest.state import GuestState
-from migrated.guest.usage import usage_of
+from migrated.guest.usage import ids_of, usage_of
 from migrated.jail.messages import (
     GroupSignaled,
     JailEvent,
     JailGone,
+    LastId,
     LeaveParent,
+    ReportLastId,
     RequestRefused,
     RootEnded,
     RootKilled,
+    SetLastId,
 )
 from migrated.jail.signal_delivery import pass_signal
 from migrated.linux.clock import now
@@ -45,6 +48,7 @@ from migrated.wire.messages import (
     Finish,
     LeaseGranted,
     Message,
+    NextIds,
     Orphaned,
     Refuse,
     Resume,
@@ -56,6 +60,7 @@ from migrated.wire.messages import (
 )
 from migrated.wire.placement_messages import WantRunning
 from migrated.wire.recall_messages import RecallDeclined
+from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -144,7 +149,7 @@ class GuestSupervisor:
                 await asyncio.sleep(pause_s)
 
     def tick(self) -> bool:
-        """Between two lease renewals: report the body's resource usage.  Returns False if the guest must end."""
+        """Between two lease renewals: begin a report of the body's usage.  Returns False if the guest must end."""
         if self._was_killed and not self._departures.is_leased and not self._guest.jail.pids():
             return False  # home reports SIGKILL for a guest that is gone, so nothing is left to tell it
         if self._orphaned and self._leaving is None and not self._guest.jail.pids():
@@ -153,9 +158,18 @@ class GuestSupervisor:
             _log.error("guest.files_lost", extra={"pid": self._spec.pid, "home": self._spec.home})
             return False
         if self._link.is_connected:
-            self._link.post(usage_of(self._guest.body, self._guest.descendants.with_new_children()))
+            self._tell_jail(ReportLastId())
             self._guest.recalls.check_orphans(self._guest.body)
         return True
+
+    def _tell_jail(self, request: ReportLastId | SetLastId) -> None:
+        with contextlib.suppress(MosixError):  # it has ended, and JailGone follows
+            self._guest.jail.request(request)
+
+    def _report_usage(self, last_id: int) -> None:
+        usage = usage_of(self._guest.body, self._guest.descendants.with_new_children())
+        others = ids_of(self._guest.jail.pids()) - {self._spec.pid, *usage.members}
+        self._link.post(replace(usage, threads=sorted(others), last_id=last_id))
 
     async def _leave(self) -> None:
         await self._link.delivered()
@@ -163,6 +177,8 @@ class GuestSupervisor:
 
     async def _jail_event(self, event: JailEvent) -> bool:
         """Report an event of the body to home.  Returns True if the body has ended and left no descendants."""
+        if isinstance(event, LastId) and self._link.is_connected:
+            self._report_usage(event.value)
         if isinstance(event, GroupSignaled | RequestRefused):
             self._departures.thaw_if_leased()
         if isinstance(event, JailGone) or (isinstance(event, RootKilled) and event.signo == signal.SIGKILL):
@@ -189,6 +205,8 @@ class GuestSupervisor:
                 self._guest.recalls.declined(message)
             case Orphaned():
                 self._guest.jail.request(LeaveParent())
+            case NextIds(first=first):
+                self._tell_jail(SetLastId(first - 1))
             case WantRunning():
                 self._reporting = self._reporting or asyncio.create_task(report_running(self._guest), name="its exec")
             case InspectMemory():

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from migrated.core.errors import ProcessGone
 from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import read_threads
-from migrated.probe.status import ProcessVanished, read_schedstat, stat_fields
+from migrated.probe.status import ProcessVanished, children_or_empty, read_schedstat, stat_fields
 from migrated.wire.messages import UsageReport
 
 _CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-_THREADS_MAX = 256
+_IDS_MAX = 1024
+"""Bounds the cost of a report."""
 
 
 def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
@@ -24,14 +26,17 @@ def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
     """
     cpu_s, rss_bytes = _use(pid)
     uses = {inner: _use(outer) for inner, outer in members.items()}
-    threads = [tid for one in (pid, *members.values()) for tid in _other_threads(one)]
-    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=_run_delay_s(pid), members=uses, threads=threads)
+    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=_run_delay_s(pid), members=uses)
 
 
-def _other_threads(pid: int) -> Iterator[int]:
-    """The ids in the jail of a process's threads, without the main one."""
+def ids_of(pids: Iterable[int]) -> set[int]:
+    """The ids in the jail of these processes' children, zombies included, and of their threads but the main ones."""
+    return set(itertools.islice(itertools.chain.from_iterable(map(_ids, pids)), _IDS_MAX))
+
+
+def _ids(pid: int) -> Iterator[int]:
     with contextlib.suppress(ProcessGone):
-        for tid in read_threads(pid)[1:_THREADS_MAX]:
+        for tid in (*children_or_empty(pid), *read_threads(pid)[1:]):
             with contextlib.suppress(OSError):  # it has ended
                 yield innermost_id(tid)
 

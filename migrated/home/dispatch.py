@@ -31,6 +31,7 @@ from migrated.wire.messages import (
     LeaseGranted,
     LeaseRequest,
     Message,
+    NextIds,
     Resume,
     Resumed,
     UsageReport,
@@ -235,9 +236,16 @@ class HomeDispatcher:
             case UsageReport():
                 self._home.usage = message
                 if self._home.is_away:
-                    self._home.ids_away.update([*message.members, *message.threads])
+                    self._follow_ids(message)
             case Resumed():
                 self._resuming -= 1
+
+    def _follow_ids(self, usage: UsageReport) -> None:
+        home, living = self._home, [*usage.members, *usage.threads]
+        home.ids_away.update(living)
+        if usage.last_id and (ids := home.id_claim.follow(usage.last_id, living)):
+            home.remote_pids = ids
+            self._link.post(NextIds(ids.start))
 
 
 Dispatch = Callable[[HostSession], HomeDispatcher]

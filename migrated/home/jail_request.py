@@ -6,9 +6,11 @@ import os
 
 from migrated.core.compatibility import REVISION
 from migrated.home.state import HomeState
+from migrated.inplace.id_claims import STEP
 from migrated.inplace.replace_exe import can_replace_program
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
+from migrated.linux.fork_with_pid import unused_pid_range
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.probe.job_limits import limits_of
 from migrated.probe.sched_attributes import read_attributes
@@ -36,6 +38,7 @@ def preparation(home: HomeState, move: Move) -> Prepare:
 def _jail_facts(home: HomeState) -> JailFacts:
     """The fields of a JailSpec that home supplies."""
     facts = home.tree.facts
+    home.remote_pids = unused_pid_range(home.id_claim.begin(2 * STEP).start)
     groups = {one.facts.pgid for one in home.tree.all_processes}
     return {
         "pid": facts.pid,

@@ -2,13 +2,16 @@
 
 A resource kind may allow the call on the host, as for a file that no other process uses.  Otherwise the process is
 brought home.  So is a process for which input has arrived that cannot be relayed.  If all attempts fail, the job's
-body is killed, as if its host were lost, so that a recovery point may still save it.
+body is killed, as if its host were lost, so that a recovery point may still save it.  But it waits for an id that
+another process at home has.
 See docs/dev/returning-home.md.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
 import logging
 import os
 import re
@@ -18,14 +21,16 @@ from functools import partial
 from typing import Final
 
 from migrated.core.commit_states import State
+from migrated.core.errors import ProcessGone
 from migrated.core.processor_history import FaultSite
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.recall import ENDS_JOB, RULES, RUNS_AWAY, Cause
 from migrated.core.refusals import listed
-from migrated.home.recovery.notices import announce_failed_recall
+from migrated.home.recovery.notices import announce_failed_recall, announce_taken_id
 from migrated.home.state import HomeState
 from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
+from migrated.probe.maps import read_threads
 from migrated.wire.message_link import MessageLink
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 from migrated.wire.request_socket import send_request
@@ -42,6 +47,7 @@ RETRY_TIMEOUT_S = scaled(20.0)
 OPTIONAL_RETRY_TIMEOUT_S = scaled(2.0)
 _CALL_PAUSE_S: Final = 1.0
 _INPUT_PAUSE_S: Final = 0.5
+_SILENT_PAUSES: Final = 3
 _CALL_OUTAGES: Final = frozenset(
     {"no-daemon", "bad-answer", "timeout", "waiting", "no-processor", "busy", "journal", "link-lost"}
 )
@@ -198,8 +204,14 @@ class HomeRecalls:
         async def is_over() -> bool:
             return not await self._needs_recall(link, wanted)
 
+        async def attempt() -> MosixError | None:
+            failure = await self._attempt(link, why, wanted)
+            if rule.error == ENDS_JOB and await self._wait_for_taken_id(why, is_over):
+                return MosixError("waiting", "one of its ids was in use at home")
+            return failure
+
         recall = _Recall(
-            attempt=lambda: self._attempt(link, why, wanted),
+            attempt=attempt,
             is_over=is_over,
             retry_s=retry_s if rule.is_retried else 0.0,
             pause_s=_CALL_PAUSE_S,
@@ -207,6 +219,26 @@ class HomeRecalls:
         )
         obstacle = await self._retry(recall, now() if rule.error == ENDS_JOB else asked_at)
         return self._give_up(link, wanted, obstacle) if obstacle else 0
+
+    async def _wait_for_taken_id(self, why: str, is_over: Callable[[], Awaitable[bool]]) -> bool:
+        """If one of the tree's ids is taken, wait until it is free.  Returns whether there was one."""
+        if await is_over() or not (taken := self._taken_ids()):
+            return False
+        for turn in itertools.count(1):
+            await asyncio.sleep(_CALL_PAUSE_S)
+            if await is_over() or taken[0] not in self._taken_ids():
+                break
+            if turn == _SILENT_PAUSES:
+                announce_taken_id(self._home, why, taken[0])
+        return True
+
+    def _taken_ids(self) -> list[int]:
+        """The tree's ids that home has given to others in spite of `id_claim` and `ids_away`."""
+        home, own = self._home, set(self._home.pids)
+        for pid in home.deputies:
+            with contextlib.suppress(ProcessGone):
+                own.update(read_threads(pid))
+        return sorted(filter(home.id_claim.is_in_use, home.ids_away.unreserved - own))
 
     def _give_up(self, link: MessageLink, wanted: RecallWanted, obstacle: str) -> int:
         """Returns the `error` of the recall's rule."""

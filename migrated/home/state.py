@@ -40,12 +40,12 @@ from migrated.home.recovery.ledger import PointLedger
 from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_children import RemoteChildren
 from migrated.home.tree_locks import TreeLocks
+from migrated.inplace.id_claims import IdClaim
 from migrated.inplace.reserve_pids import IdsAway
 from migrated.jail.guest_records import known_guests, read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
-from migrated.linux.fork_with_pid import unused_pid_range
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.undo.control import SOLE_JOB, UndoControl
 from migrated.probe.status import ProcessVanished, descendants, parent_of
@@ -178,7 +178,8 @@ class HomeState:
     usage: UsageReport = field(default_factory=lambda: UsageReport(0.0, 0))
     remote_children: RemoteChildren = field(init=False)
     ids_away: IdsAway = field(default_factory=IdsAway)
-    remote_pids: range = field(default_factory=unused_pid_range)
+    id_claim: IdClaim = field(init=False)
+    remote_pids: range = range(0)
     events: asyncio.Queue[SupervisedEvent] = field(default_factory=asyncio.Queue)
     """The supervisor's queue.  It is not read during a move."""
     recall_needed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -203,6 +204,7 @@ class HomeState:
 
     def __post_init__(self, create_sides: Callable[[HomeState], Iterable[HomeSide]]) -> None:
         self.tree_locks = TreeLocks(self.pid, self.work_dir.parent)
+        self.id_claim = IdClaim(self.run_dir)
         self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.points = PointLedger(self.spec.recovery, self.relays)
@@ -372,6 +374,7 @@ class HomeState:
         self.remote_children.close()
         self.successor.close()
         self.ids_away.close()
+        self.id_claim.close()
 
     async def flush(self) -> None:
         """The process has ended: wait, with a timeout, until its last output is delivered."""

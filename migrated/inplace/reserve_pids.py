@@ -20,7 +20,7 @@ from migrated.ptrace.tracee import WAIT_ALL
 
 _SYS_CLONE3 = 435
 _SET_TID, _FIELDS = 8, 10  # index of set_tid, and size of struct clone_args, in 64-bit words
-_AHEAD = 4096
+AHEAD = 4096
 """More ids than a large build uses between two reports of a host."""
 _NEW_MAX = 32
 """How many ids one report may reserve, since each takes a fork."""
@@ -52,24 +52,45 @@ class IdsAway(ReservedPids):
 
     def __init__(self) -> None:
         super().__init__(())
-        self._reported: set[int] = set()
+        self.reported: set[int] = set()
 
     def update(self, ids: Iterable[int]) -> None:
         """`ids`: those that the tree has now. Blocks for some milliseconds for each one that the counter is nearing."""
-        before, self._reported = self._reported, set(ids)
-        lasting = before & self._reported
+        before, self.reported = self.reported, set(ids)
+        lasting = before & self.reported
         near = _nearest(lasting) if lasting else []
         for pid in self._held.difference(near):
             self.release(pid)
         free = [pid for pid in near if not os.path.exists(f"/proc/{pid}")]
         self._held.update(pid for pid in free[:_NEW_MAX] if _hold(pid))
 
+    @property
+    def unreserved(self) -> set[int]:
+        """The reported ids that no zombie has."""
+        return self.reported - self._held
+
+    @contextlib.contextmanager
+    def released(self) -> Iterator[None]:
+        """Free the ids for the time of the block."""
+        held = list(self._held)
+        self.close()
+        try:
+            yield
+        finally:
+            self._held.update(filter(_hold, held))
+
+
+def read_counter() -> tuple[int, int]:
+    """The id that the kernel has assigned last, and pid_max."""
+    last, limit = (int(Path("/proc/sys/kernel", name).read_bytes()) for name in ("ns_last_pid", "pid_max"))
+    return last, limit
+
 
 def _nearest(ids: Iterable[int]) -> list[int]:
     """Those that the kernel will assign soon, in that order."""
-    last, limit = (int(Path("/proc/sys/kernel", name).read_text()) for name in ("ns_last_pid", "pid_max"))
+    last, limit = read_counter()
     distances = {pid: (pid - last - 1) % limit for pid in ids if 0 < pid < limit}
-    return sorted((pid for pid, distance in distances.items() if distance < _AHEAD), key=distances.__getitem__)
+    return sorted((pid for pid, distance in distances.items() if distance < AHEAD), key=distances.__getitem__)
 
 
 @contextlib.contextmanager

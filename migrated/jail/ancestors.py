@@ -33,7 +33,7 @@ from migrated.jail.messages import (
 )
 from migrated.jail.spec import JailSpec
 from migrated.linux import seqpacket, syscalls
-from migrated.linux.fork_with_pid import fork_as
+from migrated.linux.fork_with_pid import fork_as, open_counter
 from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
 
@@ -52,6 +52,7 @@ class AncestorChain:
         # Of a terminal created in the jail; the subreaper sends it to the supervisor.
         self.tty_master: int | None = None
         self.is_init = False
+        self.counter_fd = -1  # see `open_counter`; a later lookup of its path could wait for home
         self.init_socket: socket.socket | None = None  # the socket on which the subreaper hands its state to init
         # That state and its descriptors, once init has taken over.
         self.handover: tuple[dict[str, Any], list[int]] | None = None
@@ -126,6 +127,7 @@ def _run_init(
     for signo in _IGNORED_SIGNALS:
         signal.signal(signo, signal.SIG_IGN)
     rootfs.build(spec, fuse_fd, runtime_dir, lambda: send_event(chain.sock, RootMounted()))
+    chain.counter_fd = open_counter()
     if spec.tty_index is not None:
         chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
     if spec.root != "local":

@@ -93,6 +93,16 @@ class ReportOffsets(_Request, frozen=True, tag="offsets"):
     """Answer with `TrackedOffsets`."""
 
 
+class ReportLastId(_Request, frozen=True, tag="last-id"):
+    """Answer with `LastId`."""
+
+
+class SetLastId(_Request, frozen=True, tag="set-last-id"):
+    """Give new processes and threads the ids after `value`."""
+
+    value: int
+
+
 class KillBody(_Request, frozen=True, tag="kill"):
     """Send SIGKILL to the guest."""
 
@@ -112,6 +122,8 @@ JailRequest = (
     | LeaveParent
     | MarkRequests
     | ReportOffsets
+    | ReportLastId
+    | SetLastId
     | KillBody
     | QuitJail
 )
@@ -226,6 +238,12 @@ class TrackedOffsets(_Event, frozen=True, tag="offsets"):
     offsets: dict[str, int]
 
 
+class LastId(_Event, frozen=True, tag="last-id"):
+    """The id that the jail's newest process or thread has got."""
+
+    value: int
+
+
 class GroupSignaled(_Event, frozen=True, tag="told"):
     """See `DeliverSignal.group`."""
 
@@ -259,6 +277,7 @@ JailEvent = (
     | BodyDumped
     | DumpFailed
     | TrackedOffsets
+    | LastId
     | GroupSignaled
     | RequestRefused
     | JailGone

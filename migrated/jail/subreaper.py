@@ -45,12 +45,14 @@ from migrated.jail.messages import (
     JailReady,
     JailRequest,
     KillBody,
+    LastId,
     LeaveParent,
     MarkRequests,
     MemoryMapped,
     QueueSignal,
     QuitJail,
     ReleaseBody,
+    ReportLastId,
     ReportOffsets,
     RequestRefused,
     RestoreAborted,
@@ -59,6 +61,7 @@ from migrated.jail.messages import (
     RootContinued,
     RootStopped,
     SetForeground,
+    SetLastId,
     TrackedOffsets,
     request_from,
     root_ended,
@@ -189,6 +192,10 @@ class Subreaper:
                 self._start_dump(request, fds)
             case ReportOffsets():
                 self._send_event(TrackedOffsets(self._offsets()))
+            case ReportLastId():
+                self._send_event(LastId(int(os.pread(self.chain.counter_fd, 16, 0))))
+            case SetLastId(value=value):
+                os.pwrite(self.chain.counter_fd, b"%d" % value, 0)
             case SetForeground() if self.spec.leads_terminal:
                 pass  # a session leader manages the foreground group itself
             case SetForeground() if self.chain.tty_fd is not None:

@@ -15,7 +15,7 @@ HELPER_RUN = 64  # how many PIDs a restore or dump may use for its own processes
 _CHILDREN = 4096
 _NEAR_THE_MIDDLE = (0.35, 0.65)
 _FIRST_HELPER_ID = 400
-_DEFAULT_PID_MAX = 32768  # the default pid_max: lower PIDs should be valid on any later host
+DEFAULT_PID_MAX = 32768  # the default pid_max: lower PIDs should be valid on any later host
 _NS_LAST_PID = "/proc/sys/kernel/ns_last_pid"
 
 
@@ -36,22 +36,28 @@ def fork_as(pid: int) -> int:
 def keep_clear_of(taken: set[int], wanted: int = 0) -> None:
     """Make the next children get PIDs from a range that avoids `taken`, starting at `wanted` if possible."""
     limit = _limit()
-    start = max((one + 1 for one in taken if wanted <= one < wanted + _CHILDREN), default=wanted)
+    start = wanted
+    if any(wanted <= one < wanted + 2 * HELPER_RUN for one in taken):
+        start = max(one + 1 for one in taken if wanted <= one < wanted + _CHILDREN)
     is_free = 0 < wanted <= start <= min(limit, wanted + _CHILDREN) - HELPER_RUN
     _set_next(start if is_free else free_run(taken, limit))
 
 
-def unused_pid_range() -> range:
+def unused_pid_range(start: int = 0) -> range:
     """A range of PIDs that this namespace neither uses nor will use soon, for children forked on the host.
 
-    A signal sent to such a child after it has ended then reaches no other process.  The start is random, so that two
-    trees, which may both come home with their children, get different ranges.
+    A signal sent to such a child after it has ended then reaches no other process.  `start` is random by default.
     """
     limit = _limit()
     with open(_NS_LAST_PID, encoding="ascii") as file:
         taken = {int(file.read()), *(int(name) for name in os.listdir("/proc") if name.isdigit())}
-    start = free_run(taken, limit, random.uniform(*_NEAR_THE_MIDDLE))
+    start = start or free_run(taken, limit, random.uniform(*_NEAR_THE_MIDDLE))
     return range(start, min([start + _CHILDREN, limit, *(one for one in taken if one > start)]))
+
+
+def open_counter() -> int:
+    """A descriptor for the last id that was assigned in the PID namespace of whichever process reads or writes it."""
+    return os.open(_NS_LAST_PID, os.O_RDWR | os.O_CLOEXEC)
 
 
 def fork_clear_of(taken: set[int], wanted: int = 0) -> Callable[[], int]:
@@ -79,7 +85,7 @@ def free_run(taken: set[int], limit: int, share: float = 0.5) -> int:
 def _limit() -> int:
     """The exclusive upper limit for PIDs: this kernel's pid_max, or the default if that is lower."""
     with open("/proc/sys/kernel/pid_max", encoding="ascii") as file:
-        return min(int(file.read()), _DEFAULT_PID_MAX)
+        return min(int(file.read()), DEFAULT_PID_MAX)
 
 
 def _set_next(pid: int) -> None:

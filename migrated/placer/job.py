@@ -23,6 +23,7 @@ from migrated.core.recall import Cause
 from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, has_opted_out
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
+from migrated.inplace.id_claims import STEP
 from migrated.linux.clock import now
 from migrated.placer.deputy_phase import DeputyPhase
 from migrated.placer.exec_point import ExecPoint
@@ -81,18 +82,20 @@ class JobAtHome:
                 await home.serve_lingering()
 
     def _new_state(self, session: HostSession, cleanup: contextlib.ExitStack) -> JobState:
-        program, child_pids = self._held.describe(), self._site.child_pids
-        children = child_pids.take(program.pid)
-        cleanup.callback(lambda: child_pids.give_back(children, came_home=self._phase is not None))
+        program = self._held.describe()
         cleanup.callback(os.close, pidfd := os.dup(self._held.pidfd))
-        order = StartJob(session.job, program, (children.start, children.stop), b"", may_fork=self._held.may_fork)
+        order = StartJob(session.job, program, (0, 0), b"", may_fork=self._held.may_fork)
         if self._is_watched:  # a host of c3951ee9 does not know `forks`, and recalls it before the first
-            order.may_fork, order.forks = False, len(children) - 1  # a placeholder parent may take one PID
+            order.may_fork, order.forks = False, STEP - 1  # a placeholder parent may take one PID
         home = JobState(self._site, JobStart(order, self._host.files, self._need_deputy), pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address
         home.record.migration_id = session.migration_id
         cleanup.callback(home.close_resources)
+        home.remote_pids = home.id_claim.begin(STEP)
+        if not home.remote_pids:
+            raise StaysHome(NotPlaced.START_NO_PIDS())
+        order.children = home.remote_pids.start, home.remote_pids.stop
         return home
 
     async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:

@@ -10,7 +10,6 @@ from migrated.catch.description import ProgramStart
 from migrated.core.commit_states import State
 from migrated.home.journal import Record
 from migrated.home.state import HomeSpec, HomeState
-from migrated.placer.child_pids import ChildPids
 from migrated.placer.journal import PlacedJournal
 from migrated.placer.lock import PlacedLock
 from migrated.probe.status import boot_id
@@ -24,8 +23,8 @@ from omprotocol.paths import Paths
 class PlacerSite:
     """What all jobs of a placer share."""
 
-    def __init__(self, spec: PlacerSpec, records: PlacerRecords, child_pids: ChildPids) -> None:
-        self.spec, self.records, self.child_pids = spec, records, child_pids
+    def __init__(self, spec: PlacerSpec, records: PlacerRecords) -> None:
+        self.spec, self.records = spec, records
         self.run_dir = Path(spec.run_dir)
         self.away_dir = self.run_dir / "away"
         self.journal = PlacedJournal(Paths(run_dir=self.run_dir, state_dir=Path(spec.state_dir)).journal_dir)
@@ -42,9 +41,8 @@ class JobState(HomeState):
         program = placement.order.program
         self._work_dir = site.away_dir / str(program.pid)
         spec, record = _home_spec(site.spec, program), _first_record(site, program)
-        remote_pids = range(*placement.order.children)
         sides = partial(_placer_sides, placement)
-        super().__init__(spec, spec.identity, site.journal, record, PlacedLock(), pidfd, sides, remote_pids=remote_pids)
+        super().__init__(spec, spec.identity, site.journal, record, PlacedLock(), pidfd, sides)
 
     @property
     def sides(self) -> list[PlacerSide]:

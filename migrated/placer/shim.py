@@ -18,7 +18,6 @@ from migrated.catch.held import HeldProcess
 from migrated.catch.intake import Intake
 from migrated.core.reasons.placing import NotPlaced
 from migrated.mfs.mount_point import recorded_settings
-from migrated.placer.child_pids import ChildPids
 from migrated.placer.host_table import HostTable
 from migrated.placer.job import JobAtHome, at_home_error
 from migrated.placer.job_state import PlacerSite
@@ -51,7 +50,7 @@ class PlacerShim:
         self._spec = spec
         self._tasks = tasks
         run_dir = Path(spec.run_dir)
-        self._site = PlacerSite(spec, PlacerRecords(run_dir, spec.owner, spec.node), ChildPids())
+        self._site = PlacerSite(spec, PlacerRecords(run_dir, spec.owner, spec.node))
         self._intake = Intake(run_dir, spec.owner, self._caught)
         self._search = MappingSearch()
         self._hosts = HostTable(spec, tasks, self._search.result, self._intake.set_hosts)
@@ -129,7 +128,7 @@ class PlacerShim:
         if (spec, mfs_settings) != (self._spec, self._mfs_settings):
             self._mfs_settings = mfs_settings
             _log.info("placer.new_settings", extra={"uid": spec.owner.uid})
-            self._spec, self._site = spec, PlacerSite(spec, self._site.records, self._site.child_pids)
+            self._spec, self._site = spec, PlacerSite(spec, self._site.records)
             self._hosts.renew(spec)
 
     def _job(self, pid: int) -> JobAtHome:

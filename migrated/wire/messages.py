@@ -286,7 +286,8 @@ class UsageReport(Message, tag="Usage"):
     """From the host: the root's CPU time, resident memory and run queue delay.
 
     `members`: the CPU seconds and resident bytes of each descendant, by PID.  `threads`: the ids of the tree's other
-    threads.
+    threads, and of the descendants that `members` lacks.  `last_id`: the newest id in the jail; 0 from a host that does
+    not know NextIds.
     """
 
     is_effect = False
@@ -295,6 +296,14 @@ class UsageReport(Message, tag="Usage"):
     run_delay_s: float = 0.0
     members: dict[int, tuple[float, int]] = {}
     threads: list[int] = []
+    last_id: int = 0
+
+
+class NextIds(Message, tag="NextIds"):
+    """From home: give new children and threads the ids from `first` on."""
+
+    is_effect = False
+    first: int
 
 
 class Capture(Message, tag="Capture"):

@@ -8,6 +8,7 @@ import contextlib
 import shlex
 import shutil
 import signal
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -99,6 +100,24 @@ reader, writer = os.pipe()
 print(child, thread.native_id, flush=True), input()
 ctypes.CDLL(None).inotify_init()
 print("away" if "Seccomp:\\t2" in open("/proc/self/status").read() else "home", flush=True)
+"""
+NEW_THREADS = """
+import threading
+print("ready", flush=True)
+while input():
+    (thread := threading.Thread()).start(), thread.join()
+    print(thread.native_id, flush=True)
+"""
+TAKES_IDS = """
+import os, signal, sys
+from pathlib import Path
+counter = Path("/proc/sys/kernel/ns_last_pid")
+before = counter.read_text()
+for pid in range(*map(int, sys.argv[1:])):
+    while not os.path.exists(f"/proc/{pid}"):
+        counter.write_text(str(pid - 1)), os.fork() or signal.pause()
+counter.write_text(before)
+print("ready", flush=True), input(), os.killpg(0, signal.SIGKILL)
 """
 WRITER = """
 import mmap, os, sys
@@ -324,6 +343,33 @@ def test_ids_from_the_host_stay_free_while_the_counter_at_home_passes_them(home:
                 assert ask(job, "") == "home"
             finally:
                 home.run(["sh", "-c", f"kill -KILL -{others.pid}; echo {int(before)} > {counter}"])
+
+
+@pytest.mark.parametrize("way", [slow("moved"), slow("placed")])
+def test_a_job_gets_no_id_that_home_has_given_away_since_it_left(home: Node, way: str) -> None:
+    with start(home, *["mosrun", "-2"] * (way == "placed"), PYTHON, "-ISc", NEW_THREADS, user=USER) as job:
+        if way == "moved":
+            migrate(home, job, 2)
+        first = latest = int(ask(job, "go"))
+        taken = range(first + 30, first + 34)
+        with start(home, PYTHON, "-ISc", TAKES_IDS, str(taken.start), str(taken.stop), user="root") as others:
+            while first <= latest < taken.start:
+                time.sleep(0.5)
+                latest = int(ask(job, "go"))
+            assert ask(others, "") == ""
+        assert latest not in taken
+
+
+@pytest.mark.slow
+def test_a_recall_waits_for_an_id_that_is_taken_nevertheless(home: Node) -> None:
+    with start(home, "mosrun", "-2", PYTHON, "-ISc", THREAD_AND_CHILD, user=USER) as job:
+        child, logged = int(ask(job, "").split()[0]), len(home.log())
+        with start(home, PYTHON, "-ISc", TAKES_IDS, str(child), str(child + 1), user="root") as other:
+            assert job.stdin is not None
+            job.stdin.write(b"\n")
+            home.wait_for(lambda: "home.recall_waits" in home.log()[logged:], "the notice", 60)
+            assert ask(other, "") == ""
+        assert read_line(job) == "home"
 
 
 @pytest.mark.parametrize("way", ["placed", slow("shared"), slow("mapped")])

@@ -31,6 +31,16 @@ def announce_failed_recall(home: HomeState, why: str, obstacle: str) -> None:
     show(home, f"{ended}. It had to come home because {why}, and could not: {obstacle.rstrip('.')}.")
 
 
+def announce_taken_id(home: HomeState, why: str, number: int) -> None:
+    """The job is recalled because of `why`, and another process at home has the id `number`, which it needs."""
+    _log.warning("home.recall_waits", extra={"pid": home.pid, "cause": why, "taken_id": number})
+    show(
+        home,
+        f"process {home.pid} waits on node {home.record.node}. It has to come home because {why}, and one of its"
+        f" children or threads has the id {number}. It goes on when process {number} at home has ended.",
+    )
+
+
 def announce_rollback(home: HomeState, undone: Undone) -> list[str]:
     """The job's files have been set back, or some of them.  Returns the sentences that its user is shown."""
     notices = []

@@ -91,8 +91,8 @@ def as_return(session: Session, captured: Captured, states: list[BodyState]) -> 
 
 def check_restore(home: HomeState, back: Return) -> None:
     """Raise NotInPlace, or another MosixError or OSError, unless the restore can be planned now."""
-    home.ids_away.close()
     threads = (thread.tid for state in back.states if state.pid not in home.deputies for thread in state.threads)
-    if taken := [tid for tid in threads if os.path.exists(f"/proc/{tid}")]:
-        raise NotInPlace(home.pid, [WhyNotBack.THREAD_ID_TAKEN(tid=taken[0])])
-    rehearse_return(home, back)
+    with home.ids_away.released():
+        if taken := [tid for tid in threads if os.path.exists(f"/proc/{tid}")]:
+            raise NotInPlace(home.pid, [WhyNotBack.THREAD_ID_TAKEN(tid=taken[0])])
+        rehearse_return(home, back)

@@ -45,17 +45,17 @@ _DEVICES: Final = {
 class SpawnerOp(enum.IntEnum):
     """The commands for a job's parent."""
 
-    SIGNAL, SIGNAL_GROUP, QUEUE, FOREGROUND, LEAVE, MARK, OFFSETS = range(7)
+    SIGNAL, SIGNAL_GROUP, QUEUE, FOREGROUND, LEAVE, MARK, OFFSETS, LAST_ID, SET_LAST_ID = range(9)
 
 
 class SpawnerNews(enum.IntEnum):
     """The kinds of events."""
 
-    BORN, READY, NEVER_RAN, CHANGED, OFFSETS, TOLD, REFUSED = range(7)
+    BORN, READY, NEVER_RAN, CHANGED, OFFSETS, TOLD, REFUSED, LAST_ID = range(8)
 
 
 class SpawnerEvent(NamedTuple):
-    """`value`: a wait status or an errno.  `tail`: device numbers, the failed step, the refused command, or offsets."""
+    """`value`: a wait status or an errno.  `tail`: device numbers, a failed step, a refused command, offsets, an id."""
 
     kind: int
     value: int
@@ -144,7 +144,10 @@ def tracked_descriptors(start: ProgramStart, given: Mapping[int, int]) -> list[i
 
 
 def encode_command(op: SpawnerOp, turn: int, pid: int = 0, value: int = 0, uid: int = 0, siginfo: bytes = b"") -> bytes:
-    """`value`: the signal, or the foreground group.  `uid`: the signal's sender.  Raises ValueError."""
+    """`value`: the signal, or the foreground group.  `uid`: the signal's sender.  Raises ValueError.
+
+    For SET_LAST_ID, `siginfo` has the digits of the id.
+    """
     _require(0 <= pid <= _PID_MAX and 0 <= value <= _PID_MAX and 0 <= turn < 1 << 63, "a number is out of range")
     return _COMMAND.pack(op, pid, value, turn, uid, siginfo)
 

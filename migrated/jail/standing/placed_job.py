@@ -22,17 +22,20 @@ from migrated.jail.messages import (
     JailReady,
     JailRequest,
     KillBody,
+    LastId,
     LeaveParent,
     ListenerOpened,
     MarkRequests,
     NeverRan,
     QueueSignal,
     ReleaseBody,
+    ReportLastId,
     ReportOffsets,
     RequestRefused,
     RootContinued,
     RootStopped,
     SetForeground,
+    SetLastId,
     TrackedOffsets,
     root_ended,
     tag_of,
@@ -139,6 +142,10 @@ class PlacedJob:
                 return encode_command(SpawnerOp.LEAVE, turn)
             case ReportOffsets():
                 return encode_command(SpawnerOp.OFFSETS, turn)
+            case ReportLastId():
+                return encode_command(SpawnerOp.LAST_ID, turn)
+            case SetLastId(value=value):
+                return encode_command(SpawnerOp.SET_LAST_ID, turn, siginfo=b"%d" % value)
         raise ValueError(f"{tag_of(request)} is not possible for a placed job")
 
     def next_event(self, timeout_s: float | None = None) -> tuple[JailEvent, list[int]]:
@@ -190,6 +197,8 @@ class PlacedJob:
                 return self._report_never_ran(f"{event.tail.decode(errors='replace')}: {os.strerror(event.value)}")
             case SpawnerNews.TOLD:
                 return GroupSignaled()
+            case SpawnerNews.LAST_ID:
+                return LastId(int(event.tail))
             case SpawnerNews.REFUSED:
                 op = SpawnerOp(int.from_bytes(event.tail, "little")).name.lower()
                 return RequestRefused(os.strerror(event.value), op=op)

@@ -33,8 +33,8 @@ enum { SIGSET_BYTES = 8, SIGNALS = 64, WAIT_KILLABLE = 32 };
 
 /* The packets, as in packets.py.  A `place` is an offset in the request, and a `slot` an index of its descriptors. */
 enum { REQUEST_BYTES = 1 << 21, WORDS = 1 << 17, DESCRIPTORS = 64, SLOTS = 80, RLIMITS = 16, NONE = -1 };
-enum { BORN, READY, NEVER_RAN, CHANGED, OFFSETS, TOLD, REFUSED };
-enum { SIGNAL, SIGNAL_GROUP, QUEUE, FOREGROUND, LEAVE, MARK, TELL_OFFSETS };
+enum { BORN, READY, NEVER_RAN, CHANGED, OFFSETS, TOLD, REFUSED, LAST_ID };
+enum { SIGNAL, SIGNAL_GROUP, QUEUE, FOREGROUND, LEAVE, MARK, TELL_OFFSETS, TELL_LAST_ID, SET_LAST_ID };
 typedef long place, slot;
 struct span { place start; long count; };
 struct version { place path; long size, mtime_s, mtime_ns; };
@@ -56,7 +56,7 @@ struct msghdr { void *name; long name_bytes; struct iovec *parts; long count; vo
 struct rights { long bytes; int level, type, fds[SLOTS]; };
 
 static struct {
-    int control, signals, terminal, opened[DESCRIPTORS];
+    int control, signals, terminal, counter, opened[DESCRIPTORS];
     long turn;
     struct rights received;
     union { struct request request; char bytes[REQUEST_BYTES]; };
@@ -253,6 +253,7 @@ static long queue_signal(const struct command *command) {
 
 static void obey(const struct command *command, int is_init) {
     long result = 0, group;
+    char digits[16];
     state.turn = command->turn;
     switch (command->op) {
     case SIGNAL:
@@ -271,6 +272,13 @@ static void obey(const struct command *command, int is_init) {
         break;
     case LEAVE:
         if (!is_init) quit(0);
+        break;
+    case TELL_LAST_ID:
+        result = CALL(pread64, state.counter, digits, sizeof digits, 0);
+        if (result > 0) report((struct event){.kind = LAST_ID}, digits, result, NONE);
+        break;
+    case SET_LAST_ID:
+        result = CALL(pwrite64, state.counter, command->siginfo, length_of(command->siginfo), 0);
         break;
     case TELL_OFFSETS:
         report_with_offsets((struct event){.kind = OFFSETS});
@@ -356,7 +364,8 @@ static __attribute__((noreturn)) void be_init(void) {
     /* The kernel detaches a mount whose mount point has been replaced at home. */
     if (device_of("/dev") == device_of("/")) must("/dev", -ESTALE);
     must("mount /proc", CALL(mount, "proc", "/proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC));
-    write_file("/proc/sys/kernel/ns_last_pid", 0, job.last_pid);
+    state.counter = must("open ns_last_pid", CALL(open, "/proc/sys/kernel/ns_last_pid", O_RDWR | O_CLOEXEC));
+    must("write ns_last_pid", CALL(write, state.counter, AT(job.last_pid.start), job.last_pid.count));
     if (job.devpts != NONE)
         must("mount /dev/pts", CALL(move_mount, FD(job.devpts), "", AT_FDCWD, "/dev/pts", MOVE_MOUNT_F_EMPTY_PATH));
     unsigned long devices[] = {device_of("/proc"), device_of("/dev/pts")};
