@@ -13,7 +13,7 @@ import locks
 import memory
 import processes
 import sockets
-from common import say
+from job_steps import say
 
 MODULES = descriptors, fifos, files, locks, memory, processes, sockets
 (state,) = {vars(module)[sys.argv[1]] for module in MODULES if sys.argv[1] in vars(module)}

@@ -6,7 +6,7 @@ import select
 import socket
 import sys
 
-from common import fork, need_home, say, without_local_guest
+from job_steps import fork, need_home, say, without_local_guest
 
 
 def descriptors_in_flight() -> None:

@@ -5,7 +5,7 @@ import os
 import select
 import tempfile
 
-from common import fork, need_home, say, without_local_guest
+from job_steps import fork, need_home, say, without_local_guest
 
 
 def read_polling(fd: int, count: int) -> bytes:

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import tempfile
 
-from common import bar_restore_in_place, need_home, say, without_local_guest
+from job_steps import bar_restore_in_place, need_home, say, without_local_guest
 
 
 def removed_on_overlay() -> None:

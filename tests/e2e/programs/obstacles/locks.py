@@ -6,7 +6,7 @@ import os
 import sys
 import tempfile
 
-from common import (
+from job_steps import (
     WAS_PLACED,
     bar_restore_in_place,
     fork,

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 
-from common import WAS_PLACED, bar_restore_in_place, fork, is_away, libc, need_home, say, without_local_guest
+from job_steps import WAS_PLACED, bar_restore_in_place, fork, is_away, libc, need_home, say, without_local_guest
 
 
 def workers() -> None:

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 
-from common import NAMES, fork, is_away, libc, need_home, orphan, say, without_local_guest
+from job_steps import NAMES, fork, is_away, libc, need_home, orphan, say, without_local_guest
 
 
 def describe() -> None:

@@ -13,7 +13,7 @@ import tempfile
 import threading
 import time
 
-from common import (
+from job_steps import (
     WAS_PLACED,
     bar_restore_in_place,
     is_away,

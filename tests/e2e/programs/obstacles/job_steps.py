@@ -1,4 +1,4 @@
-"""What the states of every kind use."""
+"""The steps that the states of every kind use: forking, reporting, and a call that needs home."""
 
 import ctypes
 import os
