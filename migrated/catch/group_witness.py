@@ -3,6 +3,8 @@
 Such a signal must reach the job's children too, but its siginfo is that of any other.  The witness shares its parent's
 memory and descriptors, and pauses with all signals blocked, so a signal to the group stays pending there.  The kernel
 signals the newest member of a group first.  Unlike a proxy child, the witness needs no injected call and no polling.
+
+It dies with its parent, unless it has become the successor (`migrated.home.successor`).
 """
 
 from __future__ import annotations

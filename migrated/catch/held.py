@@ -62,6 +62,8 @@ class HeldProcess:
         self._blocked = self._ignored = 0
         self.witness: GroupWitness | None = None
         """Set soon after the commit, if the job may fork.  After `detach` it is the caller's to end."""
+        self.before_killed: Callable[[int], None] = lambda _witness: None
+        """Gets the PID of the witness when SIGKILL is about to end this process, and with it the witness."""
         self._is_prepared = False
         self._is_stopped = False
         self._passed_on: list[int] = []
@@ -96,7 +98,7 @@ class HeldProcess:
         try:
             await self._check_own_state()
             await self._check_sandbox()
-            traced = Traced(self.pid, dies_with_us=True)
+            traced = Traced(self.pid, dies_with_us=True, stops_at_exit=self.may_fork)
             self._traced = traced
             traced.on_stop = self._stopped
             # The catcher releases nothing before the deadline.
@@ -114,7 +116,11 @@ class HeldProcess:
             if self._finish(RanAway(self.pid, None)):
                 on_killed()
 
-        self._on_signal, traced.on_death = on_signal, killed
+        def exiting() -> None:
+            if self._traced is not None and self.witness is not None and self.witness.pid:
+                self.before_killed(self.witness.pid)
+
+        self._on_signal, traced.on_exit, traced.on_death = on_signal, exiting, killed
         self._report(WasPlaced(self.pid))
 
     async def _check_own_state(self) -> None:

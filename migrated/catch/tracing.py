@@ -23,8 +23,8 @@ from migrated.ptrace.child_events import on_child_event
 _CONT, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 12, 13, 17, 24
 _SETOPTIONS, _GETSIGINFO, _SEIZE, _INTERRUPT, _LISTEN = 0x4200, 0x4202, 0x4206, 0x4207, 0x4208
 _GETSIGMASK, _SETSIGMASK = 0x420A, 0x420B
-_O_TRACESYSGOOD, _O_TRACEEXEC, _O_EXITKILL = 1, 0x10, 0x100000
-_EVENT_EXEC, _EVENT_STOP = 4, 128
+_O_TRACESYSGOOD, _O_TRACEEXEC, _O_TRACEEXIT, _O_EXITKILL = 1, 0x10, 0x40, 0x100000
+_EVENT_EXEC, _EVENT_EXIT, _EVENT_STOP = 4, 6, 128
 _WAIT_ALL: Final = 0x40000000
 _PEEK: Final = os.WEXITED | os.WNOHANG | os.WNOWAIT | _WAIT_ALL
 """For waitid(2), which also reports the stops of a tracee without being asked."""
@@ -61,14 +61,16 @@ class PtraceStop(NamedTuple):
 class SeizedProcess:
     """One seized process.  Only the thread that has made it may use it.  Every method raises ProcessGone if it died."""
 
-    def __init__(self, pid: int, *, dies_with_us: bool = False, stops_at_exec: bool = False) -> None:
+    def __init__(
+        self, pid: int, *, dies_with_us: bool = False, stops_at_exec: bool = False, stops_at_exit: bool = False
+    ) -> None:
         """Seize the process without stopping it.  Raises PermissionError if it has a tracer.
 
         Blocks while the process is inside execve(2) and has not yet replaced its memory.
         """
         self.pid = pid
         options = (_O_EXITKILL if dies_with_us else 0) | (_O_TRACEEXEC if stops_at_exec else 0)
-        self._request(_SEIZE, 0, _O_TRACESYSGOOD | options)
+        self._request(_SEIZE, 0, _O_TRACESYSGOOD | options | (_O_TRACEEXIT if stops_at_exit else 0))
 
     def wait_for_stop(self) -> PtraceStop:
         """Block until it stops.  If it dies instead, its parent is told."""
@@ -134,18 +136,19 @@ class Traced(SeizedProcess):
     """A process whose stops the event loop waits for.
 
     A stop that `stop` or `step` waits for goes to them, any other to `on_stop`.  `on_death` is called once, after the
-    parent has been told.
+    parent has been told.  With `stops_at_exit`, `on_exit` is called before that, while its children are still its own.
     """
 
     _all: ClassVar[dict[int, Traced]] = {}
 
-    def __init__(self, pid: int, *, dies_with_us: bool = False) -> None:
+    def __init__(self, pid: int, *, dies_with_us: bool = False, stops_at_exit: bool = False) -> None:
         """Seize the process without stopping it.  Raises PermissionError if it has a tracer."""
         self.on_stop: Callable[[PtraceStop], None] = lambda _stop: None
+        self.on_exit: Callable[[], None] = lambda: None
         self.on_death: Callable[[], None] = lambda: None
         self._awaited: asyncio.Future[PtraceStop] | None = None
         self.listen_for_stops()
-        super().__init__(pid, dies_with_us=dies_with_us)
+        super().__init__(pid, dies_with_us=dies_with_us, stops_at_exit=stops_at_exit)
         self._all[pid] = self
 
     @classmethod
@@ -169,7 +172,13 @@ class Traced(SeizedProcess):
             pid, status = os.waitpid(self.pid, _WAIT_ALL | os.WNOHANG)
         except ChildProcessError:
             pid, status = self.pid, 0
-        if pid:
+        if status >> 16 == _EVENT_EXIT:
+            try:
+                self.on_exit()
+            finally:
+                with contextlib.suppress(ProcessGone):
+                    self.resume()
+        elif pid:
             self._changed(status)
 
     def _changed(self, status: int) -> None:

@@ -50,5 +50,5 @@ def begin_serving(home: HomeState) -> None:
     home.record.deputy = home.deputy.to_json()
     home.record.moves += 1
     home.settle(State.AWAY)
-    home.channel = DeputyChannel.open_first(home.pid, home.deputy)
+    home.channel = DeputyChannel.open_first(home.deputy.pid, home.deputy)
     home.resume()

@@ -11,12 +11,34 @@ import contextlib
 import os
 import signal
 
-from migrated.deputy.create import Deputy
+from migrated.core.x86 import Call
+from migrated.deputy.create import Deputy, make_deputies
 from migrated.deputy.inject_fd import inject_descriptor_at
 from migrated.deputy.remote_calls import run_in_deputy
 from migrated.home.state import HomeState
+from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.ptrace.tracee import Tracee
 from omprotocol.errors import MosixError
+
+_PR_SET_PDEATHSIG = 1
+
+
+def promote_witness(home: HomeState, pid: int) -> None:
+    """Make the witness `pid` the successor, unless it was killed too.  Its parent must be stopped at its exit.
+
+    It shares the root's descriptors.  Blocks for some milliseconds.
+    """
+    try:
+        with stopped_transparently(pid) as witness:
+            witness.prepare()
+            witness.call(Call.PRCTL, _PR_SET_PDEATHSIG, 0)
+            witness.put_back()
+        adopt_successor(home, make_deputies([pid], None)[pid])
+    except (OSError, MosixError):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+    else:
+        home.is_root_killed = True
 
 
 def promote_proxy_child(home: HomeState) -> bool:

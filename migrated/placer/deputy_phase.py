@@ -56,13 +56,14 @@ class DeputyPhase:
         home = self._home
         await home.lock.take(home.work_dir, home.pid)
         home.journal.write(home.record)
-        await held.detach()
-        await home.at("placer-detached")
-        # In a thread, since each injected call waits for a processor.
-        record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, None))
+        if not home.is_root_killed:  # otherwise its witness is the deputy already
+            await held.detach()
+            await home.at("placer-detached")
+            # In a thread, since each injected call waits for a processor.
+            record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, None))
         home.remote_children.exist = True
         begin_serving(home)
-        if held.witness is not None:
+        if held.witness is not None and not home.is_root_killed:
             await _end_witness(home, held.witness)
         self._moves.adopt(dispatcher)
 

@@ -10,6 +10,8 @@ The usual deputy is needed when the job is stopped, signals a process at home, d
 closing a pipe, or is to come home.  It is also needed when its process group gets a signal, and when the job has
 started another program and is 2 s old.  Any job gets it after 1 s of CPU time or at the age of 10 s, but one in a
 compiler jail only when its second recovery point is due.
+
+If SIGKILL ends the held process, only the root is killed on the host.  Its orphans then come home.
 """
 
 from __future__ import annotations
@@ -93,7 +95,7 @@ class HeldSupervisor:
 
     def screen(self, message: Message) -> bool:
         """See each message from the host first, also with the usual deputy.  Returns True for those about the start."""
-        if isinstance(message, Failed) and self._home.deputy is None:  # nothing has been asked of the host
+        if isinstance(message, Failed) and self._home.channel is None:  # nothing has been asked of the host
             self._never_ran = message
             self.wake()
             return True
@@ -106,7 +108,7 @@ class HeldSupervisor:
         return False
 
     async def _send_input(self) -> None:
-        if self._home.deputy is None:  # otherwise that has been done, and a return may have paused it
+        if self._home.channel is None:  # otherwise that has been done, and a return may have paused it
             self._home.resume()
 
     def wake(self) -> None:
@@ -121,8 +123,16 @@ class HeldSupervisor:
 
     def on_killed(self) -> None:
         """The held process has died, and its parent knows."""
-        self._is_killed = True
+        if self._is_killed:
+            return
         self._home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
+        if self._home.is_root_killed and self._writing is None and not self._home.is_waiting:
+            self._session.link.post(Signal(signal.SIGKILL, b""))
+        else:
+            self._drop_job()
+
+    def _drop_job(self) -> None:
+        self._is_killed = True
         self._session.link.post(Finish())
         self.wake()
         if self._writing is not None and not self._writing.expired():
@@ -167,6 +177,8 @@ class HeldSupervisor:
         events = self._home.events
         while True:
             event = await events.get()
+            if self._home.is_root_killed and not self._is_killed and self._leaves_nothing(event, dispatcher):
+                self._drop_job()
             if self._is_killed:
                 self._ending(None).close()
                 return HeldOutcome.OVER
@@ -195,6 +207,11 @@ class HeldSupervisor:
             self._has_told = is_silent
             if self._needs_deputy:
                 self._ask_if_running()
+
+    def _leaves_nothing(self, event: SupervisedEvent, dispatcher: HomeDispatcher) -> bool:
+        """For a job whose root is killed: whether it has no orphans, or none that could come home."""
+        is_unreachable = dispatcher.lost.is_set() or self._home.is_waiting
+        return is_unreachable or self._never_ran is not None or (isinstance(event, BodyEnded) and not event.orphans)
 
     def _can_restart(self) -> bool:
         points = self._home.points
@@ -226,6 +243,9 @@ class HeldSupervisor:
     def _poll(self) -> None:
         home = self._home
         self._timers["poll"] = self._poll_later()
+        if home.is_root_killed:
+            self.wake()
+            return
         if home.has_new_parent():
             self._session.link.post(Orphaned())
         for kind in home.kinds:

@@ -23,6 +23,7 @@ from migrated.core.recall import Cause
 from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, has_opted_out
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
+from migrated.home.successor import promote_witness
 from migrated.inplace.id_claims import STEP
 from migrated.linux.clock import now
 from migrated.placer.deputy_phase import DeputyPhase
@@ -114,6 +115,7 @@ class JobAtHome:
         self._supervisor = supervisor = HeldSupervisor(
             home, session, self._held, is_compilation=self._host.for_compilers
         )
+        self._held.before_killed = partial(promote_witness, home)
         with home.switching(session, None, ExecPoint(home, self._unlist)):
             await self._held.commit(supervisor.on_signal, supervisor.on_killed)
             self._is_committed = True

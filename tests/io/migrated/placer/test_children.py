@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
 
 from migrated.catch.messages import RanAway, RunsAtHome, WasPlaced
@@ -32,6 +34,15 @@ async def test_it_comes_home_before_a_child_would_get_a_pid_that_is_not_kept_for
         assert await beyond.line() == b"0\n"
         assert await why_recalled(beyond) == "it was about to start more than 127 child processes or threads"
         assert await beyond.finish(b"\n") == (0, b"128\n")
+
+
+async def test_a_child_outlives_a_young_root_that_is_killed() -> None:
+    async with placer_rig() as rig:
+        waits = "while read _ _ _ parent _ < /proc/self/stat; [ $parent = $$ ]; do sleep 0.05; done"
+        job = await rig.place(f"(echo ready; {waits}; until [ $({WHERE}) = 0 ]; do sleep 0.05; done; echo home) & wait")
+        assert await job.line() == b"ready\n"
+        job.process.kill()
+        assert await job.finish() == (-signal.SIGKILL, b"home\n")
 
 
 async def test_threads_count_like_children() -> None:
