@@ -1,6 +1,7 @@
 """Makes room in a deputy's descriptor table for the body's descriptors, during a restore in place.
 
-The body may use the numbers of the deputy's own descriptors, or numbers above the soft limit with which it left.
+The body may use the numbers of the deputy's own descriptors, or numbers above the soft limit with which it left.  If it
+uses nearly all below the hard limit, that is raised for the time of the restore, which needs CAP_SYS_RESOURCE.
 """
 
 from __future__ import annotations
@@ -11,12 +12,14 @@ import os
 import resource
 import struct
 from collections.abc import Collection
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
+from migrated.linux.syscalls import CAP_SYS_RESOURCE, has_capability
 from migrated.ptrace.fd_state import read_limits
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
@@ -37,14 +40,18 @@ class DescriptorRoom:
         self._spares = {fd: next(free) for fd in sorted(deputy.own_fds) if fd in wanted}
         self._moved: dict[int, int] = {}
         self._limit = soft, hard = read_limits(pid)[resource.RLIMIT_NOFILE]
-        self._needs_higher_limit = soft < hard and max(wanted, default=0) + _TEMPORARY_FDS >= soft
-        self.in_the_way = [fd for fd, spare in self._spares.items() if spare >= hard]
+        needed = max((*wanted, *self._spares.values()), default=0) + _TEMPORARY_FDS + 1
+        self._ceiling = hard if needed <= hard else max(hard, min(needed, _highest_limit()))
+        self._needs_higher_limit = soft < min(needed, self._ceiling)
+        self.in_the_way = [fd for fd, spare in self._spares.items() if spare >= self._ceiling]
         """The deputy's own descriptors for which no other number is left."""
 
     def make(self, main: Tracee) -> Deputy:
         """Returns the deputy's record with the numbers that its own descriptors have now."""
-        if self._needs_higher_limit:
-            self._set_limit(main, self._limit[1], self._limit[1])
+        if self._ceiling > self._limit[1]:
+            resource.prlimit(main.tid, resource.RLIMIT_NOFILE, (self._ceiling, self._ceiling))
+        elif self._needs_higher_limit:
+            self._set_limit(main, self._ceiling, self._ceiling)
         for fd, spare in self._spares.items():
             _move(main, fd, spare)
             self._moved[fd] = spare
@@ -69,6 +76,11 @@ class DescriptorRoom:
     def _set_limit(self, main: Tracee, soft: int, hard: int) -> None:
         main.write(self._deputy.stack, struct.pack("=2Q", soft, hard))
         main.call(Call.PRLIMIT64, 0, resource.RLIMIT_NOFILE, self._deputy.stack, 0)
+
+
+def _highest_limit() -> int:
+    """The highest hard limit that this process can give to another; 0 if it cannot raise one."""
+    return int(Path("/proc/sys/fs/nr_open").read_bytes()) if has_capability(CAP_SYS_RESOURCE) else 0
 
 
 def _move(main: Tracee, source: int, target: int) -> None:
