@@ -18,7 +18,12 @@ OFD_GETLK, OFD_SETLK = 36, 37
 TO_THE_END: Final = (1 << 63) - 1
 """The last byte of a lock that extends to the end of the file, however the file grows."""
 FLOCK_QUERY: Final = 0x7F6F_4D6F_7366_6C6B
-"""A file server answers F_OFD_GETLK for the byte at this offset with WRITE if that open file holds an flock(2) lock."""
+"""With F_OFD_GETLK for the byte at this offset, a guest shim asks a file server what holds the lock of an open file.
+
+The answer is NONE, or has a `holder_number` as its offset: with WRITE that of a descriptor of the server, whose PID is
+given as 0; with READ that of a deputy's, or 0 for a file that a placed job has inherited.  An older server repeats
+FLOCK_QUERY.
+"""
 POSIX, FLOCK, OPEN_FILE = "POSIX", "FLOCK", "OFDLCK"
 """Lock kinds as named in /proc/PID/fdinfo: POSIX record locks, flock(2), and open file description locks."""
 _STRUCT: Final = struct.Struct("=hh4xqqi4x")
@@ -79,6 +84,11 @@ class LockReply(msgspec.Struct, frozen=True, array_like=True):
 pack = msgspec.msgpack.Encoder().encode
 unpack_lock_request = msgspec.msgpack.Decoder(LockRequest).decode
 unpack_lock_reply = msgspec.msgpack.Decoder(LockReply).decode
+
+
+def holder_number(pid: int, fd: int) -> int:
+    """One number for a descriptor of a process; see FLOCK_QUERY."""
+    return pid << 32 | fd
 
 
 def to_kernel(kind: int, start: int, end: int) -> bytes:

@@ -24,12 +24,13 @@ NO_EXEC_PID: Final = MARKER_PID + 3
 """The same for a new program that has loaded code from a mount that is noexec at home."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
+FLOCKS_OPTION: Final = "flocks"
 LOCAL_OPTION: Final = "local"
 LOOKUPS: Final = (59, 257, 262, 267, 269, 332, 439)
 """execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
 they come from OWN_CODE, which in Go makes all system calls."""
-MAY_CONFINE: Final = (157, 446)
-"""prctl(2) and landlock_restrict_self(2).  The shim of a local guest lets them run, but must know of them."""
+MAY_CONFINE: Final = (157, 444, 446)
+"""prctl(2), landlock_create_ruleset(2) and landlock_restrict_self(2).  The shim of a local guest must know of them."""
 
 ANYWHERE: Final = Works.ANYWHERE
 AT_HOME: Final = Works.AT_HOME
@@ -203,7 +204,8 @@ _FCNTL: Final = ByArgument(
     {
         (1, 2, 3, 0, 1030): ANYWHERE,  # GETFD, SETFD, GETFL, DUPFD, DUPFD_CLOEXEC
         (4,): _if_any(2, _O_ASYNC, _SIGNAL_DRIVEN, ANYWHERE),  # SETFL
-        (5, 6, 7, 36): AT_HOME,  # GETLK, SETLK, SETLKW, OFD_GETLK
+        (5, 36): AT_HOME,  # GETLK, OFD_GETLK
+        (6, 7): ByOption(LOCAL_OPTION, AT_HOME),  # SETLK, SETLKW
         (37, 38): Recall(Cause.SYSTEM_CALL, "use an OFD lock"),  # the next move would make the process its owner
         (9, 11, 16, 1027, 1028): ANYWHERE,  # GETOWN, GETSIG, GETOWN_EX, DUPFD_QUERY, CREATED_QUERY
         (1031, 1032, 1033, 1034): ANYWHERE,  # set and get: PIPE_SZ, SEALS
@@ -355,7 +357,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     70: ("msgrcv", _SYSTEM_V),
     71: ("msgctl", _SYSTEM_V),
     72: ("fcntl", _FCNTL),
-    73: ("flock", AT_HOME),
+    73: ("flock", ByOption(FLOCKS_OPTION, AT_HOME)),
     74: ("fsync", AT_HOME),
     75: ("fdatasync", AT_HOME),
     76: ("truncate", AT_HOME),
@@ -504,7 +506,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     219: ("restart_syscall", ANYWHERE),
     220: ("semtimedop", _SYSTEM_V),
     221: ("fadvise64", AT_HOME),
-    222: ("timer_create", ANYWHERE),
+    222: ("timer_create", EMULATED),
     223: ("timer_settime", ANYWHERE),
     224: ("timer_gettime", ANYWHERE),
     225: ("timer_getoverrun", ANYWHERE),

@@ -86,6 +86,9 @@ def _descriptor_of(
 ) -> tuple[int, int] | None:
     """The PID and descriptor through which the body holds this lock; None if that is unknown or ambiguous."""
     owners = [pid, *opened] if held.kind == FLOCK else [pid]
+    for owner in owners if held.kind == FLOCK else ():
+        if named := [one.fd for one in opened.get(owner, ()) if one.flock_fd == held.fd]:
+            return owner, named[0]
     for owner in owners:
         files = [one for one in opened.get(owner, ()) if (one.inode == inode if one.inode else one.path == path)]
         files = [one for one in files if not (held.kind == FLOCK and one.has_no_flock)]

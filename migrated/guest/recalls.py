@@ -34,7 +34,7 @@ from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import orphans_among
 from migrated.probe.status import foreign_tracer
-from migrated.survey.entered_sandboxes import EnteredSandboxes
+from migrated.survey.entered_sandboxes import EnteredSandboxes, begins_sandbox
 from migrated.wire.messages import Message
 from migrated.wire.recall_messages import FreezePending, RecallDeclined, RecallWanted
 
@@ -114,6 +114,8 @@ class GuestRecalls:
             self._examined.add(call.id)
             examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
             examining.add_done_callback(Future.result)  # an exception in a callback is logged
+        elif recall is not None and self._takes_precautions and begins_sandbox(call):
+            self.hold(listener, call, Cause.PRECAUTION, "confine itself")
         else:
             self.sandboxes.note(call)
             answer(listener, call, None)
@@ -239,6 +241,9 @@ class GuestRecalls:
             self._examined.discard(call.id)
 
     def _end_call(self, call: InterceptedCall, error: int) -> None:
+        if not error:
+            with contextlib.suppress(ProcessGone):
+                self.sandboxes.note(call)
         answer(self._listener, call, error or None)
 
     def _hold(self, wanted: RecallWanted, end: Callable[[int], None], *, is_in_mount: bool = False) -> None:

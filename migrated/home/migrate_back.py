@@ -26,6 +26,7 @@ from migrated.core.page_runs import Run
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.create import Deputy
+from migrated.deputy.file_locks import read_file_locks
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
@@ -230,8 +231,15 @@ def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[i
 
 
 def _has_other_way(home: HomeState, back: Return) -> bool:
-    is_still_needed_home = home.is_recalled and back.source.is_local
-    return home.can_be_local_guest and not _has_orphans(home, back) and not is_still_needed_home
+    if not home.can_be_local_guest or _has_orphans(home, back):
+        return False
+    return not home.is_recalled or not (back.source.is_local or _holds_lock(home, back.source.file_server_pid))
+
+
+def _holds_lock(home: HomeState, server: int | None) -> bool:
+    """A local guest can take over only some locks, and could not give them back."""
+    locks = (lock for pid in filter(None, (*home.deputies, server)) for lock in read_file_locks(pid))
+    return any((lock.pid, lock.fd) != (server, home.lock.fd) for lock in locks)  # it has inherited that one
 
 
 def _has_orphans(home: HomeState, back: Return) -> bool:

@@ -21,6 +21,8 @@ class DumpedFile(NamedTuple):
     position: int = 0
     has_no_flock: bool = False
     """True only if that is known."""
+    flock_fd: int = -1
+    """The descriptor of the file server that holds its flock(2) lock, if that is known."""
 
 
 def regular_files(images: Mapping[str, bytes]) -> dict[int, DumpedFile]:

@@ -130,6 +130,7 @@ class Jail:
             heard=True,
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
+            flocks=needs.intercepts_flocks,
         )
         self.request(request, [*inherited.values()])
 

@@ -33,8 +33,9 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     heard: bool = False
     """Whether to intercept system calls; the supervisor must then serve the listener."""
     stats: bool = False
-    """For this and the next, see `filter_program`."""
+    """For this and the next two, see `filter_program`."""
     polls: bool = False
+    flocks: bool = False
     lazy_pages: bool = False
 
 

@@ -15,6 +15,7 @@ class JailNeeds:
     """Whether the body must start frozen, so that system calls can be injected before it runs."""
     intercepts_stats: bool = False
     intercepts_polls: bool = False
+    intercepts_flocks: bool = False
     tracked: dict[str, int] = field(default_factory=dict)
     """The root's descriptors whose file offsets the jail reports, by the key to report them under."""
     terminal_fd: int | None = None

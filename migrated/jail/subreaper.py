@@ -253,6 +253,7 @@ class Subreaper:
             heard=request.heard,
             stats=request.stats,
             polls=request.polls,
+            flocks=request.flocks,
             lazy_pages=request.lazy_pages,
         )
 

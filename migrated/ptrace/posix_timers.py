@@ -24,7 +24,7 @@ from migrated.ptrace.tracee import Tracee
 _SIGEV_NAMES: Final = {"signal": 0, "none": 1, "thread": 2}
 _SIGEV_THREAD_ID: Final = 4
 _EVENT_BYTES, _SETTING_BYTES = 64, 32
-_SKIPPED_IDS_MAX: Final = 4096
+SKIPPED_IDS_MAX: Final = 4096
 
 
 def capture_timers(main: Tracee, scratch: int) -> list[Timer]:
@@ -89,7 +89,7 @@ def _create_all(main: Tracee, timers: Sequence[Timer], scratch: int) -> None:
 def _create(main: Tracee, timer: Timer, scratch: int) -> None:
     """Create a timer with its old ID. If the kernel picks IDs, create and delete timers until it reaches that ID."""
     event = struct.pack("Qiii", timer.value, timer.signo, timer.notify, timer.tid).ljust(_EVENT_BYTES, b"\0")
-    for _ in range(_SKIPPED_IDS_MAX):
+    for _ in range(SKIPPED_IDS_MAX):
         main.write(scratch, event + struct.pack("i", timer.number))
         main.call(Call.TIMER_CREATE, timer.clock, scratch, scratch + _EVENT_BYTES)
         (number,) = struct.unpack("i", main.read(scratch + _EVENT_BYTES, 4))

@@ -31,12 +31,14 @@ from migrated.resources.pipes.kind import PIPES
 from migrated.resources.semaphores.kind import SEMAPHORES
 from migrated.resources.signals.kind import SIGNALS
 from migrated.resources.sysv.kind import SYSTEM_V
+from migrated.resources.timers.kind import TIMERS
 from migrated.resources.tty.kind import TERMINALS
 from migrated.resources.unix.kind import UNIX
 
 RESOURCES: Final = (
     SIGNALS,
     NAMES,
+    TIMERS,
     TERMINALS,
     JAVAC,
     PIPES,

@@ -12,12 +12,19 @@ from migrated.probe.maps import read_status
 from migrated.probe.relatives import orphans_among
 from omprotocol.reason import NO_REASON, Reason
 
-_LANDLOCK_RESTRICT_SELF: Final = 446
+_LANDLOCK_CREATE_RULESET, _LANDLOCK_RESTRICT_SELF = 444, 446
 _BY_PRCTL_OPTION: Final = {59: Why.USER_DISPATCH, 65: Why.MDWE}
 
 
+def begins_sandbox(call: InterceptedCall) -> bool:
+    """Whether this is the first call of a process that confines itself.  A ruleset cannot be restored in place."""
+    return call.number == _LANDLOCK_CREATE_RULESET or (
+        call.number == Call.PRCTL and call.integer(0) in _BY_PRCTL_OPTION
+    )
+
+
 class EnteredSandboxes:
-    """The processes of one local guest that have confined themselves.  On a host, they would have been recalled."""
+    """The processes of one local guest that have confined themselves after a precaution has failed."""
 
     def __init__(self) -> None:
         self._reasons: dict[int, Reason] = {}

@@ -9,7 +9,7 @@ import pytest
 from omlab.node import Node
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.fault_lab import Mover, held
+from tests.support.fault_lab import Mover, barring, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -83,6 +83,7 @@ os.execlp("setpriv", "setpriv", "--reuid=om", "--regid=om", "--init-groups", "sh
         assert ask(process, "after") == "after"
 
 
+IS_IN_JAIL = "'Seccomp:\\t2' in open('/proc/self/status').read()"
 SANDBOXES = {
     "confined by Landlock": "libc.prctl(38, 1, 0, 0, 0) or libc.syscall("
     "446, rules := libc.syscall(444, struct.pack('Q', 1 << 11), 8, 0), 0) or libc.close(rules)",
@@ -101,14 +102,25 @@ def test_a_restriction_that_proc_does_not_show_keeps_a_process_at_home(home: Nod
 
 
 @pytest.mark.parametrize("reason", list(SANDBOXES)[:2])
-def test_a_local_guest_that_enters_a_sandbox_stays_in_it(home: Node, reason: str) -> None:
+def test_a_local_guest_is_restored_in_place_before_it_enters_a_sandbox(home: Node, reason: str) -> None:
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)
         assert ask(process, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
         migrate(home, process, "home")
-        assert ask(process, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
-        assert ask(process, SANDBOXES[reason]) == "0"
-        assert ask(process, "child.communicate()") == "(None, None)"  # nothing else prevents a restore in place
+        assert [ask(process, one) for one in (IS_IN_JAIL, SANDBOXES[reason], IS_IN_JAIL)] == ["True", "0", "False"]
+        with pytest.raises(MosixError, match=reason):
+            migrate(home, process, 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reason", list(SANDBOXES)[:2])
+def test_a_local_guest_that_enters_a_sandbox_stays_in_it(home: Node, reason: str) -> None:
+    with barring(home.path_of("/tmp")), start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        assert ask(process, "bar_restore_in_place()") == "None"
+        migrate(home, process, "home")
+        assert [ask(process, one) for one in (SANDBOXES[reason], IS_IN_JAIL)] == ["0", "True"]
+        assert ask(process, "os.chdir('/')") == "None"  # nothing else prevents a restore in place
         for destination in (2, "home"):
             with pytest.raises(MosixError, match=reason):
                 migrate(home, process, destination)

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from migrated.linux.kernel_features import SWITCH_DIRECTORY, Feature
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
@@ -39,6 +40,10 @@ STATES = {
     "passed_events": [],
     "workers": ["moved"],
     "locked_twice": ["moved"],
+    "shared_locks": [],
+    "many_locks": [],
+    "locked_and_deleted": [],
+    "locked_through_mapping": [],
     "many_descriptors": ["moved"],
     "system_v": ["moved"],
     "new_terminal": ["moved", "placed"],
@@ -60,6 +65,7 @@ STATES = {
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
 CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
 CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
+CASES += [slow(state, "moved") for state in ("record_lock_as_local_guest", "lock_among_twins", "both_kinds_of_lock")]
 CHANGES = {
     "replaced": "for f in sh lib/libm.so data; do cp $f new; mv new $f; done",
     "removed": "rm -r $PWD",
@@ -370,6 +376,23 @@ def test_a_recall_waits_for_an_id_that_is_taken_nevertheless(home: Node) -> None
             home.wait_for(lambda: "home.recall_waits" in home.log()[logged:], "the notice", 60)
             assert ask(other, "") == ""
         assert read_line(job) == "home"
+
+
+@pytest.mark.slow
+def test_only_a_child_creates_a_timer_away_if_home_cannot_choose_its_id(home: Node) -> None:
+    switch = home.path_of(f"/run/openmosix/{SWITCH_DIRECTORY}/{Feature.TIMER_RESTORE_IDS.value}")
+    create = "libc.syscall(222, 1, None, ctypes.byref(timer := ctypes.c_int())) or timer.value"
+    is_away = "'Seccomp:\\t2' in open('/proc/self/status').read()"
+    switch.parent.mkdir(exist_ok=True)
+    switch.touch()
+    try:
+        with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
+            assert [ask(job, line) for line in (create, "libc.syscall(226, timer)")] == ["0", "0"]  # timer_delete
+            migrate(home, job, 2)
+            assert ask(job, f"subprocess.call(['timeout', '99', 'true']), {is_away}") == "(0, True)"
+            assert ask(job, f"{create}, {is_away}") == "(1, False)"
+    finally:
+        switch.unlink()
 
 
 @pytest.mark.parametrize("way", ["placed", slow("shared"), slow("mapped")])

@@ -47,7 +47,7 @@ def _except(name: str, cases: Mapping[tuple[int, ...], Rule]) -> Rule:
     """The rule of a call that depends on an argument, with other verdicts for some of its values."""
     rule = _RULES[name]
     assert isinstance(rule, ByArgument)
-    return dataclasses.replace(rule, cases={**cases, **rule.cases})
+    return dataclasses.replace(rule, cases={**cases, **rule.cases, **cases})
 
 
 def _unless_flagged(name: str, flags: int, recall: Recall) -> Rule:

@@ -1,4 +1,4 @@
-"""A page of memory in which a home shim and its file server share lock state without exchanging messages."""
+"""The memory in which a home shim and its file server share lock state without exchanging messages."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from collections.abc import Mapping
 
 _HEAD = struct.Struct("=II")  # whether the body is being restored; how many descriptors hold a lock
 _HOLDER = struct.Struct("=II")  # a descriptor of the file server, and the PID that took its lock
-_MAX_HOLDERS = (mmap.PAGESIZE - _HEAD.size) // _HOLDER.size
+_MAX_HOLDERS = 1 << 20  # the default of fs.nr_open; only the pages in use take memory
 
 
 class SharedLockPage:
     """The shared page. Create it before the fork. The home shim writes `arriving`, the file server the rest."""
 
     def __init__(self) -> None:
-        self._memory = mmap.mmap(-1, mmap.PAGESIZE)
+        self._memory = mmap.mmap(-1, _HEAD.size + _MAX_HOLDERS * _HOLDER.size)
 
     @property
     def arriving(self) -> bool:
@@ -32,13 +32,8 @@ class SharedLockPage:
         count: int = _HEAD.unpack_from(self._memory)[1]
         return count
 
-    @property
-    def is_complete(self) -> bool:
-        """Whether `holders` lists them all."""
-        return self.taken <= _MAX_HOLDERS
-
     def holders(self) -> dict[int, int]:
-        """The PID that took the lock, by file server descriptor. Limited to the few hundred that fit the page."""
+        """The PID that took the lock, by file server descriptor."""
         last = _HEAD.size + min(self.taken, _MAX_HOLDERS) * _HOLDER.size
         return dict(_HOLDER.iter_unpack(self._memory[_HEAD.size : last]))
 

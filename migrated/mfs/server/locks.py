@@ -31,12 +31,14 @@ from migrated.core.file_locks import (
     FLOCK_QUERY,
     NONE,
     POSIX,
+    READ,
     TO_THE_END,
     WRITE,
     FileLock,
     LockOperation,
     LockReply,
     LockRequest,
+    holder_number,
     pack,
     unpack_lock_reply,
 )
@@ -134,10 +136,18 @@ class Locks:
     def test(self, unique: int, file: ServedFile, lock: LockIn) -> None:
         """Test whether a lock could be acquired. `take` returns the reply."""
         if lock.start == lock.end == FLOCK_QUERY:
-            held = NONE if self._flocks.descriptor_of(file) is None else WRITE
-            self._results.append(LockResult(unique, 0, LOCK_OUT.pack(lock.start, lock.end, held, 0), 0))
+            held, holder = self._holder_of(file)
+            self._results.append(LockResult(unique, 0, LOCK_OUT.pack(holder, holder, held, 0), 0))
         else:
             self._begin(_Request(unique, file, lock, tests=True))
+
+    def _holder_of(self, file: ServedFile) -> tuple[int, int]:
+        if (fd := self._flocks.descriptor_of(file)) is not None:
+            return WRITE, holder_number(0, fd)
+        for original, locked in self._deputy_locks.values():
+            if locked is file and original.kind != POSIX:
+                return READ, holder_number(original.pid, original.fd)
+        return READ if file.is_inherited else NONE, 0
 
     def interrupt(self, unique: int) -> None:
         """Cancel a blocking request that the host's kernel has interrupted."""

@@ -11,28 +11,32 @@ import os
 from collections import defaultdict
 
 from migrated.core.compatibility import ORPHANS_REVISION
-from migrated.core.file_locks import FLOCK_QUERY, NONE, OFD_GETLK, READ, from_kernel, to_kernel
+from migrated.core.file_locks import FLOCK_QUERY, NONE, OFD_GETLK, READ, WRITE, from_kernel, to_kernel
 from migrated.linux.syscalls import copy_descriptor
 from migrated.resources.interface.guest_side import Departure, Guest
 from migrated.resources.locks.messages import WithoutFlock
 
 
 def add_unlocked(guest: Guest, departure: Departure) -> None:
-    """Ask the file server about each file that is open more than once, and add the result to the answer."""
+    """Ask the file server about each file that is open twice, or open and mapped, and add the result to the answer."""
     if departure.states is None or guest.spec.root != "mfs" or guest.home_revision < ORPHANS_REVISION:
         return
     files = [(pid, file) for pid, state in departure.states.items() for file in state.files if file.kind == "file"]
     descriptions: dict[int, set[tuple[int, int]]] = defaultdict(set)
     for pid, file in files:
         descriptions[file.inode].add(file.shared or (pid, file.twin))
-    unlocked = [
-        (pid, file.fd) for pid, file in files if len(descriptions[file.inode]) > 1 and _is_unlocked(pid, file.fd)
+    mapped = {one.inode for state in departure.states.values() for one in state.mappings}
+    answers = [
+        (departure.states[pid].pid, file.fd, *_ask(pid, file.fd))
+        for pid, file in files
+        if len(descriptions[file.inode]) > 1 or file.inode in mapped
     ]
-    departure.answer.add(WithoutFlock([(departure.states[pid].pid, fd) for pid, fd in unlocked]))
+    unlocked = [(pid, fd) for pid, fd, kind, _ in answers if kind != WRITE]
+    departure.answer.add(WithoutFlock(unlocked, [one for one in answers if one[2] != NONE]))
 
 
-def _is_unlocked(pid: int, number: int) -> bool:
+def _ask(pid: int, number: int) -> tuple[int, int]:
     with contextlib.suppress(OSError), contextlib.ExitStack() as opened:  # then it stays unknown
         opened.callback(os.close, fd := copy_descriptor(pid, number))
-        return from_kernel(fcntl.fcntl(fd, OFD_GETLK, to_kernel(READ, FLOCK_QUERY, FLOCK_QUERY)))[0] == NONE
-    return False
+        return from_kernel(fcntl.fcntl(fd, OFD_GETLK, to_kernel(READ, FLOCK_QUERY, FLOCK_QUERY)))[:2]
+    return WRITE, FLOCK_QUERY

@@ -1,28 +1,58 @@
-"""Locks in the guest shim: hands those taken while away to a local guest, and says which files of a body hold one."""
+"""Locks in the guest shim: hands those taken while away to a local guest, and says which files of a body hold one.
+
+A restore in place cannot take a record lock over from a local guest.  Nor can it give a deputy the open file that holds
+an flock(2) without releasing its record locks on that file.  A precaution precedes either.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
+import struct
 from collections.abc import AsyncIterator, Mapping, Sequence
 
+from migrated.core.file_locks import NONE
+from migrated.core.recall import Cause
+from migrated.core.x86 import Call
 from migrated.deputy.lock_competitors import competitors_stopped
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import read_memory
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.locks.flock_holders import add_unlocked
-from migrated.resources.locks.messages import LocksAtHome
+from migrated.resources.locks.messages import LocksAtHome, RecordLocked
 
 
 class GuestLocks(GuestSide):
+    syscalls = (Call.FCNTL, Call.FLOCK)
+
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
+        self._record_locked = arrival.prepare.section(RecordLocked).record_locked
+        arrival.needs.intercepts_flocks = bool(self._record_locked)
         if arrival.prepare.section(LocksAtHome).record_locks:
             if self.guest.spec.root != "local":  # only then is the sender a shim of this node
                 raise ValueError("only a local guest can take over locks")
             arrival.needs.adjusting = True
+
+    def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if is_held := self._prevents_return(call):
+            self.guest.recall(listener, call, Cause.PRECAUTION, "lock a file")
+        return is_held
+
+    def _prevents_return(self, call: InterceptedCall) -> bool:
+        with contextlib.suppress(OSError, OverflowError):  # a bad argument, which the kernel reports
+            if call.number == Call.FLOCK:
+                inode = stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}").st_ino
+                return inode in self._record_locked and not call.integer(1) & fcntl.LOCK_UN
+            if call.integer(1) in (fcntl.F_SETLK, fcntl.F_SETLKW):
+                return read_memory(call.tid, call.words[2], 2) != struct.pack("=h", NONE)
+        return False
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:

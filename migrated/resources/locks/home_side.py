@@ -19,6 +19,7 @@ from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
 from migrated.images.open_files import opened_files
 from migrated.images.seccomp import NAME as OWN_FILTERS
+from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import innermost_id
 from migrated.linux.syscalls import copy_descriptor
 from migrated.resources.interface.errors import Pinned
@@ -27,7 +28,7 @@ from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
-from migrated.resources.locks.messages import LocksAtHome
+from migrated.resources.locks.messages import LocksAtHome, RecordLocked
 from migrated.resources.locks.return_side import ReturningLocks, captured_files
 from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded, Message, Prepare
@@ -70,6 +71,13 @@ class HomeFileLocks(HomeSide):
         else:
             yield None
         self._end_handover()
+
+    def describe(self, prepare: Prepare, move: Move) -> None:
+        inodes = []
+        for lock in (lock for pid in self.home.pids for lock in read_file_locks(pid) if lock.kind == POSIX):
+            with contextlib.suppress(FileNotFoundError):  # closed meanwhile
+                inodes.append(stat_cached(f"/proc/{lock.pid}/fd/{lock.fd}").st_ino)
+        prepare.add(RecordLocked(inodes))
 
     @contextlib.contextmanager
     def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:

@@ -3,7 +3,8 @@
 The deputies keep the locks that the tree had at home.  Those that it takes while away are held by its file server.
 
 F_OFD_SETLK causes a recall, because the next move would make the process the lock's owner.  A process that takes an
-flock(2) while away cannot move while it holds the lock, if the file is deleted or it has the file open twice.
+flock(2) while away cannot move on to another host while it holds the lock, if the file is deleted or it has the
+file open twice.
 """
 
 from __future__ import annotations

@@ -21,6 +21,13 @@ class InheritedInodes(Section):
     inherited_inodes: list[int] = []
 
 
+class RecordLocked(Section):
+    """The inode numbers of the files on which a deputy holds a record lock."""
+
+    carriers = (Prepare,)
+    record_locked: list[int] = []
+
+
 class Lockers(Section):
     """The processes of a placed job that have asked for a lock, by their PIDs in the standing jail.
 
@@ -33,7 +40,11 @@ class Lockers(Section):
 
 
 class WithoutFlock(Section):
-    """PID and number of descriptors that are known to hold no flock(2) lock."""
+    """PID and number of descriptors that are known to hold no flock(2) lock that was taken while away.
+
+    `lock_holders`: PID and number of descriptors that may hold a lock, with the type and offset from FLOCK_QUERY.
+    """
 
     carriers = (Captured,)
     without_flock: list[tuple[int, int]] = []
+    lock_holders: list[tuple[int, int, int, int]] = []

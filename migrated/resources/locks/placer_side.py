@@ -32,7 +32,7 @@ class PlacerLocks(PlacerSide):
         assert page is not None
         own_pids = dict(zip(section.lockers, section.own_pids, strict=False))  # a host of c3951ee9 sends none
         holders = {fd: own_pids.get(pid, self.home.pid) for fd, pid in page.holders().items() if pid in section.lockers}
-        taken = copy_taken_locks(server, holders, captured_files(back)) if page.is_complete else None
+        taken = copy_taken_locks(server, holders, captured_files(back))
         if taken is None:
             raise NotInPlace(self.home.pid, [WhyNotBack.UNKNOWN_LOCK()])
         return taken

@@ -7,11 +7,11 @@ under another number, or only in a child.
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from msgspec.structs import replace
 
-from migrated.core.file_locks import FLOCK, POSIX, FileLock
+from migrated.core.file_locks import FLOCK, POSIX, READ, WRITE, FileLock, holder_number
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
@@ -26,6 +26,8 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 from migrated.resources.locks.messages import WithoutFlock
 
 _MODE = os.O_ACCMODE | os.O_PATH
+_MAPPED = -1
+"""Stands for the descriptor of an open file that only a mapping refers to."""
 
 
 class ReturningLocks(ReturnSide):
@@ -43,7 +45,9 @@ class ReturningLocks(ReturnSide):
                 self._follow(lock, tree)
         for process in tree:
             locks = (with_first_holder(one, process.inherited) for one in self._taken)
-            process.locks += [one for one in locks if one.lock.pid == process.state.pid]
+            process.locks += [one for one in locks if one.lock.pid == process.state.pid and one.lock.fd != _MAPPED]
+            holders = {one.inode: one.fd for one in self._taken if one.lock.fd == _MAPPED}
+            process.mapped |= {one.name: holders[one.inode] for one in process.state.mappings if one.inode in holders}
 
     def _follow(self, lock: FileLock, tree: Sequence[ProcessReturn]) -> None:
         """Treat a deputy's lock as taken away by each process that now has its description under a new number."""
@@ -57,7 +61,11 @@ class ReturningLocks(ReturnSide):
             for file in state.files:
                 if (file.kind in SEEKABLE_KINDS, file.inode, file.flags & _MODE) == (True, own.inode, own.access):
                     descriptions.setdefault(file.shared or (state.pid, file.twin), set()).add((state.pid, file.fd))
-        found = [one for one in descriptions.values() if one & holders][:1]
+        numbers = {holder_number(*one) for one in holders}
+        named, inherited = _answered(self.back, READ, numbers), _answered(self.back, READ, {0})
+        found = [one for one in descriptions.values() if one & named][:1]
+        found = found or [one for one in descriptions.values() if one & holders][:1]
+        found = found or [one for one in descriptions.values() if one & inherited and not one & others]
         found = found or [one for one in descriptions.values() if not one & others]
         if len(found) > 1:
             raise NotInPlace(self.home.pid, [WhyNotBack.UNKNOWN_LOCK()])
@@ -76,14 +84,31 @@ class ReturningLocks(ReturnSide):
         close_taken_locks(taken)
 
 
+def _answered(back: Return, kind: int, numbers: Container[int]) -> set[Holder]:
+    """The body's descriptors for which FLOCK_QUERY has given this type and one of these offsets."""
+    answers = back.captured.section(WithoutFlock).lock_holders
+    return {(pid, fd) for pid, fd, its_kind, number in answers if its_kind == kind and number in numbers}
+
+
 def captured_files(back: Return) -> dict[int, list[DumpedFile]]:
-    """The regular files that each returning process has open."""
-    unlocked = set(back.captured.section(WithoutFlock).without_flock)
-    return {
+    """The regular files that each returning process has open.  A mapping counts if no descriptor can hold a lock."""
+    section = back.captured.section(WithoutFlock)
+    unlocked = set(section.without_flock)
+    held_by = {(pid, fd): number for pid, fd, kind, number in section.lock_holders if kind == WRITE}
+    files = {
         state.pid: [
-            DumpedFile(one.fd, one.link, one.twin, one.flags, one.inode, has_no_flock=(state.pid, one.fd) in unlocked)
+            DumpedFile(
+                *(one.fd, one.link, one.twin, one.flags, one.inode),
+                has_no_flock=(state.pid, one.fd) in unlocked,
+                flock_fd=held_by.get((state.pid, one.fd), -1),
+            )
             for one in state.files
             if one.kind == "file"
         ]
         for state in back.states
     }
+    lockable = {one.inode for opened in files.values() for one in opened if not one.has_no_flock}
+    for state in back.states:
+        mapped = {one.inode: one.name for one in state.mappings if one.inode and one.inode not in lockable}
+        files[state.pid] += [DumpedFile(_MAPPED, name, _MAPPED, os.O_ACCMODE, inode) for inode, name in mapped.items()]
+    return files

@@ -77,9 +77,82 @@ def locked_as_local_guest() -> None:
         say(is_free(fcntl.flock, file.name), fcntl.flock(file, fcntl.LOCK_UN), is_free(fcntl.flock, file.name))
 
 
+def record_lock_as_local_guest() -> None:
+    barred = bar_restore_in_place()
+    os.close(libc.inotify_init())
+    with tempfile.NamedTemporaryFile() as file:
+        os.chmod(barred, 0o700)
+        fcntl.lockf(file, fcntl.LOCK_EX, 1)
+        os.getpriority(os.PRIO_USER, 0)
+        need_home()
+        say(is_free(fcntl.lockf, file.name))
+
+
+def shared_locks() -> None:
+    """One file has two locks of this process and one of a child, which has inherited those."""
+    without_local_guest()
+    with tempfile.NamedTemporaryFile() as first, open(first.name) as second, open(first.name):
+
+        def child() -> None:
+            with open(first.name) as third:
+                fcntl.flock(third, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                need_home()
+                for file in (first, third, second):
+                    say(is_free(fcntl.flock, first.name), fcntl.flock(file, fcntl.LOCK_UN))
+
+        fcntl.flock(first, fcntl.LOCK_SH | fcntl.LOCK_NB), fcntl.flock(second, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        os.waitpid(fork("child", child), 0)
+        say(is_free(fcntl.flock, first.name))
+
+
+def many_locks() -> None:
+    without_local_guest()
+    with tempfile.TemporaryDirectory() as directory:
+        files = [open(f"{directory}/{number}", "w") for number in range(520)]
+        for file in files:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        need_home()
+        say(is_free(fcntl.flock, files[0].name), is_free(fcntl.flock, files[-1].name))
+
+
+def locked_and_deleted() -> None:
+    without_local_guest()
+    fd, name = tempfile.mkstemp()
+    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB), os.unlink(name)
+    need_home()
+    say(is_free(fcntl.flock, f"/proc/self/fd/{fd}"))
+
+
+def lock_among_twins() -> None:
+    """A lock from before the move has a new descriptor, and its file is opened again in the same way."""
+    os.dup2(21, 31), os.close(21), os.dup2(os.open(LOCKED[1], os.O_RDWR), 21), os.open(LOCKED[1], os.O_RDWR)
+    without_local_guest()
+    need_home()
+    for fd in (21, 31):
+        say(fcntl.flock(fd, fcntl.LOCK_UN), is_free(fcntl.flock, LOCKED[1]))
+
+
+def both_kinds_of_lock() -> None:
+    """The record lock is from before the move."""
+    without_local_guest()
+    fcntl.flock(again := os.open(LOCKED[4], os.O_RDWR), fcntl.LOCK_EX)
+    need_home()
+    say(is_free(fcntl.lockf, LOCKED[4]), is_free(fcntl.flock, LOCKED[4]))
+    say(fcntl.flock(again, fcntl.LOCK_UN), is_free(fcntl.flock, LOCKED[4]), is_free(fcntl.lockf, LOCKED[4]))
+
+
+def locked_through_mapping() -> None:
+    without_local_guest()
+    fd, name = tempfile.mkstemp()
+    os.write(fd, b"a"), fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    libc.mmap(None, 1, 1, 2, fd, 0), os.close(fd)  # PROT_READ, MAP_PRIVATE
+    need_home()
+    say(is_free(fcntl.flock, name))
+
+
 if sys.argv[1] == "locked_twice":
     EARLY = tempfile.NamedTemporaryFile()
     if not WAS_PLACED:  # it would be recalled
         fcntl.lockf(EARLY, fcntl.LOCK_EX)
-if sys.argv[1] == "locks_renumbered":
+if sys.argv[1] in ("locks_renumbered", "lock_among_twins", "both_kinds_of_lock"):
     LOCKED = lock_early()
