@@ -22,6 +22,7 @@ from migrated.guest.dump import offsets_of
 from migrated.guest.freeze import freeze_for_capture
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.inplace.displaced_watches import find_displaced
 from migrated.inplace.point_contents import lacking_in
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
@@ -109,6 +110,7 @@ class GuestCapture:
             departure.room_bytes, departure.is_recalled = CAPTURED_LIMIT_BYTES // 2, self._guest.recalls.is_asking
         await self._guest.detach(departure)
         find_shared(states)
+        find_displaced(departure.files, {pid: state.pid for pid, state in states.items()})
         answer.state, *answer.members = map(encode_state, states.values())
         answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
         answer.offsets = offsets_of(departure.pids[0])

@@ -138,7 +138,7 @@ async def migrate_back(
             home.points.void_for_restore()
             planned.begin(memory.areas)
             await home.at("home-refilling")
-            receiving = receive_memory(session, dispatcher, planned.restore, memory, planned.deputies)
+            receiving = receive_memory(session, dispatcher, planned.restore, memory)
             streamed_bytes = await home.cancellation.during(receiving)
             home.points.void(WhyLost.VOID_MOVE())
             await planned.commit()

@@ -16,7 +16,6 @@ from functools import partial
 
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.page_runs import Run, largest, union, without
-from migrated.deputy.create import Deputy
 from migrated.home.dispatch import GuestFailed, HomeDispatcher
 from migrated.home.recovery.page_log import PageLog
 from migrated.home.state import HostSession
@@ -34,11 +33,7 @@ _Write = Callable[[Pages], None]
 
 
 async def receive_memory(
-    session: HostSession,
-    dispatcher: HomeDispatcher,
-    restore: TreeRestore,
-    memory: DeputyMemory,
-    deputies: Mapping[int, Deputy],
+    session: HostSession, dispatcher: HomeDispatcher, restore: TreeRestore, memory: DeputyMemory
 ) -> int:
     """Complete the memory of a tree whose restore has begun.  Returns the bytes that the page stream carried.
 
@@ -48,7 +43,7 @@ async def receive_memory(
     held = {pid: without(runs, restore.replaced(pid)) for pid, runs in memory.take_written().items() if pid in mains}
     order, write = _order(held), partial(_write_pages, restore.write_pages, root)
     with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream, _as_restore_failure(root):
-        memory.allow_all({pid: deputies[pid] for pid in mains})
+        memory.allow_all(restore.deputies)
         end = await _by_stream(session, dispatcher, write, memory, stream, order)
         written = memory.take_written()
         for pid, runs in held.items():

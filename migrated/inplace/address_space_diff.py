@@ -90,10 +90,6 @@ def layout_steps(present: list[Mapping], wanted: list[Mapping]) -> list[Step]:
 def layout_reasons(present: list[Mapping], wanted: list[Mapping]) -> list[Reason]:
     """Return the reasons why the layout `wanted` cannot be restored in place; empty if it can."""
     reasons = []
-    ours = {(m.name, m.start, m.end) for m in present if m.is_special}
-    theirs = {(m.name, m.start, m.end) for m in wanted if m.is_special}
-    if ours != theirs:
-        reasons.append(WhyNotBack.VDSO_MOVED())
     if any(m.is_shared and not m.is_shared_anonymous and is_memory_shared(m) for m in wanted):
         reasons.append(WhyNotBack.NEW_SHARED_MEMORY())
     for step in layout_steps(present, wanted):

@@ -5,6 +5,7 @@ Their state is in `OpenFile.details`, as lines in the format of proc_pid_fdinfo(
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 
 from migrated.probe.fdinfo import epoll_targets
@@ -21,7 +22,7 @@ Watch = tuple[int, int]
 def can_set(file: OpenFile, body: Collection[int]) -> bool:
     """Whether the deputy's descriptor can be given the state of the body's `file`.  `body`: the body's descriptors."""
     if file.link == SET:
-        return watches(file.details).keys() <= set(body)
+        return own_watches(file).keys() <= set(body)
     return file.link in (COUNTER, SIGNALS)
 
 
@@ -48,6 +49,12 @@ def is_semaphore(file: OpenFile) -> bool:
 def value_of(file: OpenFile) -> int:
     """The count of an eventfd, or the signal mask of a signalfd."""
     return int(file.details[0].split()[1], 16)
+
+
+def own_watches(file: OpenFile) -> dict[int, Watch]:
+    """Like `watches`, without the displaced entries."""
+    displaced = Counter((one.fd, one.events, one.data) for one in file.displaced)
+    return {fd: (events, data) for fd, events, data in Counter(epoll_targets(file.details)) - displaced}
 
 
 def watches(details: Iterable[str]) -> dict[int, Watch]:

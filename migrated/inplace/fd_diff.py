@@ -155,7 +155,7 @@ def _mode(entry: OpenFile) -> int:
 
 def _plan_event_fd(plan: DescriptorPlan, own: OpenFile | None, entry: OpenFile, body: set[int]) -> int | None:
     """Plan an event descriptor; return its number if the one at home is kept. `body`: all the body's numbers."""
-    is_there = own is not None and own.link == entry.link and not entry.is_parted
+    is_there = own is not None and own.link == entry.link and not (entry.is_parted or entry.displaced or own.displaced)
     if own is not None and is_there and own.details == entry.details:
         return entry.fd
     if own is not None and is_there and can_set(entry, body) and not is_far_below(entry, own):

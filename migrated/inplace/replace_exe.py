@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import signal
 import struct
 from pathlib import Path
 
@@ -22,13 +21,14 @@ from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.inject_fd import inject_descriptor
+from migrated.inplace.own_pages import place_vdso
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import size_and_mtime, stat_cached
 from migrated.probe.maps import Mapping, read_stat
 from migrated.probe.status import read_auxv
 from migrated.ptrace.process_state import BodyState, Program
 from migrated.ptrace.scratch import call_with_path
-from migrated.ptrace.tracee import WAIT_ALL, InjectedCallFailed, Tracee
+from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 from omprotocol.reason import Reason
 
 _BOUNDS = (23, 24, 42, 43, 44, 25, 45, 46, 47, 48)
@@ -37,7 +37,6 @@ _BEFORE_BREAK, _ARGUMENTS = 5, slice(6, 8)
 _PR_SET_MM, _PR_SET_MM_MAP = 35, 14
 _MAP = struct.Struct("=12QIi")  # struct prctl_mm_map
 _SCRATCH_BYTES = 2048
-_MOVE_THERE = 3  # MREMAP_MAYMOVE | MREMAP_FIXED
 _STACK = 0x132  # MAP_GROWSDOWN | MAP_ANONYMOUS | MAP_FIXED | MAP_PRIVATE
 _CLONE_VM, _CLONE_NEWUSER = 0x100, 0x1000_0000
 _FORBIDDING = {
@@ -105,12 +104,7 @@ def program_reasons(pid: int, program: Program) -> list[Reason]:
 
 def kept_mappings(present: list[Mapping], wanted: list[Mapping]) -> list[Mapping]:
     """Return the mappings that `become_program` keeps: the kernel's own, moved to their address in `wanted`."""
-    distance = _distance(present, wanted)
-    return [
-        Mapping(one.start + distance, one.end + distance, one.flags, one.offset, one.inode, one.name)
-        for one in present
-        if one.is_special
-    ]
+    return [one for one in wanted if one.is_special]
 
 
 def become_program(
@@ -124,19 +118,11 @@ def become_program(
     for one in present:
         if not one.is_special:
             main.call(Call.MUNMAP, one.start, one.end - one.start)
-    move_vdso(main, present, state.mappings)
+    place_vdso(main, state.mappings)
     for one in state.mappings:
         if one.name == "[stack]":
             main.call(Call.MMAP, one.start, one.end - one.start, one.protection, _STACK, WORD, 0)
     _set_mm_map(main, deputy, state, exe)
-
-
-def move_vdso(main: Tracee, present: list[Mapping], wanted: list[Mapping]) -> None:
-    """Move the kernel's own mappings to their address in `wanted`, over whatever is there.  Raises OSError."""
-    if distance := _distance(present, wanted):
-        for one in sorted((one for one in present if one.is_special), key=lambda one: -distance * one.start):
-            size = one.end - one.start
-            main.call(Call.MREMAP, one.start, size, size, _MOVE_THERE, one.start + distance)
 
 
 def _set_mm_map(main: Tracee, deputy: Deputy, state: BodyState, exe: int | None) -> None:
@@ -167,20 +153,8 @@ def _call_as_capable(main: Tracee, arguments: tuple[int, ...]) -> None:
     Setting `exe` takes a capability in the caller's user namespace, which such a child has. Any user may create one if
     the administrator allows unprivileged user namespaces. The child runs no code of its own.
     """
-    child = main.clone(_CLONE_VM | _CLONE_NEWUSER)
-    try:
-        child.prepare(main.site)
+    with main.temporary_child(_CLONE_VM | _CLONE_NEWUSER) as child:
         child.call(Call.PRCTL, *arguments)
-    finally:
-        os.kill(child.tid, signal.SIGKILL)
-        child.detach()
-        main.call(Call.WAIT4, child.tid, 0, WAIT_ALL, 0)
-
-
-def _distance(present: list[Mapping], wanted: list[Mapping]) -> int:
-    """How far the kernel's own mappings must be moved."""
-    here, there = (next((one.start for one in side if one.is_special), 0) for side in (present, wanted))
-    return there - here
 
 
 def _bounds(pid: int) -> list[int]:

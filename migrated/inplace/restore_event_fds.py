@@ -15,7 +15,7 @@ import subprocess
 from collections.abc import Collection, Iterable
 
 from migrated.core.x86 import Call
-from migrated.inplace.event_fd_diff import is_semaphore, process_of, value_of, watches
+from migrated.inplace.event_fd_diff import Watch, is_semaphore, own_watches, process_of, value_of, watches
 from migrated.linux.poll import readable
 from migrated.linux.procfs import fdinfo_field, fdinfo_lines
 from migrated.linux.syscalls import copy_descriptor
@@ -82,15 +82,20 @@ def join_sets(main: Tracee, pid: int, files: Iterable[OpenFile], scratch: int) -
     for file in files:
         if file.link != SET or file.twin != file.fd:
             continue
-        wanted = watches(file.details)
+        wanted = own_watches(file)
         with as_process_gone(pid):
-            present = watches(fdinfo_lines(pid, file.fd))
+            present = {} if file.displaced else watches(fdinfo_lines(pid, file.fd))  # then the set is new
         for number in present.keys() - wanted.keys():
             main.call(Call.EPOLL_CTL, file.fd, _REMOVE, number, 0)
         for number, watch in wanted.items():
             if present.get(number) != watch:
-                main.write(scratch, _EVENT.pack(*watch))
-                main.call(Call.EPOLL_CTL, file.fd, _CHANGE if number in present else _ADD, number, scratch)
+                add_watch(main, file.fd, number, watch, scratch, is_present=number in present)
+
+
+def add_watch(main: Tracee, epoll: int, number: int, watch: Watch, scratch: int, *, is_present: bool = False) -> None:
+    """Have the set `epoll` watch the descriptor `number`, or change its entry.  Raises OSError."""
+    main.write(scratch, _EVENT.pack(*watch))
+    main.call(Call.EPOLL_CTL, epoll, _CHANGE if is_present else _ADD, number, scratch)
 
 
 def _count(counter: int, value: int, *, is_semaphore: bool) -> None:

@@ -36,12 +36,13 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
 from migrated.inplace.descriptor_room import DescriptorRoom
+from migrated.inplace.displaced_watches import add_displaced, find_displaced
 from migrated.inplace.fd_diff import DescriptorPlan, duplicated_from, follow_renames, loses_lock, plan_descriptors
+from migrated.inplace.own_pages import move_deputy, out_of_the_way, place_vdso
 from migrated.inplace.replace_exe import (
     become_program,
     is_other_program,
     kept_mappings,
-    move_vdso,
     program_reasons,
     with_names_at_home,
 )
@@ -61,7 +62,7 @@ from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.server.open_fd_access import open_served
 from migrated.probe.fds import SET
-from migrated.probe.maps import Mapping, read_mappings, read_status, read_threads, without
+from migrated.probe.maps import Mapping, read_layout, read_mappings, read_status, read_threads, without
 from migrated.probe.paths import read_path
 from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_open_files
 from migrated.ptrace.guard_regions import set_guards
@@ -107,7 +108,7 @@ class InPlaceRestore:
         `inherited`: descriptor number -> (PID, fd) of the same open file in a process that is restored earlier.
         """
         self.pid = pid
-        self._deputy = deputy
+        self._deputy = self._as_found = self._moved = deputy
         self._state = state
         self._relays = relays
         twins = {entry.fd: entry.twin for entry in state.files}
@@ -141,8 +142,12 @@ class InPlaceRestore:
         follow_renames(home, state.files, self._inode_at)
         self.is_other_program = is_other_program(deputy, state.program)
         self._epoll_sets = [entry for entry in home if entry.link == SET]
+        find_displaced({self.pid: home}, {})
         reasons = self._plan_descriptors(home)
-        self._room = DescriptorRoom(self.pid, deputy, {one.fd for one in home}, {one.fd for one in state.files})
+        reasons += self._plan_vdso()
+        self._moved = out_of_the_way(deputy, self._layout.mappings)
+        wanted = {one.fd for one in state.files} | {watch.fd for one in state.files for watch in one.displaced}
+        self._room = DescriptorRoom(self.pid, self._moved, {one.fd for one in home}, wanted)
         reasons += [WhyNotBack.DEPUTY_DESCRIPTOR(fd=fd) for fd in self._room.in_the_way]
         is_lost = state.cwd.endswith(DELETED) and state.cwd not in self._mapped
         if is_lost and not read_path(f"/proc/{self.pid}/cwd").endswith(DELETED):
@@ -150,10 +155,7 @@ class InPlaceRestore:
         if self.is_other_program:
             state.program = with_names_at_home(state.program, state.mappings)
             reasons += program_reasons(self.pid, state.program)
-        reasons += self._plan_vdso()
         reasons += layout_reasons(*self.layouts())
-        if without(self._layout.mappings, *deputy.own_ranges) != self._layout.mappings:
-            reasons.append(WhyNotBack.OVERLAPS_DEPUTY())
         with Path(f"/proc/{self.pid}/mem").open("rb", buffering=0) as memory:
             memory.seek(deputy.code)
             if memory.read(len(CODE)) != CODE:
@@ -190,11 +192,11 @@ class InPlaceRestore:
         return plan.reasons + ([WhyNotBack.REOPENED_LOCKED_FILE()] if is_replaced or is_injected else [])
 
     def _plan_vdso(self) -> list[Reason]:
-        state, present = self._state, self._present_mappings()
-        if not state.vdso:
-            return [] if state.vdso_digest == vdso_digest_of(self.pid, present) else [WhyNotBack.OTHER_KERNEL()]
+        state, own = self._state, read_layout(os.getpid())  # the deputy's vdso may be incomplete
+        if state.vdso_digest and not state.vdso:
+            return [] if state.vdso_digest == vdso_digest_of(os.getpid(), own) else [WhyNotBack.OTHER_KERNEL()]
         try:
-            self._layout = home_layout(state.mappings, state.vdso, present, read_vdso(self.pid, present))
+            self._layout = home_layout(state.mappings, state.vdso, own, read_vdso(os.getpid(), own))
         except OSError as error:
             return [WhyNotBack.RESTORE_FAILED(error=str(error.strerror))]
         return []
@@ -225,6 +227,7 @@ class InPlaceRestore:
             for tracee in self._tracees:
                 tracee.die_with_us()
                 self._prepare(tracee)
+            self._move_own_pages(self._tracees, self._moved)
             match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
             main = self._tracees[0]
             self._deputy = self._room.make(main)
@@ -234,7 +237,7 @@ class InPlaceRestore:
                 old = without(self._present_mappings(), *((start, start + length) for start, length in precopied))
                 become_program(main, self._deputy, old, state, self._mapped.get(state.program.path))
             else:
-                move_vdso(main, self._present_mappings(), self._layout.mappings)
+                place_vdso(main, self._layout.mappings)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise InPlaceRestoreFailed(self.pid, "its heap does not fit")
             for step in layout_steps(self._present_mappings(), self._layout.mappings):
@@ -243,6 +246,18 @@ class InPlaceRestore:
                     self.replaced.append((step.start, step.end - step.start))
             main.write(self._layout.proxy_address, self._layout.proxy)
             set_guards(main, self._state.guards)
+
+    def _move_own_pages(self, tracees: Sequence[Tracee], target: Deputy) -> None:
+        if target.code != self._deputy.code:
+            move_deputy(tracees[0], self._deputy, target)
+            self._deputy = target
+            for tracee in tracees:
+                self._prepare(tracee)
+
+    @property
+    def deputy(self) -> Deputy:
+        """The deputy's record.  From `begin` on, its descriptors and pages are out of the body's way."""
+        return self._deputy
 
     @property
     def held(self) -> Tracee:
@@ -285,15 +300,15 @@ class InPlaceRestore:
         deputy's own descriptors are open.
         """
         self.restore()
+        self.restore_rights({})
         self.complete()
         self.take_locks()
         self.end_deputy()
         self.detach()
 
     def restore(self) -> None:
-        """Step 1 of `finish`: restore everything except signals, timers, record locks and general registers."""
+        """Step 1 of `finish`: restore all but limits, credentials, signals, timers, locks and general registers."""
         assert self._descriptors is not None
-        assert self._room is not None
         threads = {thread.tid: thread for thread in self._state.threads}
         with self._as_restore_failure():
             leave_sets(self._tracees[0], self._epoll_sets, {*self._descriptors.replaced, *self._injected})
@@ -304,8 +319,20 @@ class InPlaceRestore:
             self._inject_descriptors()
             set_status_flags(self._tracees[0], self._state.files)
             restore_mlocks(self._tracees[0], self._state.locked)
+
+    def restore_rights(self, in_flight: Table[int, int]) -> None:
+        """The end of step 1, once the whole tree has its descriptors: restore limits and credentials.
+
+        Displaced watches come first, since a limit may forbid them.  For `in_flight`, see `add_displaced`.
+        """
+        assert self._room is not None
+        with self._as_restore_failure():
+            add_displaced(self._tracees[0], self._deputy, self._own_files(), in_flight)
             self._room.restore_limit(self._tracees[0])
             restore_credentials(self._tracees, self._state, self._deputy.stack)
+
+    def _own_files(self) -> list[OpenFile]:
+        return [entry for entry in self._state.files if entry.fd not in self._inherited]
 
     def complete(self) -> None:
         """Step 2 of `finish`: restore event descriptors, timers and pending signals."""
@@ -315,7 +342,7 @@ class InPlaceRestore:
             assert self._descriptors is not None
             for entry in self._descriptors.events:
                 set_like(self.pid, entry)
-            join_sets(main, self.pid, self._state.files, self._deputy.stack)
+            join_sets(main, self.pid, self._own_files(), self._deputy.stack)
             start_timers(main, self._state, self._deputy.stack)
             self._queue_signals(main, late)
 
@@ -400,6 +427,7 @@ class InPlaceRestore:
             for tracee in tracees:
                 with contextlib.suppress(OSError):
                     tracee.unregister_rseq(tracee.rseq())
+            self._move_own_pages(tracees, self._as_found)
             become_deputy(self.pid, tracees, self._deputy)
             return
         release_all(tracees)

@@ -60,6 +60,8 @@ class TreeRestore:
         self._restores = refills
         self._ended = dict(ended)
         self._root = next(iter(refills))
+        self.in_flight: dict[int, int] = {}
+        """The shim's descriptors for the files that are only in flight, by `OpenFile.fd`.  Set before `finish`."""
 
     def plan(self) -> list[Reason]:
         """Return the reasons, for the user, why the restore is impossible; empty if it is possible.
@@ -101,6 +103,11 @@ class TreeRestore:
         """The traced main threads by PID; available after `begin`."""
         return {pid: process.held for pid, process in self._restores.items()}
 
+    @property
+    def deputies(self) -> dict[int, Deputy]:
+        """InPlaceRestore.deputy, by PID."""
+        return {pid: process.deputy for pid, process in self._restores.items()}
+
     def write_pages(self, pid: int, address: int, data: bytes) -> None:
         """Write pages of the body into the process `pid`. Raises InPlaceRestoreFailed."""
         if pid not in self._restores:
@@ -125,6 +132,8 @@ class TreeRestore:
         """Run the steps of InPlaceRestore.finish for every process, and let the tree run."""
         for process in self._restores.values():
             process.restore()
+        for process in self._restores.values():
+            process.restore_rights(self.in_flight)
         self._join_groups()
         if self._ended:
             for pid, (deputy, status) in self._ended.items():

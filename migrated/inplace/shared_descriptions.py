@@ -16,7 +16,7 @@ from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.taken_locks import TakenLock
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
 from migrated.inplace.fork_deputy import UNINHERITED_KINDS
-from migrated.probe.fds import Descriptor
+from migrated.probe.fds import SET, Descriptor
 from migrated.ptrace.fd_state import first_with_same_file, is_same_open_file
 from migrated.ptrace.process_state import BodyState
 
@@ -27,7 +27,8 @@ Holder = tuple[int, int]
 def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict[Holder, Holder]:
     """Map each descriptor that must be copied from a process earlier in `states` to the descriptor to copy.
 
-    A process that holds a file lock at home keeps its files, because replacing a descriptor could release the lock.
+    A process that holds a file lock at home keeps its files, because replacing a descriptor could release the lock.  An
+    epoll set is always left to its first holder, since the others may have closed what it watches.
     """
     firsts: dict[Holder, Holder] = {}
     found: dict[Holder, Holder] = {}
@@ -39,7 +40,9 @@ def first_holders(states: Sequence[BodyState], newborns: Container[int]) -> dict
                 holder = state.pid, file.fd
                 if first[0] != state.pid and file.kind in SEEKABLE_KINDS:
                     own[holder] = first
-                elif first[0] != state.pid and (state.pid in newborns or not is_same_open_file(first, holder)):
+                elif first[0] != state.pid and (
+                    state.pid in newborns or file.link == SET or not is_same_open_file(first, holder)
+                ):
                     found[holder] = first
         if own and not any(read_file_locks(state.pid)):
             found |= own

@@ -48,12 +48,25 @@ class TimerDescriptor(msgspec.Struct, array_like=True):
     interval_ns: int
 
 
+class DisplacedWatch(msgspec.Struct, array_like=True):
+    """An entry of an epoll set whose number `fd` no longer refers to the watched file.
+
+    `holder`: the (PID, fd) that does, with PID 0 for a file in flight.  None if the tree no longer has the file.
+    """
+
+    fd: int
+    events: int
+    data: int
+    holder: tuple[int, int] | None
+
+
 class OpenFile(msgspec.Struct, array_like=True):
     """One open descriptor.
 
     `twin`: the lowest descriptor of the process with the same open file description. `shared`: the first such (PID, fd)
     in a tree of several processes. `details`: fdinfo lines by which two event descriptors are compared. `inode`: the
     inode number, which for a file is the same at home and through MFS. `timer`: set for a timerfd.
+    `displaced`: see inplace/displaced_watches.py.
 
     Filled in at home: `is_parted`, the descriptor no longer shares the description that it shares at home (see
     inplace/shared_descriptions.py); `is_served`, the file is known to be home's file with that `inode`.
@@ -71,6 +84,7 @@ class OpenFile(msgspec.Struct, array_like=True):
     shared: tuple[int, int] | None = None
     is_parted: bool = False
     is_served: bool = False
+    displaced: list[DisplacedWatch] = []
 
 
 class Timer(msgspec.Struct, array_like=True):

@@ -1,8 +1,8 @@
 """Control one thread with ptrace: stop it, read and set its state, inject system calls, detach.
 
 A thread is *prepared* between `Tracee.prepare` and `Tracee.put_back`: its registers are saved, its signals are blocked,
-and system calls can be injected. By default they use a `syscall` instruction in the thread's vdso, so its memory is not
-changed.
+and system calls can be injected. By default they use a `syscall` instruction in the thread's vdso or other code, so
+its memory is not changed.
 
 All calls on a Tracee must come from the thread that created it. The traced thread may exit at any moment, and every
 method then raises ProcessGone. Every wait has a deadline.
@@ -17,7 +17,7 @@ import os
 import signal
 import struct
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Protocol
 
@@ -341,13 +341,13 @@ class Tracee:
         return self._site
 
     def move_site(self) -> None:
-        """Inject further calls through a `syscall` instruction in the vdso, not the one given to `prepare`."""
-        self._site = self._find_site()
+        """Inject further calls through a `syscall` instruction outside the mapping of the one given to `prepare`."""
+        self._site = self._find_site(avoided=self._site)
 
     def prepare(self, site: int = 0) -> None:
         """Make the stopped thread ready for `call`: save its registers and signal mask, and block all signals.
 
-        `site`: address of a `syscall` instruction, or 0 to search the vdso. Raises OSError if none is found.
+        `site`: address of a `syscall` instruction, or 0 to search for one. Raises OSError if none is found.
         """
         self.saved, self.saved_mask = self._registers_to_resume(), self.mask()
         self.set_mask(ALL_SIGNALS)
@@ -359,13 +359,15 @@ class Tracee:
         leave_critical_section(self, registers, self.rseq())
         return registers
 
-    def _find_site(self) -> int:
-        vdso = vdso_of(read_layout(self.tid))
-        if vdso is not None:
-            offset = self.read(vdso.start, vdso.end - vdso.start).find(SYSCALL_INSTRUCTION)
-            if offset >= 0:
-                return vdso.start + offset
-        raise OSError(errno.ENOEXEC, f"no vdso with a system call instruction in {self.tid}")
+    def _find_site(self, avoided: int = -1) -> int:
+        """Search the vdso, or other code if the process has unmapped that."""
+        layout = read_layout(self.tid)
+        vdso = vdso_of(layout)
+        others = (one for one in layout if "x" in one.flags and not one.start <= avoided < one.end)
+        for code in others if vdso is None else [vdso]:
+            if (offset := self.read(code.start, code.end - code.start).find(SYSCALL_INSTRUCTION)) >= 0:
+                return code.start + offset
+        raise OSError(errno.ENOEXEC, f"no system call instruction in {self.tid}")
 
     def call(self, number: Call, *arguments: int) -> int:
         """Have the thread perform a system call; return its result. Raises InjectedCallFailed, ProcessGone."""
@@ -485,6 +487,18 @@ class Tracee:
         tid = self.call(Call.CLONE, flags, 0, 0, 0, 0)
         # The tracee may be in another PID namespace; the clone event gave the ID in the tracer's.
         return Tracee.adopt(self._cloned_tid or tid)
+
+    @contextlib.contextmanager
+    def temporary_child(self, flags: int) -> Iterator[Tracee]:
+        """A prepared child from `clone` with these flags, which runs no code of its own and is reaped afterwards."""
+        child = self.clone(flags)
+        try:
+            child.prepare(self.site)
+            yield child
+        finally:
+            os.kill(child.tid, signal.SIGKILL)
+            child.detach()
+            self.call(Call.WAIT4, child.tid, 0, WAIT_ALL, 0)
 
     def _enter(self, number: Call, arguments: tuple[int, ...], delivered: int = 0) -> None:
         assert self.saved is not None

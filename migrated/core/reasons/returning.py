@@ -31,8 +31,6 @@ class WhyNotBack(Catalog):
     OTHER_FILE = "{path} is another file at home"
     MISSING_FILE = "{path} is not to be had at home ({error})"
     OTHER_KERNEL = "the other node's kernel differs"
-    VDSO_MOVED = "its kernel mappings (vdso) lie elsewhere"
-    OVERLAPS_DEPUTY = "its memory lies where the deputy is"
     NEW_SHARED_MEMORY = "it has mapped a shared memory object while away"
     NEW_MAPPING = "it mapped {path} while away"
     NEWLY_SHARED = "its processes have begun to share memory while away"

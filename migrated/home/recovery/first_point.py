@@ -20,6 +20,7 @@ from migrated.home.recovery.page_log import PageLog
 from migrated.home.recovery.pinned_files import PinnedFiles
 from migrated.home.recovery.saved_point import SavedPoint, SavedTree
 from migrated.home.state import HomeState, HostSession
+from migrated.inplace.displaced_watches import find_displaced
 from migrated.inplace.sessions import read_relations
 from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
 from migrated.probe.forked_memory import read_forked_memory
@@ -117,6 +118,7 @@ def _describe(home: HomeState, states: dict[int, BodyState]) -> Captured:
         in_image = home.signals_in_image if pid == home.pid else home.descendants.members[pid].signals_in_image
         _leave_late_signals(states[pid], in_image)
     find_shared(states)
+    find_displaced({pid: state.files for pid, state in states.items()}, {pid: pid for pid in states})
     root, *members = map(encode_state, states.values())
     links = {relay.number: os.readlink(f"/proc/self/fd/{relay.fd}") for relay in home.relays.relays}
     captured = Captured(root, {}, {}, links, members, processors=0)

@@ -5,8 +5,9 @@ import resource
 import select
 import socket
 import sys
+import tempfile
 
-from job_steps import fork, need_home, say, without_local_guest
+from job_steps import WAS_PLACED, fork, is_away, libc, need_home, say, without_local_guest
 
 
 def descriptors_in_flight() -> None:
@@ -21,6 +22,80 @@ def descriptors_in_flight() -> None:
     need_home()
     head, (data, fds, _, _) = receiver.recv(4), socket.recv_fds(receiver, 9, 9)
     say(head, data, receiver.recv(1), os.write(writer, b"!"), [os.read(fd, 6) for fd in fds], kept.tell())
+
+
+def send_and_close(sender: socket.socket, *fds: int) -> None:
+    socket.send_fds(sender, [b"x"], fds)
+    for fd in set(fds):
+        os.close(fd)
+
+
+def only_in_flight() -> None:
+    """None of them can be opened by a name.  The memfd is sent twice, and the eventfd waits in a passed socket."""
+    was_away, (sender, receiver), (near, far) = is_away(), socket.socketpair(), socket.socketpair()
+    without_local_guest()
+    memory, files = os.memfd_create("passed"), [tempfile.mkstemp() for _ in range(3)]
+    for fd in (memory, *dict(files)):
+        os.write(fd, b"abcdef"), os.lseek(fd, 1, os.SEEK_SET)
+    send_and_close(near, os.eventfd(5))
+    send_and_close(sender, far.detach(), os.open(os.devnull, os.O_RDONLY), memory, memory, *dict(files))
+    os.remove(files[0][1]), os.chmod(files[1][1], 0), os.rename(files[2][1], renamed := files[2][1] + "~")
+    assert WAS_PLACED or is_away() == was_away
+    need_home()
+    inner, *fds = socket.recv_fds(receiver, 1, 9)[1]
+    say([os.read(fd, 2) for fd in fds], os.eventfd_read(*socket.recv_fds(socket.socket(fileno=inner), 1, 1)[1]))
+    os.remove(files[1][1]), os.remove(renamed)
+
+
+def output_in_flight() -> None:
+    without_local_guest()
+    sender, receiver = socket.socketpair()
+    os.dup2(1, 2), send_and_close(sender, 1, 2)
+    libc.inotify_init()
+    os.dup2(socket.recv_fds(receiver, 1, 2)[1][0], 1)
+    need_home()
+
+
+def epoll_in_flight() -> None:
+    without_local_guest()
+    (sender, receiver), waiting = socket.socketpair(), select.epoll()
+    waiting.register(os.eventfd(1), select.EPOLLIN)
+    socket.send_fds(sender, [b"x"], [waiting.fileno()]), waiting.close()
+    need_home()
+    say(len(select.epoll.fromfd(*socket.recv_fds(receiver, 1, 1)[1]).poll(0)))
+
+
+def closed_but_watched() -> None:
+    """Each file is still open: under another number, in a child or in flight.  Number 51 is watched twice."""
+    without_local_guest()
+    (sender, receiver), (turn, give_turn), waiting = socket.socketpair(), os.pipe(), select.epoll()
+    pipes = [os.pipe() for _ in range(5)]
+    for number, (reader, _) in zip((50, 52, 53, 51, 51), pipes, strict=True):
+        waiting.register(os.dup2(reader, number), select.EPOLLIN)
+    os.close(50), os.close(52), send_and_close(sender, 53), os.close(pipes[2][0])
+    child = fork("child", lambda: (os.close(51), os.read(turn, 1)))
+    os.close(pipes[1][0])
+    need_home()
+    for step, (_, writer) in enumerate(pipes):
+        os.write(writer, b"x")
+        say(step, sorted(waiting.poll(0)))
+    os.write(give_turn, b"x"), os.waitpid(child, 0), waiting.unregister(51), receiver.close()
+    say("at last", sorted(waiting.poll(0)), len(os.listdir("/proc/self/fd")))
+
+
+def watched_from_the_start() -> None:
+    """The set, which a child shares, is from before the move."""
+    without_local_guest()
+    reader, writer = EARLY_PIPE
+    os.dup(reader), os.close(reader), EARLY_PAIR[0].send(b"x"), EARLY_PAIR[0].recv(1)
+    need_home()
+    os.write(writer, b"x"), EARLY_PAIR[0].send(b"x"), os.wait()
+    say(EARLY_SET.poll(0) == [(reader, select.EPOLLIN)])
+
+
+def poll_on_request() -> None:
+    EARLY_PAIR[1].recv(1), os.close(EARLY_PIPE[0]), EARLY_PAIR[1].send(b"x"), EARLY_PAIR[1].recv(1)
+    say("child", len(EARLY_SET.poll(0)))
 
 
 def passed_events() -> None:
@@ -59,6 +134,10 @@ def many_descriptors() -> None:
 
 if sys.argv[1] == "many_descriptors":
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+if sys.argv[1] == "watched_from_the_start":
+    EARLY_PAIR, EARLY_PIPE, EARLY_SET = socket.socketpair(), os.pipe(), select.epoll()
+    EARLY_SET.register(EARLY_PIPE[0], select.EPOLLIN)
+    fork("poller", poll_on_request)
 if sys.argv[1] == "passed_events":
     EARLY_PAIR = socket.socketpair()
     fork("counter", count_on_request)

@@ -1,13 +1,18 @@
 """States of memory and System V objects."""
 
 import ctypes
+import fcntl
 import mmap
 import os
 import re
+import resource
 import select
+import socket
+import struct
 import sys
 import threading
 import time
+import zlib
 
 from job_steps import WAS_PLACED, bar_restore_in_place, fork, is_away, libc, need_home, say, without_local_guest
 
@@ -41,23 +46,130 @@ def system_v() -> None:
     say(libc.msgctl(queue, 0, None))
 
 
-def moved_vdso() -> None:
-    """It is moved back before the C library can miss it."""
+def change_semaphore(index: int, by: int, flags: int = 0) -> None:
+    assert libc.semop(SEMAPHORES, struct.pack("Hhh", index, by, flags), 1) == 0
 
-    def move(origin: int, target: int) -> None:
-        for start, end in parts:
-            arguments = origin + start, end - start, end - start, 3, target + start  # MREMAP_MAYMOVE | MREMAP_FIXED
-            assert libc.syscall(25, *map(ctypes.c_long, arguments)) != -1
 
-    with open("/proc/self/maps") as maps:
-        found = [[int(edge, 16) for edge in line.split()[0].split("-")] for line in maps if re.search(r"\[v[vd]", line)]
-    first = found[0][0]
-    parts = [(start - first, end - first) for start, end in found]
-    move(first, 1 << 40)
+def send_message(kind: int, text: bytes) -> None:
+    assert libc.msgsnd(QUEUE, struct.pack("q", kind) + text, len(text), 0) == 0
+
+
+def attach(segment: int, flags: int = 0) -> int:
+    return system_call(30, segment, 0, flags)
+
+
+def moved_system_v() -> None:
+    """The objects are from before the move.  It changes each of them, and their attachments, while it is away."""
+
+    def work() -> None:
+        change_semaphore(1, -2, SEM_UNDO)
+        again = attach(SEGMENT, 0o10000)  # SHM_RDONLY
+        system_call(11, again, mmap.PAGESIZE)
+        os.write(done, b"x"), os.read(turn, 1)
+        say(ctypes.string_at(again + mmap.PAGESIZE, 4), libc.mprotect(ctypes.c_void_p(again + mmap.PAGESIZE), 1, 3))
+
+    was_away, (turn, give_turn), (wait, done) = is_away(), os.pipe(), os.pipe()
+    without_local_guest()
+    ctypes.memmove(attached := ATTACHED[SEGMENT], b"away", 4), ctypes.memmove(ATTACHED[DETACHED], b"kept", 4)
+    system_call(67, ATTACHED[DETACHED])
+    change_semaphore(0, 1, SEM_UNDO), send_message(2, b"second"), send_message(3, b"")
+    assert libc.msgctl(REMOVED, 0, None) == 0
+    child = fork("child", work)
+    os.read(wait, 1)
+    assert is_away() == was_away
+    need_home()
+    ctypes.memmove(attached + mmap.PAGESIZE, b"home", 4)
+    say(ctypes.string_at(attached, 4), ctypes.string_at(attach(DETACHED), 4), ctypes.string_at(ATTACHED[MARKED], 1))
+    say([libc.semctl(SEMAPHORES, index, 12) for index in (0, 1)])  # GETVAL
+    os.write(give_turn, b"x"), os.waitpid(child, 0), libc.unshare(0x40000)  # CLONE_SYSVSEM undoes its own changes
+    say("undone", [libc.semctl(SEMAPHORES, index, 12) for index in (0, 1)])
+    buffer = ctypes.create_string_buffer(128)
+    while (count := libc.msgrcv(QUEUE, buffer, 99, 0, 0o4000)) >= 0:
+        say(buffer.raw[: 8 + count])
+    for segment in (SEGMENT, MARKED):
+        assert libc.shmctl(segment, 2, buffer) == 0
+        say(struct.unpack_from("4x5I24xQ32xQ", buffer))  # owner, creator, mode, size and attachments
+    say(libc.msgctl(REMOVED, 2, buffer), libc.msgctl(QUEUE, 0, None), libc.msgctl(UNUSED, 0, None))
+    say(libc.semctl(SEMAPHORES, 0, 0), libc.shmctl(SEGMENT, 0, None), libc.shmctl(DETACHED, 0, None))
+
+
+def system_call(number: int, *arguments: int) -> int:
+    libc.syscall.restype = ctypes.c_long
+    result = libc.syscall(number, *map(ctypes.c_long, arguments))
+    assert result != -1, os.strerror(ctypes.get_errno())
+    return result
+
+
+def read_unbuffered(path: str) -> str:
+    """A buffered file reads the clock for its lock, which takes the vdso."""
+    with open(path, "rb", buffering=0) as file:
+        return file.readall().decode()
+
+
+def need_home_without_vdso() -> None:
     libc.inotify_init()
-    move(1 << 40, first)
-    say("away" if is_away() else "home")
+    say("away" if "Seccomp:\t2" in read_unbuffered("/proc/self/status") else "home")
+
+
+def vdso_parts() -> dict[str, tuple[int, int]]:
+    """Address and size of the vdso and its data, by name."""
+    found = re.findall(r"(\w+)-(\w+) .*\[(v[vd].*)]", read_unbuffered("/proc/self/maps"))
+    return {name: (int(start, 16), int(end, 16) - int(start, 16)) for start, end, name in found}
+
+
+def move_vdso_to(places: dict[str, tuple[int, int]]) -> None:
+    for name, (start, size) in vdso_parts().items():
+        system_call(25, start, size, size, 3, places[name][0])  # mremap with MREMAP_MAYMOVE | MREMAP_FIXED
+
+
+def moved_vdso() -> None:
+    """Its parts are far from each other.  They are moved back before the C library can miss them."""
+    without_local_guest()
+    before = vdso_parts()
+    apart = {name: (number << 40, size) for number, (name, (_, size)) in enumerate(before.items(), 1)}
+    move_vdso_to(apart)
+    need_home_without_vdso()
+    say(vdso_parts() == apart)
+    move_vdso_to(before)
     say(time.time() > 0)
+
+
+def unmap_vdso() -> None:
+    for start, size in vdso_parts().values():
+        system_call(11, start, size)
+
+
+def unmapped_vdso() -> None:
+    without_local_guest()
+    unmap_vdso()
+    need_home_without_vdso()
+    say(vdso_parts())
+    os._exit(0)
+
+
+def vdso_after_exec() -> None:
+    """The process has left without a vdso, and gets one with its next program."""
+    unmap_vdso(), say("ready"), os.read(0, 1)
+    program = "import time; from job_steps import *; without_local_guest(); need_home(); print(time.time() > 0)"
+    os.chdir(os.path.dirname(__file__))
+    os.execv(sys.executable, [sys.executable, "-SBc", program])
+
+
+def at_deputys_address() -> None:
+    """The deputy of a child that is forked away has the same address."""
+
+    def check() -> None:
+        os.read(turn, 1)
+        say(ctypes.string_at(start, size) == b"x" * size)
+
+    without_local_guest()
+    start, size, (turn, give_turn) = 0x7FFB_FF77_0000, 1 << 17, os.pipe()
+    ctypes.memset(system_call(9, start, size, 3, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | 0x10, -1, 0), ord("x"), size)
+    child = fork("child", check)
+    need_home()
+    os.write(give_turn, b"xx")
+    check()
+    os.waitpid(child, 0)
 
 
 def shared_otherwise() -> None:
@@ -76,12 +188,28 @@ def shared_otherwise() -> None:
 
 
 def large_memfd() -> None:
-    os.ftruncate(fd := os.memfd_create("large"), 20 << 20)
+    """It is larger than a message may be, and sealed."""
+    without_local_guest()
+    fd = os.memfd_create("large", os.MFD_ALLOW_SEALING)
+    for number in range(260):
+        os.pwrite(fd, bytes([number % 251]) * (1 << 20), number << 20)
+    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
     with mmap.mmap(fd, 0) as memory:
-        memory[:] = b"x" * len(memory)
         need_home()
-        memory[0] = 0
-        say(os.pread(fd, 2, 0), memory[-1])
+        memory[0] = 7
+        say(os.pread(fd, 2, 0), zlib.crc32(memory), fcntl.fcntl(fd, fcntl.F_GET_SEALS), os.readlink(f"/dev/fd/{fd}"))
+
+
+def large_queues() -> None:
+    without_local_guest()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    pairs, sent_bytes = [], 0
+    while sent_bytes < 140 << 20:
+        pairs.append(pair := socket.socketpair())
+        pair[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8 << 20)
+        sent_bytes += pair[0].send(bytes(16 << 20), socket.MSG_DONTWAIT)
+    need_home()
+    say(sum(len(reader.recv(16 << 20, socket.MSG_DONTWAIT)) for _, reader in pairs) == sent_bytes)
 
 
 def protection_key() -> None:
@@ -95,5 +223,14 @@ def protection_key() -> None:
 
 if sys.argv[1] == "protection_key" and not WAS_PLACED:
     KEY = libc.pkey_alloc(0, 0)
+if sys.argv[1] == "vdso_after_exec":
+    vdso_after_exec()
+if sys.argv[1] == "moved_system_v":
+    SEM_UNDO, SEMAPHORES = 0x1000, libc.semget(0, 2, 0o600)
+    QUEUE, REMOVED, UNUSED = (libc.msgget(0, 0o600) for _ in range(3))
+    SEGMENT, DETACHED, MARKED = ATTACHED = {
+        (one := libc.shmget(0, 2 * mmap.PAGESIZE + 1, 0o640)): attach(one) for _ in range(3)
+    }
+    libc.shmctl(MARKED, 0, None), change_semaphore(0, 3, SEM_UNDO), change_semaphore(1, 5), send_message(1, b"first")
 if sys.argv[1] == "shared_otherwise":
     SHARED = mmap.mmap(-1, mmap.PAGESIZE)

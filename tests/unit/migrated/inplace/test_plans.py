@@ -77,7 +77,6 @@ def test_the_file_system_may_number_its_files_otherwise() -> None:
 def test_an_impossible_layout_is_reported() -> None:
     vdso = anonymous(50, 52, "r-xp", "[vdso]")
     assert layout_reasons([vdso], [vdso, anonymous(1, 2)]) == []
-    assert layout_reasons([vdso], [anonymous(60, 62, "r-xp", "[vdso]")])
     assert layout_reasons([], [mapped(1, 2, "/memfd:x (deleted)", flags="rw-s")])[0].code == "new-shared-memory"
     assert layout_reasons([], [mapped(1, 2, "/tmp/x (deleted)")])
 

@@ -1,0 +1,96 @@
+"""The entries of an epoll set whose descriptor numbers have been closed or reused.
+
+An entry lasts for as long as its file is open anywhere: under another number, in another process, or in flight.  The
+host finds that holder.  At home the set is created anew, and a temporary child of the deputy adds each such entry.  The
+child has a descriptor table of its own, so it can put the file at the old number without closing another.
+Source: epoll(7); KCMP_EPOLL_TFD in kcmp(2).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import os
+import struct
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from migrated.core.x86 import Call
+from migrated.deputy.create import Deputy
+from migrated.deputy.inject_fd import inject_descriptor
+from migrated.inplace.restore_event_fds import add_watch
+from migrated.linux.procfs import fdinfo_lines
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fdinfo import epoll_targets
+from migrated.probe.fds import SET
+from migrated.probe.maps import as_process_gone
+from migrated.ptrace.process_state import DisplacedWatch, OpenFile
+from migrated.ptrace.tracee import Tracee, raw_syscall
+
+_KCMP_EPOLL_TFD: Final = 7
+_CLONE_VM_AND_SIGHAND: Final = 0x900
+"""A watched signalfd reports the signals of the tasks that share their handlers with the one that has added it."""
+_Holder = tuple[int, int]
+
+
+def find_displaced(files: Mapping[int, list[OpenFile]], own_pids: Mapping[int, int]) -> None:
+    """Set `displaced` for each epoll set of a stopped tree.  Raises ProcessGone.
+
+    `files`: by PID on this machine.  `own_pids`: that PID -> the one in the tree, except for the files in flight.
+    """
+    by_inode: dict[int, dict[_Holder, OpenFile]] = defaultdict(dict)
+    for pid, own in files.items():
+        for file in own:
+            by_inode[file.inode][pid, file.fd] = file
+    for pid, own in files.items():
+        for file in (one for one in own if one.link == SET):
+            file.displaced = []
+            for (fd, events, data), holder in _entries(pid, file.fd, by_inode):
+                if holder != (pid, fd):
+                    in_tree = None if holder is None else (own_pids.get(holder[0], 0), holder[1])
+                    file.displaced.append(DisplacedWatch(fd, events, data, in_tree))
+
+
+def add_displaced(main: Tracee, deputy: Deputy, files: Iterable[OpenFile], in_flight: Mapping[int, int]) -> None:
+    """Add their displaced entries to the new epoll sets among `files`.  Raises OSError, ProcessGone.
+
+    `in_flight`: the shim's descriptors for the files in flight, by `OpenFile.fd`.
+    """
+    for file in (one for one in files if one.twin == one.fd):
+        for watch in file.displaced:
+            if watch.holder is None:
+                continue
+            pid, fd = watch.holder
+            with contextlib.ExitStack() as held:
+                held.callback(os.close, ours := copy_descriptor(pid, fd) if pid else os.dup(in_flight.get(fd, -1)))
+                child = held.enter_context(main.temporary_child(_CLONE_VM_AND_SIGHAND))
+                target = inject_descriptor(child, deputy.pid, deputy, ours)
+                epoll = child.call(Call.FCNTL, file.fd, fcntl.F_DUPFD, 0) if file.fd == watch.fd else file.fd
+                child.call(Call.DUP2, target, watch.fd)
+                add_watch(child, epoll, watch.fd, (watch.events, watch.data), deputy.stack)
+
+
+def _entries(
+    pid: int, epoll: int, by_inode: Mapping[int, Mapping[_Holder, OpenFile]]
+) -> Iterator[tuple[tuple[int, int, int], _Holder | None]]:
+    """Each entry of a set, and a descriptor of its file.  One with the entry's number is preferred."""
+    with as_process_gone(pid):
+        lines = [line for line in fdinfo_lines(pid, epoll) if line.startswith("tfd:")]
+    earlier: Counter[int] = Counter()
+    for line, entry in zip(lines, epoll_targets(lines), strict=True):
+        fd, same_inode = entry[0], by_inode.get(int(line.partition("ino:")[2].split()[0], 16), {})
+        slot = struct.pack("3I", epoll, fd, earlier[fd])
+        earlier[fd] += 1
+        own = same_inode.get((pid, fd))
+        if own is not None and (own.kind == "socket" or _is_watched((pid, fd), pid, slot)):  # kcmp searches the set
+            yield entry, (pid, fd)
+        else:
+            candidates = sorted(same_inode, key=lambda holder: holder[1] != fd)
+            yield entry, next((holder for holder in candidates if _is_watched(holder, pid, slot)), None)
+
+
+def _is_watched(holder: _Holder, pid: int, slot: bytes) -> bool:
+    buffer = ctypes.create_string_buffer(slot)
+    return raw_syscall(Call.KCMP, holder[0], pid, _KCMP_EPOLL_TFD, holder[1], ctypes.addressof(buffer)) == 0
