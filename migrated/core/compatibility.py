@@ -14,7 +14,7 @@ PROTOCOL: Final = 2
 
 Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
-REVISION: Final = 5
+REVISION: Final = 6
 """Counts the additions to PROTOCOL that a shim may use only if its peer knows them.  Release 0.2.0 has revision 0."""
 POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
@@ -28,6 +28,8 @@ PATHS_REVISION: Final = 4
 """The first revision that answers for a path below /dev, /proc or /sys without a recall."""
 QUEUES_REVISION: Final = 5
 """The first revision that restores descriptors in flight and unaccepted data in place, and takes Captured in parts."""
+ATTACHMENTS_REVISION: Final = 6
+"""The first revision that takes a Captured of any size, with attachments, and restores System V objects in place."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

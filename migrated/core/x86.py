@@ -97,6 +97,9 @@ class Call(IntEnum):
     PIPE2 = 293
     MREMAP = 25
     MADVISE = 28
+    SHMGET = 29
+    SHMAT = 30
+    SHMCTL = 31
     DUP2 = 33
     DUP3 = 292
     GETITIMER = 36
@@ -108,8 +111,14 @@ class Call(IntEnum):
     CLONE3 = 435
     RT_SIGTIMEDWAIT = 128
     CLOSE_RANGE = 436
+    SEMGET = 64
     SEMOP = 65
     SEMCTL = 66
+    SHMDT = 67
+    MSGGET = 68
+    MSGSND = 69
+    MSGRCV = 70
+    MSGCTL = 71
     EXECVE = 59
     EXIT = 60
     EXIT_GROUP = 231
@@ -123,6 +132,7 @@ class Call(IntEnum):
     GETRUSAGE = 98
     TIMES = 100
     RECVMSG = 47
+    GETEUID = 107
     SETPGID = 109
     SETSID = 112
     SETGROUPS = 116

@@ -326,7 +326,9 @@ def become_deputy(pid: int, tracees: list[Tracee], record: Deputy) -> None:
     _quietly(main.write, record.stack, struct.pack("4Q", _SIG_IGN, 0, 0, 0))
     _quietly(main.call, Call.RT_SIGACTION, signal.SIGCHLD, record.stack, 0, 8)
     for mapping in read_mappings(pid):
-        if mapping.is_shared_anonymous or mapping.name.startswith("/SYSV"):
+        if mapping.name.startswith("/SYSV"):  # so that the segment can be removed, and its id used again
+            _quietly(main.call, Call.MUNMAP, mapping.start, mapping.end - mapping.start)
+        elif mapping.is_shared_anonymous:
             # Only this tree uses the shared memory, and MADV_DONTNEED would not free it.
             _quietly(main.call, Call.MADVISE, mapping.start, mapping.end - mapping.start, _MADV_REMOVE)
     for start, end in _droppable(pid, record.own_ranges):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import socket
 
@@ -11,6 +12,7 @@ from migrated.guest.migrate_on import sink_for
 from migrated.guest.precopy import GuestPrecopy
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.inplace.attachments import Attachments
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.wire.framing import in_parts
@@ -89,7 +91,10 @@ class GuestDepartures:
             await self._guest.at("guest-captured")
             if is_for_point:
                 self._captured.check_for_point()
-            captured = await self._captured.message()
+            with contextlib.closing(Attachments()) as attachments:
+                captured = await self._captured.message(None if is_for_point else attachments)
+                for part in attachments.messages():
+                    await self._guest.link.send(part)
         except Exception as error:
             self.resume()
             await self._report_failure(error, f"The body of process {self._guest.spec.pid} cannot be captured")

@@ -9,9 +9,10 @@ import asyncio
 import contextlib
 import os
 import socket
+import sys
 from functools import partial
 
-from migrated.core.compatibility import QUEUES_REVISION
+from migrated.core.compatibility import ATTACHMENTS_REVISION, QUEUES_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.reasons.losing import WhyLost
@@ -22,6 +23,7 @@ from migrated.guest.dump import offsets_of
 from migrated.guest.freeze import freeze_for_capture
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
+from migrated.inplace.attachments import Attachments
 from migrated.inplace.displaced_watches import find_displaced
 from migrated.inplace.point_contents import lacking_in
 from migrated.inplace.sessions import read_relations
@@ -48,13 +50,14 @@ from migrated.ptrace.process_state import encode_state
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Departure
-from migrated.wire.framing import CAPTURED_LIMIT_BYTES
 from migrated.wire.memory_messages import RUNS_PER_MESSAGE
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import Captured, Failed, Pages, PagesEnd, WantPages
 from omprotocol.timeouts import scaled
 
 _EXIT_TIMEOUT_S, _POLL_S = scaled(2.0), 0.001
+_ROOM_BYTES = 128 << 20
+"""For the queues and memfds of a recovery point, which home keeps in memory."""
 
 
 class GuestCapture:
@@ -100,14 +103,18 @@ class GuestCapture:
         if what := lacking_in([snapshot.state for snapshot in self._snapshots.values()]):
             raise Stays(WhyLost.POINT_LACKS(what=what))
 
-    async def message(self) -> Captured:
+    async def message(self, attachments: Attachments | None) -> Captured:
         """Build the answer to Capture.  Posts the tree's remaining output, and takes back its unread input."""
         states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
         processors = 0 if self._guest.home_revision else os.cpu_count() or 1
         answer = Captured(b"", {}, {}, {}, zombies=self._zombies, processors=processors)
-        departure = Departure(list(states), answer, states=states)
+        departure = Departure(
+            list(states), answer, states=states, held={pid: one.threads for pid, one in self._snapshots.items()}
+        )
         if self._guest.home_revision >= QUEUES_REVISION:
-            departure.room_bytes, departure.is_recalled = CAPTURED_LIMIT_BYTES // 2, self._guest.recalls.is_asking
+            departure.room_bytes, departure.is_recalled = _ROOM_BYTES, self._guest.recalls.is_asking
+        if self._guest.home_revision >= ATTACHMENTS_REVISION and attachments is not None:
+            departure.room_bytes, departure.attachments = sys.maxsize, attachments
         await self._guest.detach(departure)
         find_shared(states)
         find_displaced(departure.files, {pid: state.pid for pid, state in states.items()})

@@ -210,9 +210,11 @@ class HomeDispatcher:
 
     async def _take(self, message: Message) -> None:
         if isinstance(message, CapturedPart):
-            if (whole := add_part(self._parts, message)) is not None:
-                await self._take(whole)
-        elif not self._call_handlers(message) and not self._resuming:
+            if self._resuming:
+                self._parts.clear()
+            else:  # the parts are answers too, so that the step can give up, and none piles up unasked
+                message = add_part(self._parts, message) or CapturedPart(b"", is_last=False)
+        if not self._call_handlers(message) and not self._resuming:
             if isinstance(message, Failed):
                 self._failed = message
             elif isinstance(message, Captured):

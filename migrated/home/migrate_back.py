@@ -34,14 +34,17 @@ from migrated.home.processors import register_reasons, repair_loaders, trace_ret
 from migrated.home.receive_memory import receive_memory
 from migrated.home.return_plan import forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession
+from migrated.inplace.attachments import Attachments
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
+from migrated.linux.cgroup_limits import available_bytes
 from migrated.probe.sched_attributes import sync_attributes
 from migrated.ptrace.process_state import BodyState, decode_state
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.link import LinkLost
+from migrated.wire.memory_messages import AttachmentData
 from migrated.wire.messages import Capture, Captured, Finish
 from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
@@ -50,6 +53,8 @@ from omprotocol.timeouts import scaled
 CAPTURE_TIMEOUT_S = scaled(30.0)
 OUTPUT_TIMEOUT_S = scaled(0.5)
 """How long to wait for slow readers of the body's output.  After that their pipes are enlarged, permanently."""
+_UNCHECKED_BYTES = 128 << 20
+"""How much of a captured state is received between two looks at the free memory."""
 
 
 @dataclass
@@ -120,10 +125,11 @@ async def migrate_back(
     received = session.link.bytes_received
     home.step(State.RETURNING)
     home.relays.pause_input()
+    attachments = Attachments()
     try:
         await progress(MoveProgress("freeze"))
         await home.at("home-returning")
-        back = await capture(home, session, dispatcher)
+        back = await capture(home, session, dispatcher, attachments)
         dispatcher.has_orphans = _has_orphans(home, back)
         if dispatcher.ended is not None:
             home.record.ending = Ending(dispatcher.ended.how == "exit", dispatcher.ended.status)
@@ -152,6 +158,8 @@ async def migrate_back(
         if isinstance(failure, InPlaceRestoreFailed):  # it can still come home as a local guest
             raise NotInPlace(home.pid, [WhyNotBack.RESTORE_FAILED(error=failure.why)]) from failure
         raise
+    finally:
+        attachments.close()
     report.frozen_ms = report.total_ms = (time.monotonic() - began) * 1e3
     report.bytes = session.link.bytes_received - received + streamed_bytes
     report.fed, report.terminal = back.needs_shim, home.job_control.device
@@ -160,13 +168,26 @@ async def migrate_back(
 
 
 async def capture(
-    home: HomeState, session: HostSession, dispatcher: HomeDispatcher, *, is_for_point: bool = False
+    home: HomeState, session: HostSession, dispatcher: HomeDispatcher, attachments: Attachments | None = None
 ) -> Return:
-    """Have the host stop the body and send its state.  Input must be paused.  Raises MosixError, TimeoutError."""
+    """Have the host stop the body and send its state, for a recovery point unless there are `attachments` to fill.
+
+    Input must be paused.  Raises MosixError, OSError, TimeoutError.
+    """
     await home.before_freeze(session, is_dumped=False)
-    session.link.post(Capture(is_for_point))
-    captured = await dispatcher.answer(Captured, CAPTURE_TIMEOUT_S)
-    return Return(session, captured, [_decoded(home.pid, raw) for raw in (captured.state, *captured.members)])
+    session.link.post(Capture(is_for_point=attachments is None))
+    checked_bytes = session.link.bytes_received
+    while not isinstance(answer := await dispatcher.next_answer(CAPTURE_TIMEOUT_S), Captured):
+        if isinstance(answer, AttachmentData) and attachments is not None:
+            attachments.write(answer)
+        if session.link.bytes_received > checked_bytes + _UNCHECKED_BYTES:
+            checked_bytes = session.link.bytes_received
+            if available_bytes() < 2 * _UNCHECKED_BYTES:
+                raise MosixError(
+                    "no-memory", f"Its home node lacks the memory; process {home.pid} goes on where it is."
+                )
+    states = [_decoded(home.pid, raw) for raw in (answer.state, *answer.members)]
+    return Return(session, answer, states, attachments or Attachments())
 
 
 async def deliver_output(home: HomeState) -> None:

@@ -56,7 +56,8 @@ def out_of_the_way(deputy: Deputy, wanted: list[Mapping]) -> Deputy:
         return deputy
     used = union((one.start, one.end - one.start) for one in (*wanted, *read_layout(deputy.pid)))
     gaps = [(sum(below), above[0]) for below, above in itertools.pairwise([(0, 0), *used, (TASK_TOP, 0)])]
-    middle = sum(max(gaps, key=lambda gap: gap[1] - gap[0])) // 2 & -PAGE_BYTES
+    start, end = max(gaps, key=lambda gap: gap[1] - gap[0])
+    middle = (start + end) // 2 & -PAGE_BYTES
     return replace(deputy, code=middle, stack=middle + 2 * PAGE_BYTES)
 
 

@@ -91,6 +91,11 @@ class BodySnapshot:
             raise
         return taken
 
+    @property
+    def threads(self) -> Sequence[Tracee]:
+        """The prepared threads, the main thread first."""
+        return self._tracees
+
     def pages(self, told: set[tuple[int, int]] | None = None) -> Iterator[tuple[int, bytes]]:
         """Yield (address, data) for the body's anonymous pages and its changed pages of private file mappings.
 

@@ -10,11 +10,10 @@ Read-only.  Source of the columns: proc_sysvipc(5).
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -77,7 +76,7 @@ def _own(
     began_s = int(min(_started_s(one) for one in (root, *relatives.values())))
     for row in rows:
         living = {pid for pid in users[row[name]] if pid and os.path.exists(f"/proc/{pid}")}
-        is_likely = not living and row["cuid"] in root.uids and row["ctime"] >= began_s
+        is_likely = not living and row["cuid"] in root.uids and row["ctime"] >= began_s and row["perms"] != 0
         if not is_likely and not living & (members | relatives.keys()):
             continue
         if row["key"]:
@@ -125,47 +124,44 @@ def shared_memory_reasons(pids: Collection[int]) -> list[Reason]:
 
 
 def has_objects(pid: int | None = None) -> bool:
-    """Whether the IPC namespace of `pid`, by default ours, has any System V object.  May fork.  Raises OSError."""
+    """Whether the IPC namespace of `pid`, by default ours, has any System V object.  Raises OSError."""
     return any(objects(kind, pid) for kind in KINDS)
 
 
 def would_lose_objects(bodies: Sequence[int], *, may_have_undo: bool = True) -> bool:
-    """Whether restoring these bodies in place might lose System V state.  May fork.  Raises OSError.
+    """Whether restoring these bodies in place might lose System V state.  Raises OSError.
 
     Objects in our own namespace survive.  Attachments do not, nor do semaphore undo values, which the kernel does not
     report.  `may_have_undo`: one of them has called semop(2).
     """
-    if not _in_our_namespace(bodies[0]):
+    if not in_our_namespace(bodies[0]):
         return has_objects(bodies[0])
     return bool(attached_segments(bodies) or (may_have_undo and _table("sem")))
 
 
 def objects(kind: str, pid: int | None = None) -> list[int]:
-    """The ids of all objects of one of KINDS in the namespace of `pid`, by default ours.  May fork.  Raises OSError."""
-    if pid is None or _in_our_namespace(pid):
+    """The ids of all objects of one of KINDS in the namespace of `pid`, by default ours.  Raises OSError."""
+    with contextlib.nullcontext() if pid is None else namespace_of(pid):
         return [row[KINDS[kind]] for row in _table(kind)]
-    namespace = os.open(f"/proc/{pid}/ns/ipc", os.O_RDONLY | os.O_CLOEXEC)
-    reader, writer = os.pipe()
-    child = os.fork()
-    if child == 0:
+
+
+@contextlib.contextmanager
+def namespace_of(pid: int) -> Iterator[None]:
+    """Run the block with this thread in the IPC namespace of `pid`.  Never await inside it.  Raises OSError."""
+    if in_our_namespace(pid):
+        yield
+        return
+    with open("/proc/thread-self/ns/ipc", "rb") as own, open(f"/proc/{pid}/ns/ipc", "rb") as theirs:
+        syscalls.set_namespace(theirs.fileno(), syscalls.CLONE_NEWIPC)
         try:
-            syscalls.set_namespace(namespace, syscalls.CLONE_NEWIPC)
-            with open(writer, "w") as answer:
-                answer.write(" ".join(map(str, [*objects(kind), "."])))
+            yield
         finally:
-            os._exit(0)
-    os.close(namespace)
-    os.close(writer)
-    with open(reader) as answer:
-        words = answer.read().split()
-    os.waitpid(child, 0)
-    if words[-1:] != ["."]:
-        raise OSError(errno.EIO, f"the System V objects of process {pid} are not known")
-    return [int(word) for word in words[:-1]]
+            syscalls.set_namespace(own.fileno(), syscalls.CLONE_NEWIPC)
 
 
-def _in_our_namespace(pid: int) -> bool:
-    return os.stat(f"/proc/{pid}/ns/ipc").st_ino == os.stat("/proc/self/ns/ipc").st_ino
+def in_our_namespace(pid: int) -> bool:
+    """Whether `pid` is in the IPC namespace of this thread.  Raises OSError."""
+    return os.path.samefile(f"/proc/{pid}/ns/ipc", "/proc/thread-self/ns/ipc")
 
 
 def _started_s(facts: ProcessStatus) -> float:

@@ -16,7 +16,6 @@ FRAME_LIMIT_BYTES = 16 << 20
 """Longest frame between shims: the small CRIU images of a process with many mappings travel in one."""
 
 LENGTH_BYTES = 4
-CAPTURED_LIMIT_BYTES = 256 << 20
 _PART_BYTES = FRAME_LIMIT_BYTES - 4096
 
 
@@ -40,8 +39,6 @@ def in_parts(captured: Captured) -> list[Message]:
 def add_part(earlier: bytearray, part: CapturedPart) -> Message | None:
     """Collect the parts in `earlier`, and return the message after the last.  Raises BadMessage."""
     earlier += part.data
-    if len(earlier) > CAPTURED_LIMIT_BYTES:
-        raise BadMessage(f"Captured is longer than {CAPTURED_LIMIT_BYTES} bytes")
     if not part.is_last:
         return None
     body, earlier[:] = bytes(earlier), b""

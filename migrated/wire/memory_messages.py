@@ -1,4 +1,4 @@
-"""The messages by which home directs a pre-copy whose source is a host."""
+"""The messages by which home directs a pre-copy whose source is a host, and those that bring files in memory."""
 
 from __future__ import annotations
 
@@ -20,6 +20,15 @@ class Area(msgspec.Struct, frozen=True):
     end: int
     heap_start: int = 0
     flags: frozenset[str] = frozenset()
+
+
+class AttachmentData(Message, tag="AttachmentData"):
+    """From the host, ahead of Captured: part of the file in memory to which a section refers by `number`."""
+
+    number: int
+    name: str
+    offset: int
+    data: bytes
 
 
 class InspectMemory(Message, tag="InspectMemory"):

@@ -66,7 +66,7 @@ class HostPoints:
         self._must_resume = True
         home.relays.pause_input()
         with home.points.taking() as pending, contextlib.ExitStack() as unused:
-            back = await capture(home, self._session, self._dispatcher, is_for_point=True)
+            back = await capture(home, self._session, self._dispatcher)
             await home.at("home-point-captured")
             check_contents(home, self._session, back.states)
             files = unused.enter_context(contextlib.closing(PinnedFiles(home.pid, back.states)))

@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.inplace.attachments import Attachments
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.procfs import fdinfo_lines, fields_of, read_mount
 from migrated.mfs.server.open_fd_access import Use, served_files
@@ -44,6 +45,7 @@ class DeletedFiles:
         server: int | None,
         memories: Iterable[MemfdState],
         others: Iterable[Use] = (),
+        attachments: Attachments | None = None,
     ) -> None:
         self._root = f"/proc/{pid}/root"
         self._user = user
@@ -53,14 +55,18 @@ class DeletedFiles:
         self._others = others
         self._by_path: set[tuple[str, int, int]] = set()
         """Path, inode number and access mode of the mapped files that the deputies open themselves."""
-        self._memories = {one.inode: create_memfd(one) for one in memories}
+        self._memories = {one.inode: create_memfd(one, attachments or Attachments()) for one in memories}
         self._handed_out: set[int] = set()
         for memory in self._memories.values():
             self._held.callback(os.close, memory)
 
     def descriptor_for(self, file: OpenFile) -> int | None:
-        """The shim's descriptor for the body's `file`, at the same offset; None unless it is deleted or a memfd."""
-        if not (file.link.startswith(LONG_PATH) or (file.kind == "file" and file.link.endswith(DELETED))):
+        """The shim's descriptor for the body's `file`, at the same offset; None unless it is deleted or a memfd.
+
+        A file in flight, which has a negative number, is reopened like this even if it has a name.
+        """
+        is_nameless = file.kind == "file" and (file.link.endswith(DELETED) or file.fd < 0)
+        if not (is_nameless or file.link.startswith(LONG_PATH)):
             return None
         ours = self._open(file.link, file.inode, file.flags & ~PATH_ONLY_FLAGS, file.shared or file.twin)
         if ours is not None and not file.flags & os.O_PATH:

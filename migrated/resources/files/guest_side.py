@@ -75,7 +75,8 @@ class GuestFiles(GuestSide):
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         if departure.states is not None:
-            departure.answer.add(MemoryFiles(read_memfds(departure.states, departure.room_bytes)))
+            memfds = read_memfds(departure.states, departure.room_bytes, departure.attachments, departure.unheld)
+            departure.answer.add(MemoryFiles(memfds))
         yield
 
 

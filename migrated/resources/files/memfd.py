@@ -6,23 +6,29 @@ import contextlib
 import fcntl
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.inplace.attachments import Attachments
 from migrated.inplace.sparse_file import data_in
 from migrated.probe.maps import SHARED_ANONYMOUS
-from migrated.ptrace.process_state import BodyState
+from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.files.messages import MemfdState
 
 PREFIX = "/memfd:"
 
 
-def read_memfds(states: Mapping[int, BodyState], most_bytes: int) -> list[MemfdState]:
-    """Read the memfds of a stopped tree, up to the first that exceeds the total of `most_bytes`.
+def read_memfds(
+    states: Mapping[int, BodyState],
+    most_bytes: int,
+    attachments: Attachments | None = None,
+    in_flight: Iterable[OpenFile] = (),
+) -> list[MemfdState]:
+    """Read the memfds of a stopped tree.  Without `attachments`, stop at the first that exceeds `most_bytes` in all.
 
-    `states` is keyed by PID on this machine.
+    `states` is keyed by PID on this machine.  `in_flight`: descriptors of this process.
     """
-    links: dict[int, tuple[str, str]] = {}
+    links = {one.inode: (one.link, f"/proc/self/fd/{one.fd}") for one in in_flight if one.link.startswith(PREFIX)}
     for pid, state in states.items():
         for file in state.files:
             if file.link.startswith(PREFIX):
@@ -36,22 +42,24 @@ def read_memfds(states: Mapping[int, BodyState], most_bytes: int) -> list[MemfdS
             memory = os.open(link, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 status, parts = os.fstat(memory), []
-                for part in data_in(memory, 0, status.st_size):
+                for part in data_in(memory, 0, status.st_size) if attachments is None else ():
                     parts.append(part)
                     most_bytes -= len(part[1])
                     if most_bytes < 0:
                         return found
                 plain = name.removeprefix(PREFIX).removesuffix(DELETED)
                 seals, mode = fcntl.fcntl(memory, fcntl.F_GET_SEALS), stat.S_IMODE(status.st_mode)
-                found.append(MemfdState(inode, plain, status.st_size, seals, parts, mode, status.st_uid, status.st_gid))
+                number = 0 if attachments is None else attachments.add(plain, memory)
+                owner = status.st_uid, status.st_gid
+                found.append(MemfdState(inode, plain, status.st_size, seals, parts, mode, *owner, number))
             finally:
                 os.close(memory)
     return found
 
 
-def create_memfd(own: MemfdState) -> int:
+def create_memfd(own: MemfdState, attachments: Attachments) -> int:
     """Create a memfd with the same contents, owner, mode and seals, and return its descriptor.  Raises OSError."""
-    memory = os.memfd_create(own.name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    memory = attachments.take(own.attachment, own.name)
     try:
         os.ftruncate(memory, own.size_bytes)
         for offset, data in own.parts:

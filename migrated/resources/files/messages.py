@@ -20,7 +20,10 @@ class OffsetMoved(Message, tag="OffsetMoved"):
 
 
 class MemfdState(msgspec.Struct):
-    """A memfd: inode number, name, size, seals (F_GET_SEALS), data by offset, permissions and owner."""
+    """A memfd: inode number, name, size, seals (F_GET_SEALS), data by offset, permissions and owner.
+
+    `attachment`: if not 0, the data is in that attachment instead.
+    """
 
     inode: int
     name: str
@@ -30,6 +33,7 @@ class MemfdState(msgspec.Struct):
     mode: int = 0o777
     uid: int = 0
     gid: int = 0
+    attachment: int = 0
 
 
 class FilePlan(Section):

@@ -41,7 +41,9 @@ class ReturningFiles(ReturnSide):
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         memfds = self.back.captured.section(MemoryFiles).own_memory
-        self._nameless = DeletedFiles(self._deputy, self.home.user, self._server, memfds, self._unserved())
+        self._nameless = DeletedFiles(
+            self._deputy, self.home.user, self._server, memfds, self._unserved(), self.back.attachments
+        )
         for process in tree:
             process.injected |= self._shared.logs_to_inject(process.files)
             self._keep_home_offsets(process)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar, NamedTuple, Protocol
 
 from migrated.core.recall import Cause
+from migrated.inplace.attachments import Attachments
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.interface import TreeJail
 from migrated.jail.needs import JailNeeds
@@ -135,10 +136,14 @@ class Departure:
     states: dict[int, BodyState] | None = None
     room_bytes: int = 8 << 20
     """What the kinds may still put into the answer."""
+    attachments: Attachments | None = None
+    """For data of any size.  None for a recovery point, and if home does not take them."""
+    held: Mapping[int, Sequence[Tracee]] = field(default_factory=dict)
+    """For a return in place: the prepared threads, by PID on this machine."""
     is_recalled: bool = False
     """A thread waits for this return, so a kind may accept the tree's own connections in order to read them."""
     unheld: list[OpenFile] = field(default_factory=list)
-    """From `detaching` on: the shim's copies of the pipes and sockets that are only in a queue of the tree."""
+    """From `detaching` on: the shim's copies of the open files that are only in a queue of the tree."""
 
     @property
     def files(self) -> dict[int, list[OpenFile]]:
@@ -154,7 +159,7 @@ class Departure:
     def reserve(self, parts: Iterable[bytes]) -> bool:
         """Reserve room for `parts` in the answer to home, and return whether they fit.
 
-        If not, the caller leaves them out, and the tree returns as a local guest.
+        If not, the caller leaves them out.  Room is limited only for a recovery point, or by an older home shim.
         """
         size_bytes = sum(map(len, parts))
         if size_bytes > self.room_bytes:

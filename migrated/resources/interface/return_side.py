@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from migrated.deputy.taken_locks import TakenLock
+from migrated.inplace.attachments import Attachments
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.fds import Descriptor
 from migrated.probe.tree import Survey
@@ -26,6 +27,7 @@ class Return:
     source: Session
     captured: Captured
     states: list[BodyState]
+    attachments: Attachments = field(default_factory=Attachments)
     reasons: list[Reason] = field(default_factory=list)
     is_home: bool = False
     needs_shim: bool = False

@@ -1,17 +1,22 @@
-"""Restores and saves the SEM_UNDO adjustments of a guest."""
+"""Restores and saves the SEM_UNDO adjustments of a guest, and describes its objects for a restore in place."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import get_args
+
+from msgspec.structs import replace
 
 from migrated.core.x86 import Call
+from migrated.inplace.attachments import Attachments
 from migrated.linux.seccomp_notify import InterceptedCall
-from migrated.probe.sysv_ipc import objects, would_lose_objects
+from migrated.probe.sysv_ipc import in_our_namespace, namespace_of, objects, would_lose_objects
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
-from migrated.resources.sysv.messages import ObjectsInUse, SemaphoreUndo
-from migrated.resources.sysv.sem_undo import read_undo, restore_undo
+from migrated.resources.sysv import control
+from migrated.resources.sysv.messages import IpcKind, ObjectsInUse, SemaphoreUndo
+from migrated.resources.sysv.sem_undo import read_undo, restore_undo, undo_of
 from omprotocol.timeouts import scaled
 
 _FREEZE_TIMEOUT_S = scaled(10.0)
@@ -40,7 +45,9 @@ class GuestSystemV(GuestSide):
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
         jail = self.guest.jail
-        if departure.states is not None:
+        if departure.attachments is not None and not in_our_namespace(departure.pids[0]):
+            _describe(departure, departure.attachments)
+        elif departure.states is not None:
             departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids, may_have_undo=self._may_have_undo)))
         elif sets := objects("sem", self.guest.body):
             found = read_undo(departure.pids, jail, sets)
@@ -48,3 +55,25 @@ class GuestSystemV(GuestSide):
             undo = {pid: found[host_pid] for pid, host_pid in departure.host_pids.items() if host_pid in found}
             departure.answer.add(SemaphoreUndo(undo))
         yield
+
+
+def _describe(departure: Departure, attachments: Attachments) -> None:
+    """Add all objects of the tree's own namespace to the answer.  Raises OSError, ProcessGone."""
+    states = departure.states or {}
+    with namespace_of(departure.pids[0]), contextlib.ExitStack() as lent:
+        found = [control.read_object((kind, number)) for kind in get_args(IpcKind) for number in objects(kind)]
+        for one in found:
+            if one.kind == "shm":
+                with control.opened_segment(one) as (fd, rest):
+                    one.attachment, one.parts = attachments.add("", fd), [rest.raw]
+            elif one.kind == "sem":  # reading the adjustments takes the right to change the values
+                lent.callback(control.set_access, one)
+                control.set_access(replace(one, mode=0o666))
+        if sets := [one.id for one in found if one.kind == "sem"]:
+            departure.answer.add(SemaphoreUndo({states[pid].pid: undo_of(departure.held[pid], sets) for pid in states}))
+    segments = {one.id for one in found if one.kind == "shm"}
+    attached = {
+        state.pid: [one for one in state.mappings if one.name.startswith("/SYSV") and one.inode in segments]
+        for state in states.values()
+    }
+    departure.answer.add(ObjectsInUse(ipc_objects=found, attached=attached))

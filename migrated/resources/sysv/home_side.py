@@ -1,4 +1,4 @@
-"""Hands a tree's System V IPC objects to the dump, and removes home's own after the move."""
+"""Hands a tree's System V IPC objects to the dump, removes home's own after the move, and restores them on return."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.sysv.messages import ObjectsInUse, SemaphoreUndo
 from migrated.resources.sysv.objects import PrivateObjects
+from migrated.resources.sysv.return_side import ReturningSystemV
 from migrated.resources.sysv.sem_undo import read_undo
 from migrated.wire.messages import Captured, Prepare
 from omprotocol.timeouts import scaled
@@ -27,6 +28,13 @@ class HomeSystemV(HomeSide):
         super().__init__(home)
         self._objects = PrivateObjects()
         self._undo = SemaphoreUndo()
+
+    @contextlib.contextmanager
+    def holding(self) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            self._objects.close()
 
     def inject(self, freezer: Freezer) -> None:
         self._objects = PrivateObjects.of([one.facts for one in self.home.tree.all_processes])
@@ -50,6 +58,9 @@ class HomeSystemV(HomeSide):
         return "System V objects" if self._objects else ""
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        if back.captured.section(ObjectsInUse).system_v:
+        in_use = back.captured.section(ObjectsInUse)
+        if in_use.system_v:
             back.reasons.append(WhyNotBack.NEW_IPC_OBJECTS())
-        return super().returning(back)
+        if in_use.ipc_objects is None:
+            return super().returning(back)
+        return contextlib.closing(ReturningSystemV(self.home, back, self._objects, self._undo.undo))

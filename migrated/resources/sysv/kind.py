@@ -1,7 +1,7 @@
 """The resource kind for System V IPC objects that only the tree uses.
 
 They move in CRIU's images, and home then removes its own.  CRIU does not save SEM_UNDO adjustments, so these travel in
-a section.
+a section.  For a restore in place, the host describes the objects and the deputies create them again.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ def read_undo(pids: Sequence[int], freezer: Freezable, sets: Collection[int]) ->
     try:
         for tracee in threads:
             tracee.prepare()
-        found = {pid: _take(tracees, sets) for pid, tracees in tree.items()}
+        found = {pid: undo_of(tracees, sets) for pid, tracees in tree.items()}
         return {pid: undo for pid, undo in found.items() if undo}
     finally:
         for tracee in threads:
@@ -55,19 +55,25 @@ def restore_undo(main: Tracee, undo: Undo) -> None:
     """Give these adjustments to a stopped process that has none, leaving the values unchanged.  Raises OSError."""
     main.prepare()
     try:
-        with scratch_in(main, _SCRATCH_BYTES) as scratch:
-            for number, changes in undo.items():
-                steps = []
-                for at, change in changes.items():
-                    # Both in one semop, the increment first: no value may go below zero.
-                    back_and_forth = [(at, change, 0), (at, -change, _SEM_UNDO)]
-                    steps += sorted(back_and_forth, key=lambda step: -step[1])
-                _operate(main, number, steps, scratch)
+        give_undo(main, undo)
     finally:
         main.put_back()
 
 
-def _take(threads: Sequence[Tracee], sets: Collection[int]) -> Undo:
+def give_undo(main: Tracee, undo: Undo) -> None:
+    """Like `restore_undo`, for a prepared process."""
+    with scratch_in(main, _SCRATCH_BYTES) as scratch:
+        for number, changes in undo.items():
+            steps = []
+            for at, change in changes.items():
+                # Both in one semop, the increment first: no value may go below zero.
+                back_and_forth = [(at, change, 0), (at, -change, _SEM_UNDO)]
+                steps += sorted(back_and_forth, key=lambda step: -step[1])
+            _operate(main, number, steps, scratch)
+
+
+def undo_of(threads: Sequence[Tracee], sets: Collection[int]) -> Undo:
+    """Like `read_undo`, for the prepared threads of one process."""
     main = threads[0]
     undo: Undo = {}
     with scratch_in(main, _SCRATCH_BYTES) as scratch:
