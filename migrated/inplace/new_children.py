@@ -145,7 +145,9 @@ class NewChildren:
         """Create the process group `pid` in `session`, which may be `pid` too.  `parent` forks a missing leader."""
         if (leader := self._all.get(pid)) is None:
             return self._stand_in(parent, pid, pid, session)
-        run_in_deputy(pid, leader, partial(join_group_or_session, body=_relations(pid, session)))
+        terminal = self._kin[pid].new_terminal if session == pid and pid in self._kin else ""
+        body = replace(_relations(pid, session), new_terminal=terminal)
+        run_in_deputy(pid, leader, partial(join_group_or_session, body=body))
         return leader
 
     def _stand_in(self, parent: Deputy, pid: int, group: int, session: int) -> Deputy:

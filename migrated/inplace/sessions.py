@@ -16,10 +16,12 @@ from migrated.core.x86 import Call
 from migrated.probe.maps import own_id, read_stat, read_status
 from migrated.probe.status import EXIT_SIGNAL, is_stop_told
 from migrated.ptrace.process_state import ProcessRelations
-from migrated.ptrace.tracee import Tracee
+from migrated.ptrace.scratch import call_with_path, scratch_in
+from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 from omprotocol.reason import Reason
 
 _PARENT, _TERMINAL = 1, 4
+_TO_CONTROL = os.O_RDONLY | os.O_NONBLOCK
 
 
 def read_relations(pids: Iterable[int]) -> dict[int, ProcessRelations]:
@@ -59,7 +61,7 @@ def session_reasons(pid: int, body: ProcessRelations) -> list[Reason]:
 
     Raises ProcessLookupError.
     """
-    if body.session == os.getsid(pid) or (body.session == pid and not body.has_terminal):
+    if body.session == os.getsid(pid) or (body.session == pid and (body.new_terminal or not body.has_terminal)):
         return []
     return [WhyNotBack.NEW_SESSION(member=pid)]
 
@@ -87,8 +89,17 @@ def has_group(group: int) -> bool:
 
 
 def join_group_or_session(deputy: Tracee, body: ProcessRelations) -> None:
-    """Move a prepared deputy into the session or process group of its body. Raises OSError, ProcessGone."""
+    """Move a prepared deputy into its body's group, or its session and terminal. Raises OSError, ProcessGone."""
     if body.session != os.getsid(deputy.tid):
         deputy.call(Call.SETSID)
     elif body.group != os.getpgid(deputy.tid):
         deputy.call(Call.SETPGID, 0, body.group)
+    if body.new_terminal and body.session == deputy.tid and not has_terminal(deputy.tid):
+        # If that terminal is in use or gone, the process would not have got it at home either.
+        with scratch_in(deputy) as scratch, contextlib.suppress(InjectedCallFailed):
+            deputy.call(Call.CLOSE, call_with_path(deputy, scratch, Call.OPEN, body.new_terminal, _TO_CONTROL, 0))
+
+
+def has_terminal(pid: int) -> bool:
+    """Whether a process of this machine has a controlling terminal. Raises ProcessGone."""
+    return read_stat(pid)[_TERMINAL] != "0"

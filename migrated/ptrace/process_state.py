@@ -116,7 +116,8 @@ class ProcessRelations(msgspec.Struct, array_like=True):
     """The parent, process group and session of a process.
 
     `exit_signal`: the signal its parent receives when it exits. `is_stop_told`: it is stopped, and its parent has
-    collected that with wait(2).
+    collected that with wait(2). `new_terminal` is set at home: the path there of a controlling terminal that the
+    process, a session leader, has got while away.
     """
 
     parent: int
@@ -125,6 +126,7 @@ class ProcessRelations(msgspec.Struct, array_like=True):
     has_terminal: bool
     is_stop_told: bool
     exit_signal: int
+    new_terminal: str = ""
 
 
 class BodyState(msgspec.Struct):

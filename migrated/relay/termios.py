@@ -67,9 +67,9 @@ def open_relay() -> tuple[int, int]:
     return master, slave
 
 
-def peer_of(master: int) -> int:
+def peer_of(master: int, access: int = os.O_RDWR) -> int:
     """The slave of a pseudo terminal that was made in another mount namespace."""
-    return fcntl.ioctl(master, _TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+    return fcntl.ioctl(master, _TIOCGPTPEER, access | os.O_NOCTTY | os.O_CLOEXEC)
 
 
 def packet_mode(master: int) -> None:

@@ -66,6 +66,7 @@ CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in
 CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
 CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
 CASES += [slow(state, "moved") for state in ("record_lock_as_local_guest", "lock_among_twins", "both_kinds_of_lock")]
+CASES += [slow("terminal_by_open", "moved"), slow("terminal_of_root", "moved")]
 CHANGES = {
     "replaced": "for f in sh lib/libm.so data; do cp $f new; mv new $f; done",
     "removed": "rm -r $PWD",

@@ -19,7 +19,12 @@ from migrated.relay.messages import Broken, EndOfInput
 from migrated.relay.termios import open_relay, packet_mode, peer_of, write_size
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.tty.controlling import take_terminal
-from migrated.resources.tty.internal_ptys import MASTERS, fill_internal_terminals, take_internal_terminals
+from migrated.resources.tty.internal_ptys import (
+    MASTERS,
+    fill_internal_terminals,
+    take_internal_terminals,
+    terminals_of_leaders,
+)
 from migrated.resources.tty.messages import (
     InternalTerminal,
     InternalTerminals,
@@ -110,9 +115,8 @@ class GuestTerminal(GuestSide):
         holders = [pid for pid, files in departure.files.items() if any(file.link in MASTERS for file in files)]
         self._emptied, self._emptied_of = take_internal_terminals(holders, groups), departure.pids
         master = self._relays.master
-        departure.answer.add(
-            InternalTerminals(self._emptied, groups.get(os.tcgetpgrp(master), 0) if master >= 0 else 0)
-        )
+        foreground = groups.get(os.tcgetpgrp(master), 0) if master >= 0 else 0
+        departure.answer.add(InternalTerminals(self._emptied, foreground, terminals_of_leaders(departure.pids)))
 
     def _adopt(self, arrival: Arrival, master: int, slave: int) -> None:
         """Use this pseudo terminal, which is in packet mode, as the relay terminal.  Owns both descriptors."""

@@ -134,7 +134,7 @@ class HomeTerminal(HomeSide):
         (relay.source.resume if is_foreground else relay.source.pause)()
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        return contextlib.nullcontext(ReturningTerminals(self.home, back))
+        return contextlib.closing(ReturningTerminals(self.home, back))
 
     async def _set_modes_after_output(self, state: TerminalState) -> None:
         if self._is_foreground:

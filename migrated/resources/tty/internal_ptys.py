@@ -15,8 +15,10 @@ import struct
 import termios
 from collections.abc import Iterable, Iterator, Mapping
 
+from migrated.linux.procfs import innermost_id
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, read_descriptors
+from migrated.probe.status import read_facts
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.termios import peer_of, push_input, read_state, take_input, write_modes, write_size
 from migrated.resources.tty.messages import InternalTerminal
@@ -40,6 +42,12 @@ def take_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> d
                     state, group = read_state(slave), groups.get(os.tcgetpgrp(master), 0)
                     found[entry.terminal] = InternalTerminal(state, group, _take_output(master), take_input(slave))
     return found
+
+
+def terminals_of_leaders(pids: Iterable[int]) -> dict[int, str]:
+    """The controlling terminals of the session leaders among `pids` in a jail, by their PIDs there."""
+    leaders = [facts for facts in map(read_facts, pids) if facts.sid == facts.pid and facts.tty_device]
+    return {innermost_id(one.pid): f"/dev/pts/{os.minor(one.tty_device)}" for one in leaders}
 
 
 def fill_internal_terminals(pid: int, terminals: Mapping[str, InternalTerminal]) -> None:

@@ -50,8 +50,12 @@ class TerminalFlags(Section):
 
 
 class InternalTerminals(Section):
-    """A returning tree's own pseudo terminals by path, and the foreground group of its relayed one, 0 if unknown."""
+    """A returning tree's own pseudo terminals by path, and the foreground group of its relayed one, 0 if unknown.
+
+    `leaders`: the path of the controlling terminal of each session leader that has one.
+    """
 
     carriers = (Captured,)
     terminals: dict[str, InternalTerminal] = {}
     foreground: int = 0
+    leaders: dict[int, str] = {}

@@ -160,5 +160,31 @@ def new_terminal() -> None:
     say(os.read(master, 1))
 
 
+def lead_terminal() -> None:
+    """Open a terminal from before the move in a new session, and give it to a child in another group."""
+    master, slave = TERMINAL
+    os.getsid(0) == os.getpid() or os.setsid()
+    os.close(slave), os.dup2(os.open(TERMINAL_NAME, os.O_RDWR), 20), os.dup2(os.open("/dev/tty", os.O_WRONLY), 21)
+    turn, give_turn = os.pipe()
+    child = fork("child", lambda: (os.read(turn, 1), say(os.write(os.open("/dev/tty", os.O_WRONLY), b"a"))))
+    os.setpgid(child, child), os.tcsetpgrp(20, child)
+    need_home()
+    say(os.tcgetpgrp(20) == child), os.write(give_turn, b"x"), os.waitpid(child, 0)
+    say(os.read(master, 1), os.write(20, b"b"), os.read(master, 1), os.write(21, b"c"), os.read(master, 1))
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+def terminal_by_open() -> None:
+    without_local_guest()
+    os.waitpid(fork("leader", lead_terminal), 0)
+
+
+def terminal_of_root() -> None:
+    lead_terminal()
+
+
+if sys.argv[1] in ("terminal_by_open", "terminal_of_root"):
+    TERMINAL = os.openpty()
+    TERMINAL_NAME = os.ttyname(TERMINAL[1])
 if sys.argv[1] == "adopted":
     libc.prctl(36, 1, 0, 0, 0)  # PR_SET_CHILD_SUBREAPER
