@@ -30,6 +30,8 @@ QUEUES_REVISION: Final = 5
 """The first revision that restores descriptors in flight and unaccepted data in place, and takes Captured in parts."""
 ATTACHMENTS_REVISION: Final = 6
 """The first revision that takes a Captured of any size, with attachments, and restores System V objects in place."""
+LISTENERS_REVISION: Final = 6
+"""The first revision that restores in place a listener with clients from outside, and one that does not listen yet."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

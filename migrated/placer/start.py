@@ -19,6 +19,7 @@ from migrated.placer.job_state import JobState
 from migrated.probe.status import ProcessStatus, ProcessVanished
 from migrated.probe.tree import Survey
 from migrated.resources.interface.home_side import Move
+from migrated.resources.interface.placer_side import refusal_of
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import AtBarrier, BadMessage, Failed, Prepare
 from migrated.wire.placement_messages import enclose
@@ -37,6 +38,8 @@ async def take_resources(home: JobState, session: HostSession, *, is_compiler: b
         raise StaysHome(NotPlaced.START_WIDER_HOST(node=session.node))
     try:
         descriptors = order.program.descriptors
+        if fed := next((entry for entry in descriptors if entry.is_on_demand), None):
+            raise refusal_of(fed, "shared input that a shim has forwarded since a recall")
         for side in home.sides:
             descriptors = side.classify(descriptors)
         home.survey = Survey(_facts_of(order.program), descriptors, [])

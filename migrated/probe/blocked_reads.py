@@ -17,7 +17,7 @@ from migrated.probe.status import syscalls_of_threads
 
 _READ, _READV, _SENDFILE, _SPLICE = 0, 19, 40, 275
 _ACCEPTS = (43, 288)
-_RECVFROM, _MESSAGES = 45, (47, 299)  # recvmsg, recvmmsg
+_RECVFROM, _RECVMSG, _RECVMMSG = 45, 47, 299
 _POLLS = (7, 271, 219)  # poll, ppoll, and restart_syscall for a poll
 _SELECTS = (23, 270)
 _EPOLLS = (232, 281, 441)
@@ -65,13 +65,15 @@ def _awaited_reads(pid: int, number: int, arguments: list[int]) -> Iterator[tupl
     first, second, third, fourth, fifth, _ = arguments
     if number in (_READ, _RECVFROM):
         yield first, third
-    elif number in _MESSAGES:
+    elif number == _RECVMMSG:
         yield first, _MAX_BYTES
     elif number in _ACCEPTS:
         yield first, 1
-    elif number == _READV:
+    elif number in (_READV, _RECVMSG):
+        if number == _RECVMSG:  # msg_iov and msg_iovlen follow the name and its length
+            second, third = _IOVEC.unpack(_memory(pid, second + _IOVEC.size, _IOVEC.size))
         vector = _memory(pid, second, min(third, _LIMIT) * _IOVEC.size)
-        yield first, sum(length for _, length in _IOVEC.iter_unpack(vector))
+        yield first, sum(length for _, length in _IOVEC.iter_unpack(vector)) or 1  # recvmsg waits even for no bytes
     elif number == _SPLICE:
         yield first, fifth
     elif number == _SENDFILE:

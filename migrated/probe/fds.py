@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
+import stat
 from collections.abc import Iterable
 
 import msgspec
@@ -29,12 +30,16 @@ _SPARE = 6
 SET, COUNTER = "anon_inode:[eventpoll]", "anon_inode:[eventfd]"
 SIGNALS, TIMER = "anon_inode:[signalfd]", "anon_inode:[timerfd]"
 
+ON_DEMAND = stat.S_ISVTX
+"""Marks a pipe or socket that a shim fills whenever a process waits for it.  A relay would always seem to wait."""
+
 
 class Descriptor(msgspec.Struct, frozen=True):
     """One open descriptor: its number, its target, and how it was opened.
 
     `terminal`: for the master of a pseudo terminal, the path of its slave.  `is_parted`: a pipe whose ends are relayed
     separately.  `has_tokens`: such a pipe holds jobserver tokens.  Only a survey sets these two; see resources/pipes/.
+    `is_on_demand`: a pipe or socket with the mode bit ON_DEMAND.
     """
 
     fd: int
@@ -49,6 +54,7 @@ class Descriptor(msgspec.Struct, frozen=True):
     terminal: str = ""
     is_parted: bool = False
     has_tokens: bool = False
+    is_on_demand: bool = False
 
     @property
     def access(self) -> int:
@@ -176,4 +182,5 @@ def _describe(pid: int, number: int) -> Descriptor | None:
         position=int(fields.get("pos", "0")),
         mount_id=int(fields.get("mnt_id", "0")),
         terminal=f"/dev/pts/{fields['tty-index']}" if "tty-index" in fields else "",
+        is_on_demand=bool(info.st_mode & ON_DEMAND) and target.startswith(("pipe:", "socket:")),
     )

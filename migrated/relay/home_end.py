@@ -151,6 +151,15 @@ class HomeRelay:
     def _is_body_sole_reader(self) -> bool:
         return all(only_waits_for(pid, self.numbers) for pid in self._readers)
 
+    @property
+    def must_not_read_ahead(self) -> bool:
+        """Whether other processes probably want what a polling body would leave, and it could not be put back."""
+        if not self.is_shared or self.descriptor.flags & os.O_CLOEXEC or self.fd < 0:
+            return False
+        if self.is_socket:
+            return not listens(self.fd)
+        return isinstance(self.source, PeekAheadSource) and not (hung_up(self.fd) or self._is_body_sole_reader())
+
     def take_back(self, data: bytes) -> None:
         """Put input that the body has not read back into the pipe or FIFO."""
         try:
@@ -259,7 +268,7 @@ class HomeRelay:
 
 
 def socket_of(fd: int) -> socket.socket:
-    """A socket object for a duplicate of `fd`."""
+    """A socket object for a duplicate of `fd`.  Unlike `socket.dup`, it leaves O_NONBLOCK as it is."""
     return socket.socket(fileno=os.dup(fd))
 
 

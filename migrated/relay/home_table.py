@@ -47,8 +47,8 @@ class HomeRelays:
         """By key: the processes outside the tree that hold the same pipe or socket."""
         self.post: Post = _discard
         self.call_home: Callable[[], None] | None = None
-        self._has_recall_failed = False
         """Requests a recall of the process; None if a recall would not help."""
+        self._has_recall_failed = False
         self.is_paused = False
 
     async def find_other_ends(self, found: Survey) -> None:
@@ -113,7 +113,11 @@ class HomeRelays:
             case InputWanted() | PeekedInputRead() | TerminalInputUnread() | TerminalInputFlushed():
                 relay = self.find(message.relay)
                 if relay is not None and isinstance(relay.source, OnDemand):
-                    relay.source.handle_reply(message)
+                    is_polling = isinstance(message, InputWanted) and message.is_polling
+                    if is_polling and relay.must_not_read_ahead and self.request_recall():
+                        relay.source.put_off()
+                    else:
+                        relay.source.handle_reply(message)
             case EndOfInput(relay=number):
                 relay = self.find(number)
                 if relay is not None and relay.sink is not None and not relay.is_terminal:
@@ -183,12 +187,20 @@ class HomeRelays:
         return any(isinstance(relay.source, SocketSource) and relay.source.needs_home for relay in self.relays)
 
     def disable_recall(self) -> None:
-        """A recall for input or output has failed: `widen_or_recall` requests no more."""
+        """A recall for input or output has failed: `request_recall` requests no more."""
         self._has_recall_failed = True
+
+    def request_recall(self) -> bool:
+        """Have the process brought home.  False if it cannot come any nearer."""
+        if self.call_home is None or self._has_recall_failed:
+            return False
+        self.call_home()
+        return True
 
     def widen_or_recall(self) -> None:
         """Output is stalled.  Have the process brought home, or enlarge the pipes if it cannot come any nearer."""
-        (self.widen if self.call_home is None or self._has_recall_failed else self.call_home)()
+        if not self.request_recall():
+            self.widen()
 
     def detach(self, unread: dict[int, bytes]) -> None:
         """Close all sources and sinks.  `unread` input from the host is requeued, unless the next host has it."""

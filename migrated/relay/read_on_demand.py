@@ -4,7 +4,9 @@ In `while read file; do gzip $file; done` each gzip inherits the list as its inp
 parent's connections.  Home must not consume such input unless the body reads it.  So home announces that input is
 available, the guest shim watches for a process that blocks on it, and home then reads only as much as that asks for.
 
-A body that waits in poll(2) or select(2) is given up to 4 KiB, or one token of make's jobserver.
+A body that waits in poll(2) or select(2) may read less than it is given.  If it has inherited the descriptor across
+execve(2), the others probably want the rest, so it is recalled.  Otherwise it is given up to 4 KiB, or one token of
+make's jobserver.
 """
 
 from __future__ import annotations
@@ -30,6 +32,8 @@ from migrated.wire.messages import Message
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
 _POLL_S, _UNREAD_S, _QUEUED_S = 0.25, 3.0, 60.0
 """Data that was in a pipe before the move, or that a reader left, is probably a work queue and may stay longer."""
+RECALL_PAUSE_S = 0.25
+"""Input for which a recall was requested is announced again after this time, in case the body is still away."""
 _ENDS = select.POLLRDHUP | select.POLLHUP
 
 
@@ -45,6 +49,10 @@ class OnDemand(Source):
         if isinstance(answer, InputWanted):
             self._wanted_bytes = answer.count
             self._update()
+
+    def put_off(self) -> None:
+        """Leave a request for input unanswered, because the body is being recalled."""
+        self._later(RECALL_PAUSE_S, self._announce_again)
 
     def close(self) -> None:
         """Cancel the timer, stop and close the descriptor."""
@@ -198,7 +206,8 @@ class SharedInput:
                 del self._waiting[key]
             elif not one.is_filled() and (count := one.wanted_bytes(pids())):
                 del self._waiting[key]
-                if isinstance(request := one.answer(count), InputWanted) and count == ONCE_READABLE_BYTES:
+                request = one.answer(count)
+                if hasattr(request, "is_polling") and count == ONCE_READABLE_BYTES:
                     request.is_polling = not any(wanted_bytes(pid, one.file, with_polls=False) for pid in pids())
                 post(request)
 

@@ -188,6 +188,8 @@ def _descriptor_reasons(facts: ProcessStatus, descriptors: list[Descriptor], che
 
 
 def _one_descriptor(pid: int, entry: Descriptor, checks: list[Check]) -> list[Reason]:
+    if entry.is_on_demand:
+        return [Why.INPUT_ON_DEMAND(fd=entry.fd)]
     for check in checks:
         if (reasons := check.descriptor_reasons(pid, entry)) is not None:
             return reasons

@@ -33,6 +33,7 @@ STATES = {
     "main_thread_ends": ["moved", "placed"],
     "unread_connections": ["moved"],
     "packets": [],
+    "about_to_listen": [],
     "descriptors_in_flight": [],
     "forkserver": ["moved"],
     "own_fifos": [],
@@ -86,7 +87,7 @@ for line in sys.stdin:
     print(eval(line), flush=True)
 """
 LOOP = 'seq 200000 | { read line; "$@" 3<&0 <&4; md5sum; }'
-LOOP_WITH_BACKGROUND = 'seq 15000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
+LOOP_WITH_BACKGROUND = 'seq 200000 | { exec 3<&0; sleep 99 >&- & "$@" <&4; kill $!; md5sum; }'
 FIFOS = 'mkfifo full ended; seq 200000 > full & printf abcdef > ended & "$@"; exit'
 PACKETS = f"""{PYTHON} -ISc '
 import os, socket, subprocess, sys
@@ -97,6 +98,13 @@ job = subprocess.Popen([*sys.argv[1:], *map(str, fds)], pass_fds=fds)
 far.close(), server.close(), near.recv(9), near.send(b"one"), near.send(b""), near.send(b"two")
 (client := socket.socket(1, socket.SOCK_SEQPACKET)).connect("socket"), client.send(b"a"), client.send(b"b")
 near.send(near.recv(9).upper()), job.wait()
+' "$@"; exit"""
+SHARED_SOCKET = f"""{PYTHON} -ISc '
+import os, socket, subprocess, sys
+near, server = socket.socket(socket.FAMILY), socket.socket(socket.FAMILY)
+server.bind("socket" if server.family == socket.AF_UNIX else ("127.0.0.1", 0)), server.listen()
+near.connect(server.getsockname()), server.accept()[0].sendall(b"job;parent")
+subprocess.run(sys.argv[1:], pass_fds=[3]), print(near.recv(99))
 ' "$@"; exit"""
 THREAD_AND_CHILD = """
 import ctypes, os, threading
@@ -189,9 +197,18 @@ def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -
     assert "recall_failed" not in home.log()[logged:]
 
 
-@pytest.mark.parametrize("state", [slow("tcp_unaccepted"), slow("tcp_over_a_frame")])
-def test_tcp_connections_to_itself_come_home(home: Node, state: str) -> None:
-    assert outcome(home, state, "moved") == outcome(home, state, "at home"), home.log()
+@pytest.mark.parametrize(
+    "state",
+    [
+        "shared_sockets",
+        *map(slow, ("tcp_unaccepted", "tcp_over_a_frame", "tcp_unsent", "tcp_clients", "tcp_shared_listener")),
+        *map(slow, ("connected_datagrams", "about_to_listen_as_local_guest")),
+    ],
+)
+def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -> None:
+    logged, expected = len(home.log()), outcome(home, state, "at home")
+    assert expected[1] == 0
+    assert outcome(home, state, "moved") == expected, home.log()[logged:]
 
 
 @pytest.mark.parametrize(
@@ -201,6 +218,9 @@ def test_tcp_connections_to_itself_come_home(home: Node, state: str) -> None:
         slow(LOOP, "shared_pipe", "moved"),
         slow(LOOP_WITH_BACKGROUND, "shared_pipe", "placed"),
         slow(LOOP_WITH_BACKGROUND, "shared_pipe", "moved"),
+        slow(LOOP_WITH_BACKGROUND, "pipe_of_a_worker", "moved"),
+        *(slow(SHARED_SOCKET.replace("FAMILY", "AF_UNIX"), "polled_socket", way) for way in ("moved", "placed")),
+        slow(SHARED_SOCKET.replace("FAMILY", "AF_INET"), "polled_socket", "moved"),
         slow(FIFOS, "fifos_from_home", "moved"),
         slow(PACKETS, "packets_from_home", "moved"),
     ],

@@ -206,6 +206,7 @@ class Why(Catalog):
     UNREADABLE_SOCKET = "it has a socket that may not be inspected", _CLOSE_SOCKET, "socket"
     UNSUPPORTED_SOCKET = "descriptor {fd} is a {kind}", _CLOSE
     PASSES_CREDENTIALS = "descriptor {fd} is a socket that tells who has sent something", _CLOSE
+    INPUT_ON_DEMAND = "descriptor {fd} is shared input that a shim has forwarded since a recall", _CLOSE
     PEEK_OFFSET = "descriptor {fd} is a socket with SO_PEEK_OFF", _CLOSE
     ABSTRACT_PEER = "descriptor {fd} is a datagram socket that is connected to an abstract name", _CLOSE
     ABSTRACT_SELF_CONNECTION = "descriptor {fd} is connected to itself by an abstract name", _CLOSE

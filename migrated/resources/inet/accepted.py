@@ -55,6 +55,11 @@ class IncomingConnections:
         """Whether no connection attempt is in progress."""
         return not self._connecting
 
+    @property
+    def waiting(self) -> list[IncomingConnection]:
+        """Those that are queued for `resume`.  Those that had reached the body come first."""
+        return sorted(self._waiting, key=lambda call: call.place is not None)
+
     def make(self, call: IncomingConnection) -> None:
         """Start connecting to the body.  Takes ownership of the client's socket."""
         call.outer.setblocking(False)
@@ -81,7 +86,7 @@ class IncomingConnections:
 
     def resume(self) -> None:
         """The body runs: start the queued connections."""
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting = self.waiting, []
         for call in waiting:
             self.make(call)
 

@@ -66,6 +66,11 @@ class _Port:
         """All sockets that receive on this address."""
         return [self.sock, *(one.sock for one in self.beside)]
 
+    @property
+    def with_sharing(self) -> list[tuple[socket.socket, bool]]:
+        """The same, each with whether processes at home share it."""
+        return [(one.sock, one.is_shared) for one in self.all_kept] or [(self.sock, False)]
+
     def stop(self) -> None:
         """Stop accepting and receiving."""
         for sock in self.socks:
@@ -148,6 +153,11 @@ class BoundPorts:
         bound = self._ports.get((protocol, *local))
         return bound.sock if bound is not None and bound.kept is None else None
 
+    def listeners(self, local: Address) -> list[tuple[socket.socket, bool]]:
+        """Home's listeners for this address of the body, each with whether processes at home share it."""
+        bound = self._ports.get((TCP, *local))
+        return [] if bound is None else bound.with_sharing
+
     def has_port(self, protocol: int, port: int) -> bool:
         """Whether this port is bound for the body, on any address."""
         return any((key[0], key[2]) == (protocol, port) for key in self._ports)
@@ -212,7 +222,7 @@ class BoundPorts:
         bound = self._ports[key]
         if self._is_paused or bound.is_taking or (key[0] == TCP and self._holding is not None):
             return
-        for sock, is_shared in [(one.sock, one.is_shared) for one in bound.all_kept] or [(bound.sock, False)]:
+        for sock, is_shared in bound.with_sharing:
             # A shared socket is left to the processes at home if it is UDP, or if it is blocking: accept(2) would hang
             # whenever they are faster.
             if not (is_shared and (key[0] == UDP or os.get_blocking(sock.fileno()))):

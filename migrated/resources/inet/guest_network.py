@@ -18,7 +18,7 @@ from migrated.probe.inet_diag import LISTENS, InetSocket, inet_sockets
 from migrated.probe.pending_connects import has_transient_socket
 from migrated.probe.socket_state import CONNECTING
 from migrated.relay.read_on_demand import AnnouncedInput, file_of_socket
-from migrated.resources.inet.addresses import Addresses, BoundSocket
+from migrated.resources.inet.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.resources.inet.messages import (
     CheckPort,
     ChoosePort,
@@ -33,6 +33,7 @@ from migrated.resources.inet.messages import (
 from migrated.resources.inet.namespaces import BodyNetwork, configure_body_network
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.connection_ends import connection_ends
+from migrated.resources.inet.replacement.own_calls import read_own_calls
 from migrated.resources.inet.shortcuts import DIRECTIONS_MAX, Direction, Shortcuts
 from migrated.resources.inet.unread import take_datagrams, take_unaccepted
 from migrated.wire.message_link import MessageLink
@@ -202,13 +203,18 @@ class GuestNetwork:
         """How many connections the (stopped) body has not accepted."""
         return len(_unaccepted(self._sockets(connections=True)))
 
-    @property
-    def has_only_own_calls(self) -> bool:
-        """Whether connections wait to be accepted, all from the stopped body itself and with no data on its way."""
+    async def read_calls(self, pids: Collection[int], *, with_others: bool) -> list[tuple[str, UnacceptedConnection]]:
+        """The stopped body's `ConnectionEnds.own_calls`.  Raises OSError.
+
+        Clients from outside are handed back to home.  Without `with_others`, nothing is done if there is one.
+        """
         found = self._sockets(connections=True)
         waiting = _directions(_unaccepted(found))
-        sending = _directions([one for one in found if _has_unacknowledged(one)])
-        return bool(waiting) and all(one in self._inside and _reverse(one) not in sending for one in waiting)
+        if not waiting or any(one.state == CONNECTING for one in found):
+            return []
+        if not (with_others or waiting <= self._inside.keys()):
+            return []
+        return await read_own_calls(pids, self._inside, lambda call: self._link.post(NotAccepted(call=call)))
 
     def from_home(self, frame: bytes) -> None:
         """Deliver a packet from home.  A client there may have the addresses of an earlier connection of the body."""

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
 from typing import ClassVar
 
-from migrated.core.compatibility import ORPHANS_REVISION
+from migrated.core.compatibility import LISTENERS_REVISION, ORPHANS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
 from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
@@ -28,7 +28,6 @@ from migrated.resources.inet.messages import (
     SocketStates,
     UnreadDatagrams,
 )
-from migrated.resources.inet.replacement.own_calls import read_own_calls
 from migrated.resources.inet.socket_states import apply_socket_states, socket_states
 from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
@@ -118,9 +117,9 @@ class GuestInet(GuestSide):
             yield
 
     async def _save_for_return(self, departure: Departure) -> None:
-        calls = (
-            await read_own_calls(departure.pids) if departure.is_recalled and self._network.has_only_own_calls else []
-        )
+        takes_all, calls = self.guest.home_revision >= LISTENERS_REVISION, []
+        if takes_all or departure.is_recalled:
+            calls = await self._network.read_calls(departure.pids, with_others=takes_all)
         is_rerouted = self.guest.home_revision >= ORPHANS_REVISION
         relayed = {relay.identity for relay in self.guest.relays if is_rerouted}
         has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)

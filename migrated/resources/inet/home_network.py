@@ -13,6 +13,7 @@ import contextlib
 import errno
 import os
 import socket
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -30,6 +31,7 @@ from migrated.core.ip_packets import (
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.socket_state import CLOSED, LISTENING, REFUSED, OpenSocket
 from migrated.ptrace.process_state import OpenFile
+from migrated.relay.read_on_demand import RECALL_PAUSE_S
 from migrated.resources.inet.accepted import IncomingConnection, IncomingConnections
 from migrated.resources.inet.addresses import BoundSocket, UnacceptedConnection
 from migrated.resources.inet.bound_ports import BoundPorts
@@ -66,9 +68,10 @@ class _ProxyListener:
 
 
 class HomeNetwork:
-    """The network proxy of one process tree."""
+    """The network proxy of one process tree.  For `request_recall`, see HomeRelays."""
 
-    def __init__(self) -> None:
+    def __init__(self, request_recall: Callable[[], bool] = lambda: False) -> None:
+        self._request_recall = request_recall
         self._user = Credentials(0, 0)
         self._link: MessageLink | None = None
         self._namespace: ProxyNamespace | None = None
@@ -213,12 +216,19 @@ class HomeNetwork:
         self._incoming.withdraw()
 
     def wanted(self, asked: SocketInputWanted) -> None:
-        """Accept or read on a shared socket, because the body waits for the announced input."""
+        """Accept or read on a shared socket, because the body waits for the announced input.
+
+        See `migrated.relay.read_on_demand` for when it is recalled instead.
+        """
         if not asked.remote[1]:
             self._ports.accept_wanted(asked.local)
         for stream in self._streams:
             if stream.ends == (asked.remote, asked.local):
-                stream.want(asked.count)
+                is_inheritable = stream.kept is not None and stream.kept.is_inheritable
+                if asked.is_polling and is_inheritable and self._request_recall():
+                    self._loop.call_later(RECALL_PAUSE_S, stream.want, 0)
+                else:
+                    stream.want(asked.count)
 
     def _announce_input(self, local: Address, remote: Address) -> None:
         if self._link is not None:
@@ -230,10 +240,18 @@ class HomeNetwork:
         stream = next((stream for stream in self._streams if stream.ends == ends), None)
         if stream is not None:
             self._streams.discard(stream)
-            outer, (data, has_ended) = stream.detach_peer()
-            self._incoming.wait(
-                IncomingConnection(outer, call.remote, front=(call.data + data, has_ended or call.has_ended))
-            )
+            data = call.data + stream.input_after(len(call.data))
+            outer, (_, has_ended) = stream.detach_peer()
+            self._incoming.wait(IncomingConnection(outer, call.remote, front=(data, has_ended or call.has_ended)))
+
+    @property
+    def unaccepted(self) -> list[IncomingConnection]:
+        """The clients that home has accepted and the stopped body has not."""
+        return self._incoming.waiting
+
+    def listeners(self, local: Address) -> list[tuple[socket.socket, bool]]:
+        """See `BoundPorts.listeners`."""
+        return self._ports.listeners(local)
 
     def deliver_again(self, datagrams: list[bytes]) -> None:
         """Queue the body's unread datagrams, to be delivered first at the next `resume`."""
@@ -281,11 +299,11 @@ class HomeNetwork:
     def replaceable(self, end: ConnectionEnd) -> tuple[SplicedConnection, bytes] | None:
         """The connection of the captured body's `end`, and all input that the body has not read of it.
 
-        None if the connection is unknown, or if processes at home read it too.
+        None if the connection is unknown.
         """
         ends = normalize_address(end.found.remote), normalize_address(end.found.local)
         stream = next((one for one in self._streams if one.ends == ends), None)
-        if stream is None or (stream.kept is not None and stream.kept.is_shared):
+        if stream is None:
             return None
         if (sent := self._undelivered.get(stream)) is None:
             return stream, end.unread

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
+from migrated.core.ip_packets import Address
+from migrated.linux.clock import now
 from migrated.linux.ipv6 import has_ipv6
 from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.home_network import HomeNetwork
@@ -35,6 +37,8 @@ from migrated.wire.messages import BodyEnded, Message, Prepare
 
 _NEXT_ATTEMPT_S = 2.0
 """A recall that has failed is attempted again within this time."""
+_PATIENCE_S = 1.0
+"""How long a return waits for a server to accept a client, before it replaces the listener."""
 
 
 class HomeInet(HomeSide):
@@ -42,8 +46,10 @@ class HomeInet(HomeSide):
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
-        self._network = HomeNetwork()
+        self._network = HomeNetwork(home.relays.request_recall)
         self._addresses = Addresses({}, {})
+        self._waiting_since: dict[Address, float] = {}
+        """By client: when an attempt to return first found it unaccepted."""
 
     async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
         if source is None:
@@ -103,8 +109,11 @@ class HomeInet(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
-        with contextlib.closing(ReturningInet(self.home, back, self._network)) as side:
-            if (unaccepted := side.reasons()) and self.home.is_recalled:
+        since = {one.caller: self._waiting_since.get(one.caller, now()) for one in self._network.unaccepted}
+        self._waiting_since, is_overdue = since, any(now() > one + _PATIENCE_S for one in since.values())
+        side = ReturningInet(self.home, back, self._network, replaces_listeners=back.is_last_way and is_overdue)
+        with contextlib.closing(side):
+            if (unaccepted := side.reasons()) and (self.home.is_recalled or back.is_last_way):
                 self._network.hold_clients(_NEXT_ATTEMPT_S)
             back.reasons += unaccepted
             yield side

@@ -19,8 +19,8 @@ class InheritedSocket:
     """The shim's duplicate of one such socket.
 
     `numbers`: its descriptors in each process of the tree, by PID.  `is_shared`: processes outside the tree have it
-    too, so its input may be for them.  `options`: its options at departure.  `told_arrivals`, `told_errors`: the
-    process's own settings of IP_PKTINFO and IP_RECVERR, which the proxy overrides.
+    too, so its input may be for them.  `is_inheritable`: it lacks O_CLOEXEC.  `options`: its options at departure.
+    `told_arrivals`, `told_errors`: the process's own settings of IP_PKTINFO and IP_RECVERR, which the proxy overrides.
     """
 
     found: OpenSocket
@@ -31,6 +31,7 @@ class InheritedSocket:
     told_arrivals: bool = False
     told_errors: bool = False
     options: list[Option] = field(default_factory=list)
+    is_inheritable: bool = False
 
     def apply_options(self, options: list[Option]) -> None:
         """Apply those of the body's `options` that it has changed while away.  Raises OSError."""
@@ -56,6 +57,7 @@ def take_sockets(found: Survey) -> list[InheritedSocket]:
                     continue
                 taken[entry.inode] = InheritedSocket(what, sock, options=read_options(sock))
             taken[entry.inode].numbers.setdefault(one.facts.pid, []).append(entry.fd)
+            taken[entry.inode].is_inheritable |= not entry.flags & os.O_CLOEXEC
     if taken:
         pids = {one.facts.pid for one in found.all_processes} | {os.getpid()}
         shared = held_elsewhere(pids, {f"socket:[{inode}]" for inode in taken})

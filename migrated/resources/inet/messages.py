@@ -47,12 +47,16 @@ class SocketInputReady(Message, tag="InputThere"):
 
 
 class SocketInputWanted(Message, tag="InputAsked"):
-    """Guest to home: the body waits for `count` bytes of the announced data, or for the announced client."""
+    """Guest to home: the body waits for `count` bytes of the announced data, or for the announced client.
+
+    `is_polling`: it may read fewer, or none.
+    """
 
     is_effect = False
     local: Address
     remote: Address
     count: int
+    is_polling: bool = False
 
 
 class ChoosePort(Message, tag="PortAsked"):

@@ -1,16 +1,17 @@
 """TCP and UDP in a return in place: the process gets the real sockets that home has held for it.
 
-A connection for which that would lose data is replaced, if the tree has no other way home.
+A connection or a listener for which that would lose data or clients is replaced, if the tree has no other way home.
 """
 
 from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from migrated.core.ip_packets import UDP
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.socket_state import REFUSED
 from migrated.ptrace.process_state import OpenFile
@@ -21,6 +22,7 @@ from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.messages import ConnectionEnds, IdleSockets, PeerPlace, UnreadDatagrams
 from migrated.resources.inet.refused_connects import provoke_refusal
 from migrated.resources.inet.replacement.new_connections import NewConnections
+from migrated.resources.inet.replacement.new_listeners import NewListeners
 from migrated.resources.inet.user_sockets import resend_datagrams
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
@@ -28,7 +30,7 @@ from omprotocol.reason import Reason
 
 
 class ReturningInet(ReturnSide):
-    def __init__(self, home: Home, back: Return, network: HomeNetwork) -> None:
+    def __init__(self, home: Home, back: Return, network: HomeNetwork, *, replaces_listeners: bool) -> None:
         super().__init__(home, back)
         self._network = network
         self._idle = back.captured.section(IdleSockets)
@@ -44,12 +46,15 @@ class ReturningInet(ReturnSide):
         ]
         self._unaccepted = section.own_calls or empty[:1]
         """They rule out a local guest."""
-        self._new = NewConnections(ends if back.is_last_way or self._unaccepted else {}, network, home.user)
+        self._listeners = NewListeners(network.unaccepted if replaces_listeners else [], network, home.user)
+        replaceable = ends if back.is_last_way or self._unaccepted else {}
+        self._new = NewConnections(replaceable, network, home.user, self._listeners.namespace_for)
         self._replaced: list[tuple[socket.socket, OpenFile]] = []
 
     def reasons(self) -> list[Reason]:
-        calls = self._idle.calls
-        return [WhyNotBack.UNACCEPTED(count=calls)] if calls > len(self._unaccepted) else []
+        outside = len(self._network.unaccepted) - len(self._listeners.clients)
+        calls = max(0, self._idle.calls - len(self._unaccepted)) + outside
+        return [WhyNotBack.UNACCEPTED(count=calls)] if calls else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         for process in tree:
@@ -59,14 +64,20 @@ class ReturningInet(ReturnSide):
         pid = process.original.facts.pid
         for file in process.state.files:
             idle = self._idle.sockets.get(file.link)
-            original = None if idle is None else self._network.original_of(idle, pid, file)
+            if idle is None or self._listeners.replaces(idle):
+                continue
+            original = self._network.original_of(idle, pid, file)
             if original is not None and self._can_take_options(original[0].sock, file):
                 process.kept[file.link] = original[1]
                 self._inherited.append((original[0], file))
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         idle = self._idle.sockets.get(file.link)
-        if idle is None or (sock := self._network.opened_away(idle)) is None or not self._can_take_options(sock, file):
+        sock: socket.socket | None
+        if idle is not None and self._listeners.replaces(idle):
+            sock = self._listeners.socket_for(file.link, idle, self._options.get(file.link, []))
+            self._replaced.append((sock, file))
+        elif idle is None or not (sock := self._network.opened_away(idle)) or not self._can_take_options(sock, file):
             if (sock := self._new.socket_for(file.link)) is None:
                 return None
             self._replaced.append((sock, file))
@@ -82,6 +93,9 @@ class ReturningInet(ReturnSide):
         if sock.family != socket.AF_INET6 or not sock.getsockname()[1] or self._idle.sockets[file.link].remote[1]:
             return True
         return _is_6_only(read_options(sock)) == _is_6_only(self._options.get(file.link, []))
+
+    def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
+        self._listeners.requeue_clients()
 
     def configure(self) -> None:
         for kept, file in self._inherited:
@@ -105,12 +119,13 @@ class ReturningInet(ReturnSide):
             os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)
 
     def let_go(self) -> None:
-        for join in self._new.joins():
+        for join in (*self._new.joins(), *self._listeners.joins()):
             self.home.linger(join)
         self.close()
 
     def close(self) -> None:
         self._new.close()
+        self._listeners.close()
 
 
 def _is_6_only(options: list[Option]) -> list[bytes]:

@@ -38,6 +38,7 @@ class OneWaySplice:
         self._is_greedy = False
         self._is_reading = self._is_writing = False
         self.finished = False
+        self.total_bytes = 0
 
     @property
     def is_empty(self) -> bool:
@@ -61,6 +62,7 @@ class OneWaySplice:
     def put_in_front(self, data: bytes, *, has_ended: bool) -> None:
         """Preload `data`, before the first read.  With `has_ended`, end of file follows it."""
         self._waiting, self._ended = data, has_ended
+        self.total_bytes = len(data)
 
     @property
     def rest(self) -> tuple[bytes, bool]:
@@ -101,6 +103,7 @@ class OneWaySplice:
             return
         self._ended = not data
         self._waiting += data
+        self.total_bytes += len(data)
         self._write()
         if self._ended or (not self._is_greedy and (self._waiting or self._paused)):
             self._watch_source(False)
@@ -221,6 +224,11 @@ class SplicedConnection:
         """Stop reading from the peer, and drain the body's output: the body is about to be frozen."""
         self._inward.pause()
         self._outward.read_all()
+
+    def input_after(self, count: int) -> bytes:
+        """What was read from the peer after the first `count` bytes, which have reached the body.  Raises OSError."""
+        last = self.last_input().data
+        return last[len(last) - (self._inward.total_bytes - count) :]
 
     def detach_peer(self) -> tuple[socket.socket, tuple[bytes, bool]]:
         """Reset only the connection to the body.  Returns the real socket and the `front` for a new splice."""

@@ -12,7 +12,7 @@ import select
 import socket
 from collections.abc import Iterable, Iterator
 
-from migrated.core.ip_packets import TCP, UDP, datagram
+from migrated.core.ip_packets import TCP, UDP, Address, datagram
 from migrated.linux.poll import readable
 from migrated.linux.queues import unread_bytes
 from migrated.probe.socket_state import CLOSED, polled, sockets_of, tcp_state, was_connected
@@ -38,18 +38,23 @@ def take_datagrams(pids: Iterable[int]) -> list[bytes]:
 
 def take_unaccepted(pids: Iterable[int]) -> list[UnacceptedConnection]:
     """Remove and return the connections that these processes have not accepted.  No packet is sent to the peers."""
-    taken = []
+    return [take_connection(*accepted) for accepted in accept_all(pids)]
+
+
+def accept_all(pids: Iterable[int]) -> Iterator[tuple[socket.socket, Address]]:
+    """Accept the connections that wait for these processes.  Yields each with its client's address."""
     for listener in sockets_of(pids, TCP):
         while listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and readable([listener], 0):
             end, remote = listener.accept()
-            with end:
-                taken.append(
-                    UnacceptedConnection(
-                        normalize_address(end.getsockname()), normalize_address(remote), *_read_available(end)
-                    )
-                )
-                end.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
-    return taken
+            yield end, normalize_address(remote)
+
+
+def take_connection(end: socket.socket, remote: Address, earlier: bytes = b"") -> UnacceptedConnection:
+    """Read and close one from `accept_all`, unnoticed by its client.  `earlier`: what was read of it before."""
+    with end:
+        data, has_ended = read_available(end)
+        end.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+        return UnacceptedConnection(normalize_address(end.getsockname()), remote, earlier + data, has_ended)
 
 
 def unread_after_close(pids: Iterable[int]) -> dict[int, bytes]:
@@ -66,7 +71,7 @@ def unread_after_close(pids: Iterable[int]) -> dict[int, bytes]:
 def discard_unread_after_close(sock: socket.socket) -> None:
     """Discard the data left in a closed inherited socket, since the body has read its copy.  Raises OSError."""
     if _has_ended_in_order(sock):
-        _read_available(sock)
+        read_available(sock)
 
 
 def _has_ended_in_order(sock: socket.socket) -> bool:
@@ -88,7 +93,8 @@ def _datagrams_in(sock: socket.socket) -> Iterator[bytes]:
             )
 
 
-def _read_available(end: socket.socket) -> tuple[bytes, bool]:
+def read_available(end: socket.socket) -> tuple[bytes, bool]:
+    """Read without blocking.  Also returns whether the connection has ended."""
     parts = []
     try:
         while part := end.recv(_CHUNK_BYTES, socket.MSG_DONTWAIT):

@@ -28,7 +28,8 @@ class ReturningPipes(ReturnSide):
     """The pipes of one restore in place.
 
     Once the process is home, the caller must run the `feeds`, which supply the pipes that had unread input.
-    A pipe that others may read cannot be replaced, so its unread input is put back, if the tree has no other way home.
+    Unread input of a pipe that others may read is handled only if the tree has no other way home.  It is put back,
+    unless a waiting writer would overtake it.
     """
 
     def __init__(self, home: Home, back: Return, substitutes: FifoSubstitutes) -> None:
@@ -48,10 +49,10 @@ class ReturningPipes(ReturnSide):
 
     def _needs_feed(self, relay: HomeRelay) -> bool:
         if relay.numbers:
-            return not relay.has_other_readers
+            return not relay.has_other_readers or (self.back.is_last_way and relay.may_have_waiting_writer)
         link = self.back.captured.links.get(relay.number)
         modes = {file.flags & os.O_ACCMODE for state in self.back.states for file in state.files if file.link == link}
-        return modes == {os.O_RDONLY} and relay.may_have_waiting_writer
+        return os.O_RDONLY in modes and os.O_RDWR not in modes and relay.may_have_waiting_writer
 
     def reasons(self) -> list[Reason]:
         """Why the unread input rules out this restore."""
@@ -96,7 +97,8 @@ class ReturningPipes(ReturnSide):
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._recreated is not None
-        end = self._readers.get(file.link) or self._recreated.end_of(file)
+        is_fed = file.link in self._readers and file.flags & os.O_ACCMODE == os.O_RDONLY
+        end = self._readers[file.link] if is_fed else self._recreated.end_of(file)
         return self._fifos.end_of(file) if end is None and file.kind == "pipe" else end
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:

@@ -117,16 +117,17 @@ class GuestProxies:
         """Remove the proxy for an abstract name that no socket at home has any more."""
         self._drop(name)
 
-    def adopt_external(self, pids: list[int]) -> None:
+    def adopt_external(self, pids: list[int], *, is_dumped: bool) -> None:
         """Give a relay to each external socket that a stopped local guest has connected or bound at home itself."""
         held = {entry.inode: (pid, entry) for pid in pids for entry in read_descriptors(pid) if entry.kind == "socket"}
         relayed = {relay.identity for relay in self._relays.values()}
         for inode, found in self._sockets.known().items() if held and self._is_at_home else ():
             is_named = found.type == socket.SOCK_DGRAM and bool(found.name) and not found.is_connected
             is_external = found.listens or is_named or (found.is_connected and found.peer not in held)
+            is_external |= found.is_about_to_listen and bool(found.file) and not is_dumped
             if inode in held and is_external and held[inode][1].target not in relayed:
                 pid, entry = held[inode]
-                external = ExternalSocket.take(pid, entry.fd)
+                external = ExternalSocket.take(pid, entry.fd, is_dumped=is_dumped)
                 if external is not None:
                     relay = self._new_relay(found.type, entry.target)
                     self._external[relay.spec.relay] = external

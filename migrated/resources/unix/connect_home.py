@@ -12,6 +12,7 @@ import contextlib
 import errno
 import os
 import socket
+from collections.abc import Mapping
 
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
@@ -62,6 +63,13 @@ class HomeProxies:
         if channel is not None:
             channel.setblocking(False)
             self._loop.add_reader(channel.fileno(), self._read_request)
+
+    @property
+    def bound(self) -> Mapping[int, socket.socket]:
+        """Home's sockets for those that the body has bound to a path and does not listen on, by their files' inodes."""
+        while self._channel is not None and readable([self._channel], 0):
+            self._read_request()  # the file server has sent each before the body's bind(2) returned
+        return self._bound
 
     def expect(self) -> None:
         """Create proxies for sockets looked up from now on.  Earlier lookups come from the restore, and need none."""
@@ -164,13 +172,12 @@ class HomeProxies:
 
     def _listen(self, message: Listening) -> None:
         if message.file:
-            while message.file not in self._bound and self._channel is not None and readable([self._channel], 0):
-                self._read_request()  # the file server has already sent the socket
-            sock = self._bound.pop(message.file, None)
-            if sock is None:
+            if message.file not in self.bound:
                 raise OSError("it has been bound to no file of home")
+            sock = self._bound.pop(message.file)
         else:
-            sock = self._claimed.pop(message.name, None) or self._named(message.name, message.type)
+            claimed = self._claimed.pop(message.name, None)
+            sock = claimed or self._named(message.name, message.type)
         if sock.type != socket.SOCK_DGRAM:
             sock.listen(message.backlog)
         self._sockets.add(message.relay, sock, (message.directory, message.name))

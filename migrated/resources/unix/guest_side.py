@@ -8,7 +8,7 @@ import socket
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
-from migrated.core.compatibility import ORPHANS_REVISION, QUEUES_REVISION
+from migrated.core.compatibility import LISTENERS_REVISION, ORPHANS_REVISION, QUEUES_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.images.external_unix import SocketSettings, socket_settings
@@ -33,7 +33,7 @@ from migrated.resources.unix.connect_guest import GuestProxies
 from migrated.resources.unix.datagram_guest import GuestDatagrams
 from migrated.resources.unix.details import apply_details, read_details
 from migrated.resources.unix.in_flight import PassingQueue, describe_copy, read_passing_queues
-from migrated.resources.unix.internal import read_sockets
+from migrated.resources.unix.internal import read_bound_sockets, read_sockets
 from migrated.resources.unix.listen_guest import GuestListeners
 from migrated.resources.unix.messages import (
     BindReply,
@@ -302,7 +302,7 @@ class GuestUnix(GuestSide):
             raise Stays(Why.OWN_CONNECTION_REROUTED())
         yield
         self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
-        self._namespace.proxies.adopt_external(departure.pids)
+        self._namespace.proxies.adopt_external(departure.pids, is_dumped=departure.states is None)
         if departure.states is not None and self.guest.home_revision >= QUEUES_REVISION:
             self._read_descriptors_in_flight(departure)
 
@@ -327,6 +327,8 @@ class GuestUnix(GuestSide):
         if isinstance(departure.answer, Captured):
             relayed, known = departure.answer.links.values(), self._namespace.sockets.known()
             sockets = read_sockets(departure.files, relayed, known, self._passing)
+            if self.guest.home_revision >= LISTENERS_REVISION:
+                sockets += read_bound_sockets(departure.files, known)
             fits = departure.reserve(part for one in sockets for part in one.parts)
             taken = self._namespace.listeners.taken
             unaccepted = {f"socket:[{os.fstat(sock.fileno()).st_ino}]": number for sock, number in taken.items()}

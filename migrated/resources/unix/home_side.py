@@ -148,6 +148,6 @@ class HomeUnix(HomeSide):
                     self._sockets.keep(message.relay, copy_socket(message.pid, message.fd)).place = message.place
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        side = ReturningUnix(self.home, back, self._options)
+        side = ReturningUnix(self.home, back, self._options, self._attached.bound if self._attached else {})
         back.reasons += side.reasons()
         return contextlib.closing(side)

@@ -7,6 +7,7 @@ is left out, and the tree then returns as a local guest.  Sources: unix(7), unix
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import socket
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -19,9 +20,10 @@ from migrated.linux.netns import inside, open_current
 from migrated.linux.socket_options import read_options, set_options
 from migrated.probe.socket_peek import peek_queue
 from migrated.probe.socket_state import copy_socket
-from migrated.probe.unix_diag import UnixSocket
+from migrated.probe.unix_diag import OPEN_FILE, UnixSocket
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.descriptor_channel import rights
+from migrated.relay.home_end import socket_of
 from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.resources.unix.details import connection_name
 from migrated.resources.unix.in_flight import PassingQueue
@@ -76,6 +78,22 @@ def read_sockets(
     return found
 
 
+def read_bound_sockets(
+    files: Mapping[int, Iterable[OpenFile]], known: Mapping[int, UnixSocket]
+) -> list[InternalSocket]:
+    """As `read_sockets`, for those that are bound and neither listen nor are connected.  Raises OSError."""
+    holders = {file.inode: (pid, file) for pid, entries in files.items() for file in entries if file.kind == "socket"}
+    found = []
+    for inode, (pid, file) in holders.items():
+        if (one := known.get(inode)) is not None and one.is_about_to_listen:
+            with copy_socket(pid, file.fd) as sock:
+                found.append(spec := InternalSocket(file.link, None, one.type, [], 0, read_options(sock), one.name))
+                if not one.name.startswith(b"\0"):
+                    spec.file = os.fstat(bound := fcntl.ioctl(sock, OPEN_FILE)).st_ino
+                    os.close(bound)
+    return found
+
+
 def _send_again(sock: socket.socket, pid: int, peer_fd: int, datagrams: list[bytes]) -> None:
     """Renew the queue, because a later dump could not peek at the same empty datagrams."""
     with copy_socket(pid, peer_fd) as peer:
@@ -89,9 +107,17 @@ class RecreatedSockets:
     """New sockets like the body's internal `sockets`, created as `user`.  Close them once the tree has them.
 
     `directory`: a private directory to create.  A pair that holds descriptors stays empty until `pass_descriptors`.
+    `bound`: the sockets that home has bound for the body, by the inodes of their files.
     """
 
-    def __init__(self, sockets: Iterable[InternalSocket], user: Credentials, directory: Path) -> None:
+    def __init__(
+        self,
+        sockets: Iterable[InternalSocket],
+        user: Credentials,
+        directory: Path,
+        bound: Mapping[int, socket.socket] | None = None,
+    ) -> None:
+        self._bound = bound or {}
         self._held = contextlib.ExitStack()
         self._names = UnreachableNames(directory)
         self._held.callback(self._names.close)
@@ -117,7 +143,7 @@ class RecreatedSockets:
 
     def copy_of(self, link: str) -> socket.socket:
         """A duplicate of the socket that was recreated for `link`."""
-        return self._sockets[link].dup()
+        return socket_of(self._sockets[link].fileno())
 
     def pass_descriptors(self, fds: Mapping[int, int]) -> None:
         """Fill the remaining pairs.  `fds`: `OpenFile.fd` of a passed file -> our descriptor.  Raises OSError."""
@@ -128,12 +154,22 @@ class RecreatedSockets:
         """Drop our own descriptors."""
         self._held.close()
 
+    def _make_unconnected(self, one: InternalSocket, user: Credentials) -> None:
+        if not one.file:
+            with acting_as(user):
+                sock = self._held.enter_context(socket.socket(socket.AF_UNIX, one.type))
+                if one.name.startswith(b"\0"):
+                    sock.bind(one.name)
+        elif (bound := self._bound.get(one.file)) is not None and bound.type == one.type:
+            sock = self._held.enter_context(bound.dup())
+        else:
+            return
+        _set(sock, one)
+        self._sockets[one.link] = sock
+
     def _make_sockets(self, one: InternalSocket, other: InternalSocket | None, user: Credentials) -> None:
         if one.peer is None:
-            with acting_as(user):
-                first = self._held.enter_context(socket.socket(socket.AF_UNIX, one.type))
-            _set(first, one)
-            self._sockets[one.link] = first
+            self._make_unconnected(one, user)
             return
         names = one.name, other.name if other is not None else b""
         first, second = map(self._held.enter_context, _pair(one.type, names, user))

@@ -2,7 +2,8 @@
 
 A stream socket or an unconnected, named datagram socket is simply copied.  CRIU cannot dump a datagram socket whose
 peer is in another network namespace, so such a socket is disconnected, and home gets a new one with the same peer. If
-the move fails, the body's socket is connected again.
+the move fails, the body's socket is connected again.  A restore in place can take the socket itself, and does so if
+it holds unread datagrams.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ class ExternalSocket:
         self._peer = peer
 
     @classmethod
-    def take(cls, pid: int, fd: int) -> ExternalSocket | None:
+    def take(cls, pid: int, fd: int, *, is_dumped: bool) -> ExternalSocket | None:
         """Take the socket at descriptor `fd` of `pid`; None if it cannot be handed over."""
         try:
             own = copy_socket(pid, fd)
         except OSError:
             return None
-        if own.type != socket.SOCK_DGRAM or name_if_addressed(own.fileno()):
+        if own.type != socket.SOCK_DGRAM or name_if_addressed(own.fileno()) or (not is_dumped and _has_unread(own)):
             return cls(own)
         try:
             peer = own.getpeername()

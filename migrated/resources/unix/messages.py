@@ -176,6 +176,7 @@ class InternalSocket(msgspec.Struct):
 
     `peer`: the link of the other end; "" if that is closed, None if it was never connected.  `shutdown`: see
     UnixSocket.  `name`: see `details.connection_name`.  `passed`: the descriptors that come with a part, by its index.
+    If it was never connected, `name` is that to which it is bound, and `file` the inode of that name, if it is a path.
     """
 
     link: str
@@ -186,6 +187,7 @@ class InternalSocket(msgspec.Struct):
     options: list[Option]
     name: bytes = b""
     passed: dict[int, list[OpenFile]] = {}
+    file: int = 0
 
 
 class InternalSockets(Section):

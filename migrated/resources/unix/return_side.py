@@ -24,11 +24,10 @@ from migrated.resources.unix.in_flight import reopen
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
 from migrated.resources.unix.unread_return import (
-    SHIM_END,
     can_join,
     copy_shutdown,
-    join,
     join_unaccepted,
+    joining,
     pair_with_unread,
 )
 from migrated.wire.messages import BadMessage
@@ -38,15 +37,21 @@ _log = logging.getLogger(__name__)
 
 
 class ReturningUnix(ReturnSide):
-    def __init__(self, home: Home, back: Return, departed: Mapping[int, list[Option]]) -> None:
-        """`departed`: by relay, the options that its socket had when the tree left."""
+    def __init__(
+        self, home: Home, back: Return, departed: Mapping[int, list[Option]], bound: Mapping[int, socket.socket]
+    ) -> None:
+        """`departed`: by relay, the options that its socket had when the tree left.  `bound`: see RecreatedSockets."""
         super().__init__(home, back)
-        self._departed = departed
+        self._departed, self._bound = departed, bound
         links = back.captured.links
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
         unread = {link: back.captured.unread.get(one.number, b"") + one.front for link, one in self._relays.items()}
-        self._unread = {link: data for link, data in unread.items() if data and can_join(self._relays[link])}
+        self._unread = {
+            link: data
+            for link, data in unread.items()
+            if data and can_join(self._relays[link], is_last_way=back.is_last_way)
+        }
         """By link: the unread data of each connection that is replaced."""
         replaced = {self._relays[link].number for link in self._unread}
         self._others = [relay for relay in home.relays.relays if relay.number not in replaced]
@@ -60,20 +65,19 @@ class ReturningUnix(ReturnSide):
     def reasons(self) -> list[Reason]:
         relays, unread = self._others, self.back.captured.unread
         full = sum(relay.is_socket and not fits(relay, unread.get(relay.number, b"")) for relay in relays)
-        reasons = [WhyNotBack.SOCKETS_UNREAD(count=full)] if full else []
-        waiting = sum(relay.is_waiting and not can_join(relay) for relay in relays)
-        return [*reasons, WhyNotBack.UNACCEPTED(count=waiting)] if waiting else reasons
+        return [WhyNotBack.SOCKETS_UNREAD(count=full)] if full else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         self._root, held = tree[0], {(one.state.pid, file.fd) for one in tree for file in one.state.files}
         if any(file.shared is not None and file.shared not in held for file in self._passed):
             raise BadMessage("a descriptor in flight is not the tree's")
-        self._recreated = RecreatedSockets(self._internal.own_sockets, self.home.user, self.home.work_dir / "names")
+        user, names = self.home.user, self.home.work_dir / "names"
+        self._recreated = RecreatedSockets(self._internal.own_sockets, user, names, self._bound)
         if lost := [link for link in self._internal.unaccepted_sockets if link not in self._recreated]:
             raise NotInPlace(self.home.pid, [WhyNotBack.UNACCEPTED(count=len(lost))])
         for link, data in self._unread.items():
             options = self.back.captured.section(SocketOptions).options.get(link, [])
-            self._pairs[link] = pair_with_unread(self._relays[link], link, data, options, self.home.work_dir / "names")
+            self._pairs[link] = pair_with_unread(self._relays[link], link, data, options, user, names)
         for process, file in ((one, file) for one in tree for file in one.files if file.link in self._pairs):
             if (end := self._pairs[file.link].end_of(file)) is None:
                 raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
@@ -127,7 +131,7 @@ class ReturningUnix(ReturnSide):
 
     def _join_connections(self) -> None:
         for link, pair in self._pairs.items():
-            self.home.linger(partial(join, socket_of(self._relays[link].fd), pair.copy_of(SHIM_END)))
+            self.home.linger(joining(self._relays[link], link, pair))
         for relay in (relay for relay in self._others if relay.is_waiting):
             self._call_listener(socket_of(relay.fd), relay.listener)
         for link, listener in self._internal.unaccepted_sockets.items():

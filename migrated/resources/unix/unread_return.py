@@ -8,48 +8,55 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import select
 import socket
-import struct
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 from migrated.linux.credentials import Credentials
-from migrated.linux.poll import until_readable, until_writable
-from migrated.linux.queues import unread_bytes
 from migrated.linux.socket_options import Option
 from migrated.probe.socket_state import polled
+from migrated.relay.datagram_ends import AddressedSource, SharedAddressedSource, split_sender
+from migrated.relay.holders import Holders
 from migrated.relay.home_end import HomeRelay, peer_of, socket_of, type_of
+from migrated.relay.joins import forward, join_while_held
 from migrated.relay.packet_framing import unframed
 from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.listen_home import BACKLOG_PAUSE_S, connect_to
 from migrated.resources.unix.messages import InternalSocket
 
-_CHUNK_BYTES = 65536
-_CONTROL_BYTES = socket.CMSG_SPACE(253 * 4)  # SCM_MAX_FD descriptors
 _BACKLOG_TRIES = 6000
 """About a minute.  The wait must end, because it keeps open a listener that the process may have closed."""
 SHIM_END = "the shim's end"
 
 
-def can_join(relay: HomeRelay) -> bool:
-    """Whether the shim may read this socket on behalf of a process at home."""
-    return relay.is_socket and relay.fd >= 0 and not relay.is_shared and type_of(relay.fd) != socket.SOCK_DGRAM
+def can_join(relay: HomeRelay, *, is_last_way: bool) -> bool:
+    """Whether the shim is to read this socket on behalf of a process at home."""
+    if not relay.is_socket or relay.fd < 0 or relay.name:
+        return False
+    return is_last_way or is_exclusive_stream(relay)
+
+
+def is_exclusive_stream(relay: HomeRelay) -> bool:
+    """Whether the connection ends with the process's descriptor, so that a join can simply follow it."""
+    return not relay.is_shared and type_of(relay.fd) != socket.SOCK_DGRAM
 
 
 def pair_with_unread(
-    relay: HomeRelay, link: str, unread: bytes, options: list[Option], names: Path
+    relay: HomeRelay, link: str, unread: bytes, options: list[Option], user: Credentials, names: Path
 ) -> RecreatedSockets:
     """A connection to replace that of `relay`.  Its end `link` holds `unread`; the other is SHIM_END."""
     (own, peer), kind = relay.paths, type_of(relay.fd)
+    parts = [unread] if kind == socket.SOCK_STREAM else unframed(unread)
+    if isinstance(relay.source, AddressedSource | SharedAddressedSource):  # it was connected while away
+        parts = [split_sender(part)[1] for part in parts]
     ends = (
-        InternalSocket(
-            link, SHIM_END, kind, [unread] if kind == socket.SOCK_STREAM else unframed(unread), 0, options, own
-        ),
+        InternalSocket(link, SHIM_END, kind, parts, 0, options, own),
         InternalSocket(SHIM_END, link, kind, [], 0, [], peer),
     )
-    return RecreatedSockets(ends, Credentials(*peer_of(relay.fd)), names)
+    return RecreatedSockets(ends, user if kind == socket.SOCK_DGRAM else Credentials(*peer_of(relay.fd)), names)
 
 
 def copy_shutdown(relay: HomeRelay, pair: RecreatedSockets) -> None:
@@ -71,6 +78,17 @@ async def join(old: socket.socket, new: socket.socket) -> None:
         await asyncio.gather(_forward(old, new), _forward(new, old))
 
 
+def joining(relay: HomeRelay, link: str, pair: RecreatedSockets) -> Callable[[], Awaitable[None]]:
+    """The task that forwards between the socket of `relay` and the result of `pair_with_unread`."""
+    old, new = socket_of(relay.fd), pair.copy_of(SHIM_END)
+    if is_exclusive_stream(relay):
+        return partial(join, old, new)
+    if new.type != socket.SOCK_STREAM:
+        enlarge_send_buffer(new)
+    with pair.copy_of(link) as given:
+        return partial(join_while_held, old, new, Holders(given.fileno(), is_on_demand=relay.is_shared))
+
+
 async def join_unaccepted(old: socket.socket, listener: socket.socket) -> None:
     """Connect to `listener` again for a connection that only the shim has accepted, and join the two.  Owns both."""
     new, client = None, Credentials(*peer_of(old.fileno()))
@@ -86,30 +104,6 @@ async def join_unaccepted(old: socket.socket, listener: socket.socket) -> None:
 
 
 async def _forward(source: socket.socket, sink: socket.socket) -> None:
-    """Never changes file status flags, which the process may share."""
-    with contextlib.suppress(ConnectionError):  # a peer has closed its end
-        while True:
-            await until_readable(source.fileno())
-            count = max(_CHUNK_BYTES, unread_bytes(source))  # a packet must not be cut
-            data, control, _, _ = source.recvmsg(count, _CONTROL_BYTES, socket.MSG_DONTWAIT)
-            if not (data or unread_bytes(source)) and polled(source, select.POLLRDHUP) & select.POLLRDHUP:
-                break
-            await _send(sink, data, b"".join(one for _, kind, one in control if kind == socket.SCM_RIGHTS))
+    await forward(source, sink)
     source.shutdown(socket.SHUT_RD)
     sink.shutdown(socket.SHUT_RDWR if polled(source, 0) & select.POLLHUP else socket.SHUT_WR)
-
-
-async def _send(sink: socket.socket, data: bytes, fds: bytes) -> None:
-    """Closes `fds`, an array of descriptors."""
-    control = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, fds)] if fds else []
-    try:
-        while True:
-            try:
-                data, control = data[sink.sendmsg([data], control, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL) :], []
-                if not data:
-                    return
-            except BlockingIOError:
-                await until_writable(sink.fileno())
-    finally:
-        for (fd,) in struct.iter_unpack("i", fds):
-            os.close(fd)

@@ -13,33 +13,46 @@ import contextlib
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Final
 
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.probe.socket_state import OpenSocket
+from migrated.relay.holders import Holders
+from migrated.relay.home_end import socket_of
+from migrated.relay.joins import join_while_held
 from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.home_network import HomeNetwork
 from migrated.resources.inet.messages import ConnectionEnd, PeerPlace
 from migrated.resources.inet.namespaces import closed_namespace
-from migrated.resources.inet.replacement.own_calls import family_of
+from migrated.resources.inet.replacement.own_calls import family_of, room_for
 from migrated.resources.inet.splice import SplicedConnection
 from omprotocol.timeouts import scaled
 
-_IP_FREEBIND, _SO_SNDBUFFORCE = 15, 32
-_SPARE_BYTES: Final = 1 << 20
+IP_FREEBIND: Final = 15
 _TIMEOUT_S: Final = scaled(5.0)
 
 
 class NewConnections:
-    """Those of one restore in place.  Only `call_listeners` and `joins` have an effect on the old ones."""
+    """Those of one restore in place.  Only `call_listeners` and `joins` have an effect on the old ones.
 
-    def __init__(self, ends: Mapping[str, ConnectionEnd], network: HomeNetwork, user: Credentials) -> None:
+    `namespace_for` enters the network namespace of the tree's listener for a port.
+    """
+
+    def __init__(
+        self,
+        ends: Mapping[str, ConnectionEnd],
+        network: HomeNetwork,
+        user: Credentials,
+        namespace_for: Callable[[int], AbstractContextManager[None]],
+    ) -> None:
+        self._namespace_for = namespace_for
         self._ends, self._network, self._user = ends, network, user
         self._opened = contextlib.ExitStack()
         self.made: dict[str, socket.socket] = {}
         """The new sockets, by the /proc/PID/fd link of the body's."""
-        self._far_ends: dict[SplicedConnection, socket.socket] = {}
+        self._joined: dict[SplicedConnection, tuple[socket.socket, socket.socket]] = {}
 
     def socket_for(self, link: str) -> socket.socket | None:
         """The socket to replace that of the body; None if there can be none.  Raises OSError."""
@@ -49,20 +62,21 @@ class NewConnections:
 
     def _make(self, link: str, end: ConnectionEnd) -> None:
         if end.peer is PeerPlace.UNACCEPTED:
-            with acting_as(self._user):
+            with self._namespace_for(end.found.remote[1]), acting_as(self._user):
                 self.made[link] = self._opened.enter_context(socket.socket(end.found.family))
         elif end.peer is PeerPlace.CLOSED:
             self.made[link], far = self._pair(end.found)
-            _fill(far, end.unread, is_last=True)
-            _fill(self.made[link], b"", is_last=end.is_shut)
+            fill(far, end.unread, is_last=True)
+            fill(self.made[link], b"", is_last=end.is_shut)
         elif end.peer is PeerPlace.TREE and (other := self._ends.get(end.peer_link)) is not None:
             self.made[link], self.made[end.peer_link] = near, far = self._pair(end.found, other.found)
-            _fill(far, end.unread, is_last=other.is_shut)
-            _fill(near, other.unread, is_last=end.is_shut)
+            fill(far, end.unread, is_last=other.is_shut)
+            fill(near, other.unread, is_last=end.is_shut)
         elif end.peer is PeerPlace.HOME and (old := self._network.replaceable(end)) is not None:
-            self.made[link], self._far_ends[old[0]] = near, far = self._pair(end.found)
-            _fill(far, old[1], is_last=end.received is not None and end.received.has_ended)
-            _fill(near, b"", is_last=end.is_shut)
+            self._joined[old[0]] = near, far = self._pair(end.found)
+            self.made[link] = near
+            fill(far, old[1], is_last=end.received is not None and end.received.has_ended)
+            fill(near, b"", is_last=end.is_shut)
 
     def _pair(self, near: OpenSocket, far: OpenSocket | None = None) -> tuple[socket.socket, socket.socket]:
         """A connection with the addresses of `near`.  A closed socket has forgotten its peer, and gets any."""
@@ -82,7 +96,7 @@ class NewConnections:
     def _bound(self, family: int, address: tuple[str, int]) -> socket.socket:
         sock = self._opened.enter_context(socket.socket(family))
         sock.settimeout(_TIMEOUT_S)
-        sock.setsockopt(socket.SOL_IP, _IP_FREEBIND, 1)
+        sock.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.bind(address)
@@ -94,42 +108,44 @@ class NewConnections:
             if (sock := self.made.get(link)) is not None:
                 local, remote = self._ends[link].found.local, self._ends[link].found.remote
             else:
-                with acting_as(self._user):
+                with self._namespace_for(call.local[1]), acting_as(self._user):
                     sock = self._opened.enter_context(socket.socket(family_of(call.local)))
                 local, remote = call.remote, call.local
             sock.settimeout(_TIMEOUT_S)
             with contextlib.suppress(OSError), acting_as(self._user):  # the port is in use at home, so it gets another
                 sock.bind(local)
             sock.connect(remote)
-            _fill(sock, call.data, is_last=call.has_ended)
+            fill(sock, call.data, is_last=call.has_ended)
 
     def joins(self) -> list[Callable[[], Awaitable[None]]]:
         """The process is at home, and the proxy about to be closed: the tasks that go on forwarding."""
-        return [
-            partial(_join, _duplicate(far), _duplicate(old.outer), old.unforwarded_output())
-            for old, far in self._far_ends.items()
-            if not old.ended
-        ]
+        joins: list[Callable[[], Awaitable[None]]] = []
+        for old, (near, far) in self._joined.items():
+            if old.ended:
+                continue
+            real, output = socket_of(old.outer.fileno()), old.unforwarded_output()
+            if old.kept is not None and old.kept.is_shared:
+                holders = Holders(near.fileno(), is_on_demand=True)
+                joins.append(partial(join_while_held, real, far.dup(), holders, output))
+            else:
+                joins.append(partial(join, far.dup(), real, output))
+        return joins
 
     def close(self) -> None:
         """Close the shim's descriptors."""
         self._opened.close()
 
 
-def _fill(sock: socket.socket, data: bytes, *, is_last: bool) -> None:
+def fill(sock: socket.socket, data: bytes, *, is_last: bool) -> None:
     """Queue all of `data`, and with `is_last` end of file."""
     if data and (count := sock.send(data)) < len(data):
-        sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(data) + _SPARE_BYTES)
-        sock.sendall(data[count:])
+        with room_for(sock, data):
+            sock.sendall(data[count:])
     if is_last:
         sock.shutdown(socket.SHUT_WR)
 
 
-def _duplicate(sock: socket.socket) -> socket.socket:
-    return socket.socket(fileno=os.dup(sock.fileno()))
-
-
-async def _join(far: socket.socket, real: socket.socket, output: bytes) -> None:
+async def join(far: socket.socket, real: socket.socket, output: bytes = b"") -> None:
     """Forward between the two, beginning with `output` for the real socket.  Owns both."""
     ended = asyncio.Event()
     with contextlib.closing(SplicedConnection(real, far, lambda _: ended.set(), front=(output, False))) as stream:

@@ -10,25 +10,32 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Container, Iterator
+from ipaddress import ip_address
 from typing import Final
 
 from migrated.core.ip_packets import TCP, Address
 from migrated.linux.netns import inside
-from migrated.linux.queues import disconnect_socket
+from migrated.linux.queues import disconnect_socket, unsent_bytes
 from migrated.probe.socket_state import describe, sockets_of
 from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.proxy_namespace import normalize_address
-from migrated.resources.inet.unread import take_unaccepted
+from migrated.resources.inet.shortcuts import Direction
+from migrated.resources.inet.unread import accept_all, read_available, take_connection
 from omprotocol.timeouts import scaled
 
 _TIMEOUT_S: Final = scaled(5.0)
+_POLL_S: Final = 0.001
+_SO_SNDBUFFORCE, _SO_BUF_LOCK = 32, 72
+_SPARE_BYTES: Final = 1 << 20
 
 
-async def read_own_calls(pids: Collection[int]) -> list[tuple[str, UnacceptedConnection]]:
-    """See `ConnectionEnds.own_calls`.  No other connection may wait, and no client may have unsent data.
+async def read_own_calls(
+    pids: Collection[int], internal: Container[Direction], hand_back: Callable[[UnacceptedConnection], None]
+) -> list[tuple[str, UnacceptedConnection]]:
+    """See `ConnectionEnds.own_calls`.  No client may be connecting.  Raises OSError.
 
-    Raises OSError.
+    `internal`: the connections that the body has with itself.  The others are removed, and given to `hand_back`.
     """
     with contextlib.ExitStack() as held:
         held.callback(os.close, namespace := os.open(f"/proc/{next(iter(pids))}/ns/net", os.O_RDONLY | os.O_CLOEXEC))
@@ -37,8 +44,16 @@ async def read_own_calls(pids: Collection[int]) -> list[tuple[str, UnacceptedCon
             if (found := describe(sock)) is not None and found.remote[1]:
                 ends = normalize_address(found.local), normalize_address(found.remote)
                 clients[ends] = held.enter_context(socket.socket(fileno=os.dup(sock.fileno())))
+        own = []
+        for end, caller in accept_all(pids):
+            server = normalize_address(end.getsockname())
+            if (ip_address(caller[0]).packed, caller[1], ip_address(server[0]).packed, server[1]) in internal:
+                own.append((held.enter_context(end), caller, clients.get((caller, server))))
+            else:
+                hand_back(take_connection(end, caller))
+        taken = [take_connection(end, caller, await _read_all(end, client)) for end, caller, client in own]
         calls = []
-        for call in take_unaccepted(pids):
+        for call in taken:
             if (client := clients.get((call.remote, call.local))) is not None:
                 local, remote = client.getsockname(), client.getpeername()
                 calls.append((f"socket:[{os.fstat(client.fileno()).st_ino}]", call))
@@ -58,13 +73,38 @@ def family_of(address: Address) -> int:
     return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
 
 
+@contextlib.contextmanager
+def room_for(sock: socket.socket, data: bytes) -> Iterator[None]:
+    """Enlarge the send buffer for this block, so that it takes `data` although nothing is read."""
+    size_bytes, locks = (sock.getsockopt(socket.SOL_SOCKET, name) for name in (socket.SO_SNDBUF, _SO_BUF_LOCK))
+    sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(data) + _SPARE_BYTES)
+    try:
+        yield
+    finally:
+        sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, size_bytes // 2)  # the kernel doubles what it is given
+        sock.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, locks)
+
+
+async def _read_all(end: socket.socket, client: socket.socket | None) -> bytes:
+    """Read until the stopped `client` has no unsent data.  One that is closed, None, sends end of file after it."""
+    parts = []
+    async with asyncio.timeout(_TIMEOUT_S):
+        while True:
+            data, has_ended = read_available(end)
+            parts.append(data)
+            if has_ended or (client is not None and not unsent_bytes(client)):
+                return b"".join(parts)
+            await asyncio.sleep(_POLL_S)
+
+
 async def _repeat(client: socket.socket, remote: Address, call: UnacceptedConnection) -> None:
     loop, was_blocking = asyncio.get_running_loop(), os.get_blocking(client.fileno())
     client.setblocking(False)
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             await loop.sock_connect(client, remote)
-            await loop.sock_sendall(client, call.data)
+            with room_for(client, call.data):
+                await loop.sock_sendall(client, call.data)
         if call.has_ended:
             client.shutdown(socket.SHUT_WR)
     finally:

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import select
+import sys
 import tempfile
 
 from job_steps import fork, need_home, say, without_local_guest
@@ -21,6 +22,13 @@ def shared_pipe() -> None:
     say(len(read_polling(3, 70001)))  # more than is copied to it before it asks
     need_home()
     say(read_polling(3, 4))
+
+
+def pipe_of_a_worker() -> None:
+    """The same with O_CLOEXEC, which keeps it away.  In the end it has read all that it was given."""
+    shared_pipe()
+    with open(3, "rb", buffering=0) as pipe:
+        say(hashlib.md5(b"".join(pipe.read(1) for _ in range(4200))).hexdigest())
 
 
 def fifos_from_home() -> None:
@@ -57,3 +65,7 @@ def fifo_in_vfork() -> None:
     for child in (os.posix_spawn("/bin/echo", ["echo", "spawned"], {}, file_actions=actions), reader):
         os.waitpid(child, 0)
     need_home()
+
+
+if sys.argv[1] == "pipe_of_a_worker":
+    os.set_inheritable(3, False)

@@ -16,9 +16,11 @@ import time
 from job_steps import (
     WAS_PLACED,
     bar_restore_in_place,
+    fork,
     is_away,
     libc,
     need_home,
+    orphan,
     say,
     without_local_guest,
 )
@@ -202,8 +204,161 @@ def interfaces() -> None:
     say("home")
 
 
+def tcp_unsent() -> None:
+    """Two clients of its own have sent more than their unaccepted ends hold.  One of them has closed."""
+    without_local_guest()
+    server = socket.create_server(("127.0.0.1", 0))
+    clients = [socket.create_connection(server.getsockname()) for _ in range(2)]
+    counts = [flood(client) for client in clients]
+    clients[1].close()
+    need_home()
+    clients[0].shutdown(socket.SHUT_WR)
+    say([read_to_end(server.accept()[0]) == STREAM[:count] for count in counts])
+
+
+def start_neighbour() -> socket.socket:
+    """Fork a process that stays at home.  It evaluates each expression that is sent on the returned socket."""
+
+    def evaluate() -> None:
+        near.close()
+        while line := far.recv(999):
+            far.send(repr(eval(line, globals())).encode())
+
+    near, far = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    os.waitpid(fork("parent", orphan(evaluate)), 0)
+    far.close()
+    return near
+
+
+def at_home(expression: str):
+    NEIGHBOUR.send(expression.encode())
+    return eval(NEIGHBOUR.recv(999))
+
+
+def call(name: str, port: int) -> tuple[str, int]:
+    CLIENTS[name] = socket.create_connection(("127.0.0.1", port), source_address=("127.0.0.9", 0))
+    return CLIENTS[name].getsockname()
+
+
+def is_refused(port: int) -> bool:
+    with socket.socket() as sock:
+        return bool(sock.connect_ex(("127.0.0.1", port)))
+
+
+def tcp_clients() -> None:
+    """Clients at home wait at a listener from before the move, and at a new one, where one of its own waits too."""
+    without_local_guest()
+    new = socket.create_server(("127.0.0.1", 0))
+    ports = [server.getsockname()[1] for server in (OLD_SERVER, new)]
+    own = socket.create_connection(new.getsockname())
+    names = [at_home(f"call('{name}', {port})") for name, port in zip(("full", "closed"), ports, strict=True)]
+    sent = at_home("flood(CLIENTS['full'])")
+    at_home("CLIENTS['closed'].send(b'last'), CLIENTS['closed'].close()"), own.send(b"own"), own.close()
+    OLD_SET.poll()
+    need_home()
+    say(OLD_SET.poll() == [(OLD_SERVER.fileno(), select.EPOLLIN)])
+    full, name = OLD_SERVER.accept()
+    say(name[:2] == (f"::ffff:{names[0][0]}", names[0][1]), full.recv(sent, socket.MSG_WAITALL) == STREAM[:sent])
+    say(full.send(b"back"), full.close(), at_home("read_to_end(CLIENTS['full'])"))
+    say(sorted((read_to_end(sock), name == names[1]) for sock, name in (new.accept(), new.accept())))
+    say(at_home(f"call('late', {ports[1]})") == new.accept()[1])
+    new.close()
+    while not at_home(f"is_refused({ports[1]})"):
+        time.sleep(0.01)
+
+
+def tcp_shared_listener() -> None:
+    """It has polled a listener that a process at home shares.  That process gets the next client."""
+    without_local_guest()
+    first = at_home(f"call('first', {(port := OLD_SERVER.getsockname()[1])})")
+    select.select([OLD_SERVER], [], [])
+    need_home()
+    say(next_client() == first[1], at_home(f"call('second', {port})[1] == next_client()"))
+    say(at_home(f"call('third', {port})")[1] == next_client())
+
+
+def next_client() -> int:
+    select.select([OLD_SERVER], [], [])
+    return OLD_SERVER.accept()[1][1]
+
+
+def about_to_listen() -> None:
+    without_local_guest()
+    servers = {name: socket.socket(socket.AF_UNIX) for name in (tempfile.mktemp(), f"\0obstacle{os.getpid()}")}
+    for name, server in servers.items():
+        server.bind(name)
+    need_home()
+    for name, server in servers.items():
+        server.listen()
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(name), client.send(b"x")
+            say(os.fsdecode(server.getsockname()) == name, server.accept()[0].recv(1))
+
+
+def about_to_listen_as_local_guest() -> None:
+    barred = bar_restore_in_place()
+    os.close(libc.inotify_init())
+    (server := socket.socket(socket.AF_UNIX)).bind(name := tempfile.mktemp())
+    os.chmod(barred, 0o700)
+    os.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
+    need_home()
+    server.listen()
+    say(socket.socket(socket.AF_UNIX).connect(name), server.accept()[1])
+
+
+def shared_sockets() -> None:
+    """It has peeked at connections that a process at home reads too, and goes on using after they are closed here."""
+    without_local_guest()
+    for at, (sock, _) in enumerate(PAIRS):
+        at_home(f"[PAIRS[{at}][1].send(word) for word in (b'one', b'two', b'six')]")
+        sock.recv(3, socket.MSG_PEEK)
+    need_home()
+    for at, (sock, _) in enumerate(PAIRS):
+        say(at, sock.recv(3), at_home(f"PAIRS[{at}][0].recv(3)"), sock.recv(3), sock.send(b"out"), sock.close())
+        say(at, at_home(f"PAIRS[{at}][1].recv(3), PAIRS[{at}][0].send(b'on'), PAIRS[{at}][1].recv(3)"))
+
+
+def connected_datagrams() -> None:
+    """Its peer at home has sent more than a named socket could hold."""
+    without_local_guest()
+    at_home("[PAIRS[0][1].send(b'%d' % n if n else b'') for n in range(40)]")
+    select.select([sock := PAIRS[0][0]], [], [])
+    need_home()
+    at_home("PAIRS[0][1].send(b'later')")
+    say([sock.recv(9) for _ in range(41)], sock.send(b"last"), sock.close(), at_home("PAIRS[0][1].recv(9)"))
+
+
+def polled_socket() -> None:
+    """It polls descriptor 3, and reads less than there is.  Its parent reads the rest."""
+    without_local_guest()
+    select.select([3], [], [])
+    say(os.read(3, 4))
+    need_home()
+
+
+def tcp_pair() -> tuple[socket.socket, socket.socket]:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return socket.create_connection(listener.getsockname()), listener.accept()[0]
+
+
 if sys.argv[1].startswith("tcp_"):
     STREAM = hashlib.shake_128().digest(24 << 20)
 if sys.argv[1] == "tcp_to_itself":
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        EARLY_ENDS = socket.create_connection(listener.getsockname()), listener.accept()[0]
+    EARLY_ENDS = tcp_pair()
+CLIENTS = {}
+if sys.argv[1] == "tcp_clients":
+    NEIGHBOUR = start_neighbour()
+    OLD_SERVER, OLD_SET = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True), select.epoll()
+    OLD_SET.register(OLD_SERVER, select.EPOLLIN)
+if sys.argv[1] == "tcp_shared_listener":
+    (OLD_SERVER := socket.create_server(("127.0.0.1", 0))).setblocking(False)
+    NEIGHBOUR = start_neighbour()
+if sys.argv[1] in ("shared_sockets", "connected_datagrams"):
+    PAIRS = [socket.socketpair(type=socket.SOCK_DGRAM)]
+    if sys.argv[1] == "shared_sockets":
+        PAIRS += [socket.socketpair(), tcp_pair()]
+    NEIGHBOUR = start_neighbour()
+    for _, far_end in PAIRS:
+        far_end.close()
+    if sys.argv[1] == "connected_datagrams":
+        at_home("PAIRS[0][0].close()")

@@ -1,0 +1,94 @@
+"""Forwards between a socket at home and the new one that a process has got in its place when it returned.
+
+If other processes read the old socket too, the shim takes from it only what the process waits for, as while it was
+away (`read_on_demand`).  File status flags are never changed, since those processes share them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import select
+import socket
+import struct
+from typing import Final
+
+from migrated.linux.poll import until_readable, until_writable
+from migrated.linux.queues import unread_bytes
+from migrated.probe.socket_state import polled
+from migrated.relay.holders import Holders
+
+_CHUNK_BYTES: Final = 65536
+_CONTROL_BYTES: Final = socket.CMSG_SPACE(253 * 4)  # SCM_MAX_FD descriptors
+
+
+async def join_while_held(old: socket.socket, new: socket.socket, holders: Holders, output: bytes = b"") -> None:
+    """Forward until the `holders` of the peer of `new` have closed it.  That does not shut `old` down.  Owns both.
+
+    `output` is sent to `old` first.
+    """
+
+    async def inward() -> None:
+        await forward(old, new, holders if holders.is_on_demand else None)
+        _shut(new, socket.SHUT_WR)
+
+    async def outward() -> None:
+        with contextlib.suppress(ConnectionError, TimeoutError):
+            if output:
+                await _send(old, output, b"")
+        await forward(new, old)
+        _shut(new, socket.SHUT_RD)
+        if await holders.exist():  # so it was a shutdown(2)
+            _shut(old, socket.SHUT_WR)
+
+    with old, new:
+        async with asyncio.TaskGroup() as tasks:
+            reading = tasks.create_task(inward())
+            tasks.create_task(outward())
+            await holders.until_gone()
+            reading.cancel()
+            if new.type == socket.SOCK_DGRAM:  # it has no end of file otherwise
+                _shut(new, socket.SHUT_RD)
+
+
+async def forward(source: socket.socket, sink: socket.socket, readers: Holders | None = None) -> None:
+    """Copy data and descriptors until either side has ended.  With `readers`, copy only what they wait for."""
+    with contextlib.suppress(ConnectionError, TimeoutError):  # a peer has closed its end, or is unreachable
+        while True:
+            await until_readable(source.fileno())
+            has_input = source.type == socket.SOCK_DGRAM or unread_bytes(source)
+            count = await readers.until_waiting() if readers is not None and has_input else 0
+            if source.type != socket.SOCK_STREAM:
+                count = max(_CHUNK_BYTES, unread_bytes(source))  # a packet must not be cut
+            elif readers is None:
+                count = _CHUNK_BYTES
+            data: bytes | None = None
+            with contextlib.suppress(BlockingIOError):  # another reader was first
+                if count:
+                    data, control, _, _ = source.recvmsg(count, _CONTROL_BYTES, socket.MSG_DONTWAIT)
+            if not (data or unread_bytes(source)) and polled(source, select.POLLRDHUP) & select.POLLRDHUP:
+                return
+            if data is not None:
+                await _send(sink, data, b"".join(one for _, kind, one in control if kind == socket.SCM_RIGHTS))
+
+
+async def _send(sink: socket.socket, data: bytes, fds: bytes) -> None:
+    """Closes `fds`, an array of descriptors."""
+    control = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, fds)] if fds else []
+    try:
+        while True:
+            try:
+                data, control = data[sink.sendmsg([data], control, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL) :], []
+                if not data:
+                    return
+            except BlockingIOError:
+                await until_writable(sink.fileno())
+    finally:
+        for (fd,) in struct.iter_unpack("i", fds):
+            os.close(fd)
+
+
+def _shut(sock: socket.socket, how: int) -> None:
+    with contextlib.suppress(OSError):  # a TCP connection that has been reset
+        sock.shutdown(how)
