@@ -111,6 +111,7 @@ class GuestCapture:
         departure = Departure(
             list(states), answer, states=states, held={pid: one.threads for pid, one in self._snapshots.items()}
         )
+        departure.takes_precautions = self._guest.recalls.takes_precautions
         if self._guest.home_revision >= QUEUES_REVISION:
             departure.room_bytes, departure.is_recalled = _ROOM_BYTES, self._guest.recalls.is_asking
         if self._guest.home_revision >= ATTACHMENTS_REVISION and attachments is not None:

@@ -56,7 +56,7 @@ class GuestRecalls:
         self._tree_pids: Callable[[], list[int]] = list
         self._causes = RecallCauses(list, table)
         self._has_remote_files = False
-        self._takes_precautions = False
+        self.takes_precautions = False
         """Whether a local guest does.  After one has failed, each further call would wait for home in vain."""
         self._home_revision = 0
         self._freezing_since = self._freezing_at = 0.0
@@ -93,7 +93,7 @@ class GuestRecalls:
     ) -> None:
         """Start checking calls: the guest is about to run.  A local guest has no remote files."""
         self._causes = RecallCauses(tree_pids, self._table, is_local=not has_remote_files)
-        self._home_revision, self._takes_precautions = home_revision, home_revision > 0
+        self._home_revision, self.takes_precautions = home_revision, home_revision > 0
         self._listener, self._tree_pids, self._has_remote_files = listener, tree_pids, has_remote_files
         for wanted in mapped_files(tree_pids()) if has_remote_files and not home_revision else ():
             self._post(wanted)
@@ -114,7 +114,7 @@ class GuestRecalls:
             self._examined.add(call.id)
             examining = self._threads.submit(self._examine, own, call, asyncio.get_running_loop())
             examining.add_done_callback(Future.result)  # an exception in a callback is logged
-        elif recall is not None and self._takes_precautions and begins_sandbox(call):
+        elif recall is not None and self.takes_precautions and begins_sandbox(call):
             self.hold(listener, call, Cause.PRECAUTION, "confine itself")
         else:
             self.sandboxes.note(call)
@@ -125,7 +125,7 @@ class GuestRecalls:
 
         `path`: the call fails without a recall if home lacks this path.
         """
-        is_in_vain = cause is Cause.PRECAUTION and not (self._has_remote_files or self._takes_precautions)
+        is_in_vain = cause is Cause.PRECAUTION and not (self._has_remote_files or self.takes_precautions)
         if self._listener < 0 or is_in_vain or (cause is Cause.HOME_PATH and self._home_revision < PATHS_REVISION):
             answer(listener, call, None)
         else:
@@ -172,7 +172,7 @@ class GuestRecalls:
         """Home has declined the recall: fail the held call or let it run, as the message says."""
         wanted = message.wanted
         self._asked.discard(wanted)
-        self._takes_precautions &= wanted.cause not in PRECAUTIONS
+        self.takes_precautions &= wanted.cause not in PRECAUTIONS
         if wanted.cause is Cause.PROGRAM_32_BIT:
             self._staying_32_bit.add((wanted.pid, wanted.name))
         if isinstance(end := self._held.pop(wanted, None), PathQuestion) and message.mode:
@@ -203,7 +203,7 @@ class GuestRecalls:
             self.restart(for_a_move=True)
 
     def _applies_at_home(self, recall: Recall) -> bool:
-        return RULES[recall.cause].needs_place or (self._takes_precautions and precaution_at_home(recall) is not None)
+        return RULES[recall.cause].needs_place or (self.takes_precautions and precaution_at_home(recall) is not None)
 
     def _about(self, path: str, wanted: RecallWanted, *, is_read: bool = False) -> RecallWanted:
         if self._home_revision < PATHS_REVISION:

@@ -48,7 +48,8 @@ class GuestSystemV(GuestSide):
         if departure.attachments is not None and not in_our_namespace(departure.pids[0]):
             _describe(departure, departure.attachments)
         elif departure.states is not None:
-            departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids, may_have_undo=self._may_have_undo)))
+            may_have_undo = self._may_have_undo and not departure.takes_precautions  # else the call is still held
+            departure.answer.add(ObjectsInUse(would_lose_objects(departure.pids, may_have_undo=may_have_undo)))
         elif sets := objects("sem", self.guest.body):
             found = read_undo(departure.pids, jail, sets)
             jail.freeze(_FREEZE_TIMEOUT_S)
