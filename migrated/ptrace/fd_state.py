@@ -49,9 +49,7 @@ def read_open_files(pid: int) -> list[OpenFile]:
             info = fdinfo_lines(pid, fd)
         fields = fields_of(info)
         _, twin = first_with_same_file((pid, fd), firsts.setdefault(link, []))
-        details = sorted(detail_of(line) for line in info if line.startswith(_DETAILS))
-        if link == COUNTER:
-            details.append(f"eventfd-semaphore: {counts_as_semaphore(pid, fd):d}")
+        details = details_of(pid, fd, link, info)
         flags, offset = int(fields["flags"], 8), int(fields["pos"])
         timer = read_timer_descriptor(fields)
         found.append(
@@ -67,6 +65,12 @@ def find_shared(states: Mapping[int, BodyState]) -> None:
         for file in state.files:
             holder, fd = first_with_same_file((pid, file.fd), firsts.setdefault(file.link, []))
             file.shared = states[holder].pid, fd
+
+
+def details_of(pid: int, fd: int, link: str, info: list[str]) -> list[str]:
+    """`OpenFile.details` of a descriptor whose fdinfo has the lines `info`.  Raises OSError."""
+    details = sorted(detail_of(line) for line in info if line.startswith(_DETAILS))
+    return [*details, f"eventfd-semaphore: {counts_as_semaphore(pid, fd):d}"] if link == COUNTER else details
 
 
 def detail_of(line: str) -> str:

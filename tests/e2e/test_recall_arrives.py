@@ -60,12 +60,19 @@ STATES = {
     "execute_only": ["moved"],
     "subreaper": ["moved"],
     "moved_vdso": [],
-    "large_memfd": [],
+    "unmapped_vdso": [],
+    "vdso_after_exec": [],
+    "at_deputys_address": [],
+    "large_queues": [],
+    "closed_but_watched": ["moved"],
+    "watched_from_the_start": [],
 }
 """The functions of `obstacles`, each with the ways that are not left to the slow tests."""
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
 CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
 CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
+CASES += [("moved_system_v", "moved"), ("only_in_flight", "moved")]
+CASES += [slow(state, "moved") for state in ("large_memfd", "output_in_flight", "epoll_in_flight")]
 CASES += [slow(state, "moved") for state in ("record_lock_as_local_guest", "lock_among_twins", "both_kinds_of_lock")]
 CASES += [slow("terminal_by_open", "moved"), slow("terminal_of_root", "moved")]
 CHANGES = {
@@ -317,19 +324,35 @@ def test_a_job_comes_home_with_the_very_files_that_it_uses(lab: Cluster, home: N
         "libc.prctl(38, 1, 0, 0, 0), libc.prctl(22, 2, struct.pack('HP', 1, ctypes.addressof(allow)))",
         slow("libc.shmctl(one := libc.shmget(0, 1, 0o600), 0 * libc.shmat(one, 0, 0), 0)"),
         slow("libc.unshare(0x1000_0000)"),
+        slow("libc.semop(SEMAPHORES, struct.pack('3h', 0, 0, 0), 1)"),
     ],
 )
 def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: str) -> None:
     """Another user's semaphores at home do not prevent that."""
     with contextlib.ExitStack() as after, start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
-        after.callback(home.run, ["ipcrm", "-s", home.run(["ipcmk", "-S", "1"]).stdout.split()[-1]])
+        semaphores = home.run(["ipcmk", "-S", "1"]).stdout.split()[-1]
+        after.callback(home.run, ["ipcrm", "-s", semaphores])
         namespace = ask(job, "os.readlink('/proc/self/ns/pid')")
         migrate(home, job, 2)
         assert ask(job, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
         migrate(home, job, "home")
         assert ask(job, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
-        assert ask(job, call) in ("0", "(0, 0)")
+        assert ask(job, call.replace("SEMAPHORES", semaphores)) in ("0", "(0, 0)")
         assert ask(job, "os.readlink('/proc/self/ns/pid')") == namespace
+
+
+@pytest.mark.slow
+def test_a_local_guest_comes_home_with_a_file_that_was_deleted_in_flight(home: Node) -> None:
+    send = "socket.send_fds(pair[0], [b'x'], [fd := os.open('/tmp/sent', os.O_RDWR | os.O_CREAT)])"
+    with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
+        ask(job, f"(pair := (socket := __import__('socket')).socketpair()), {send}, os.write(fd, b'ab'), os.close(fd)")
+        migrate(home, job, 2)
+        ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
+        migrate(home, job, "home")
+        is_filtered = "'Seccomp:\\t2' in open('/proc/self/status').read()"
+        assert ask(job, f"{is_filtered}, os.remove('/tmp/sent')") == "(True, None)"
+        assert ask(job, f"libc.unshare(0x1000_0000), {is_filtered}") == "(0, False)"
+        assert ask(job, "os.pread(fd := socket.recv_fds(pair[1], 1, 1)[1][0], 9, 0), os.read(fd, 9)") == "(b'ab', b'')"
 
 
 def test_a_job_starts_programs_at_home_if_its_user_gets_no_user_namespace(home: Node) -> None:

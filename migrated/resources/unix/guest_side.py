@@ -32,7 +32,7 @@ from migrated.resources.unix.bind_emulation import BindEmulation
 from migrated.resources.unix.connect_guest import GuestProxies
 from migrated.resources.unix.datagram_guest import GuestDatagrams
 from migrated.resources.unix.details import apply_details, read_details
-from migrated.resources.unix.in_flight import PassingQueue, describe_copy, read_passing_queues
+from migrated.resources.unix.in_flight import PassingQueue, can_return_in_flight, describe_copy, read_passing_queues
 from migrated.resources.unix.internal import read_bound_sockets, read_sockets
 from migrated.resources.unix.listen_guest import GuestListeners
 from migrated.resources.unix.messages import (
@@ -266,8 +266,10 @@ class GuestUnix(GuestSide):
         with found[1] as sock:
             if foreign_tracer(call.tid, int(read_status(call.tid)["TracerPid"])) not in (0, *pids):
                 return False  # CRIU's parasite, which sends the body's descriptors to CRIU
-            if sock.family != socket.AF_UNIX or not self._namespace.leads_outside(sock, has_address=sent.has_address):
+            if sock.family != socket.AF_UNIX:
                 return False
+            if not self._namespace.leads_outside(sock, has_address=sent.has_address):
+                return self._holds_internal_send(listener, call, sent.fds)
         if self._passed is not None:
             if not self._has_tried_in_place and self._has_relay_end(call.tid, sent.fds):
                 # The receiver would get a substitute, which works only as long as this shim serves it.
@@ -279,6 +281,13 @@ class GuestUnix(GuestSide):
         if self.guest.spec.root == "local":  # of an older home shim: only its own connections carry descriptors
             return False
         self.guest.recall(listener, call, Cause.DESCRIPTOR)
+        return True
+
+    def _holds_internal_send(self, listener: int, call: InterceptedCall, fds: list[int]) -> bool:
+        has_file_server = self.guest.spec.root == "mfs"
+        if all(can_return_in_flight(call.tid, fd, has_file_server=has_file_server) for fd in fds):
+            return False
+        self.guest.recall(listener, call, Cause.PRECAUTION, "pass a descriptor that could not return in flight")
         return True
 
     def _has_relay_end(self, tid: int, fds: list[int]) -> bool:
@@ -310,7 +319,7 @@ class GuestUnix(GuestSide):
         for sock in self._namespace.listeners.taken:
             describe_copy(sock.fileno(), departure)
         self._passing = read_passing_queues(departure, {one.identity for one in self.guest.relays}, self._copies)
-        links = {file.link for file in departure.unheld}
+        links = {file.link for file in departure.unheld if file.kind in ("pipe", "socket")}
         if self._passed is not None and links and held_elsewhere({*departure.pids, os.getpid()}, links):
             raise Stays(SHARES_PASSED_FILE)
 

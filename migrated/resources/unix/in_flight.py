@@ -1,7 +1,8 @@
 """Descriptors that wait in the internal sockets of a returning tree.
 
 The guest shim peeks at them.  If a process of the tree has the same open file, home sends a copy of that process's
-descriptor.  A pipe or socket that is only in flight is recreated like the tree's others, and a file is opened again.
+descriptor.  What is only in flight is recreated or reopened like the tree's other descriptors.  Where that would not
+work, the tree comes home before it sends the descriptor (`can_return_in_flight`).
 """
 
 from __future__ import annotations
@@ -13,22 +14,33 @@ import fcntl
 import os
 import select
 import socket
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
-from migrated.linux.credentials import Credentials, acting_as
-from migrated.probe.fd_kinds import reported_kind
-from migrated.probe.fds_in_flight import sockets_with_descriptors
+from msgspec.structs import replace
+
+from migrated.inplace.restore_event_fds import create_like
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.credentials import acting_as
+from migrated.linux.procfs import fdinfo_field, fdinfo_lines
+from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fd_kinds import kind_of, reported_kind
+from migrated.probe.fds import COUNTER, SIGNALS, open_flags
+from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.paths import read_own_links
 from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.socket_state import copy_socket, polled
-from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file
+from migrated.ptrace.fd_state import PATH_ONLY_FLAGS, details_of, is_same_open_file
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.descriptor_channel import RIGHTS_BYTES, close_all, descriptors_in
 from migrated.resources.interface.guest_side import Departure
+from migrated.resources.interface.home import Home
+from migrated.resources.interface.return_side import ProcessReturn, Return
 
 _PEEK = socket.MSG_PEEK | socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC
 _UNMAPPED = 1
+_WITH_PLAIN_STATE = (COUNTER, SIGNALS, "anon_inode:[pidfd]")
+"""The event descriptors that the shim can create without the help of a deputy."""
 
 
 class PassingQueue(NamedTuple):
@@ -43,22 +55,39 @@ def read_passing_queues(
 ) -> dict[str, PassingQueue]:
     """The queues with descriptors, by link.  Adds to `departure.unheld`, which `copies` closes.  Raises OSError."""
     queues: dict[str, PassingQueue] = {}
-    for pid, files in departure.files.items():
-        counts = sockets_with_descriptors(pid)
-        for file in [one for one in files if one.fd in counts and one.link not in relayed and one.link not in queues]:
-            queue = PassingQueue([], {})
+    holders = [(pid, file) for pid, files in departure.files.items() for file in files]
+    for pid, file in holders:  # a socket in flight may hold descriptors itself
+        is_new = file.kind == "socket" and file.link not in relayed and file.link not in queues
+        if is_new and (count := int(fdinfo_field(pid, file.fd, "scm_fds") or 0)):
+            queue, known = PassingQueue([], {}), len(departure.unheld)
             with copy_socket(pid, file.fd) as sock:
                 for data, fds in _messages(sock, copies):
                     if fds:
                         queue.passed[len(queue.parts)] = [describe_copy(fd, departure) for fd in fds]
                     queue.parts.append(data)
-            if sum(map(len, queue.passed.values())) == counts[file.fd]:
+            holders.extend((os.getpid(), one) for one in departure.unheld[known:])
+            if sum(map(len, queue.passed.values())) == count:
                 queues[file.link] = queue
     return queues
 
 
+def can_return_in_flight(tid: int, fd: int, *, has_file_server: bool) -> bool:
+    """Whether home could restore this descriptor of a thread, should it be open only in flight.  Does not block."""
+    path = f"/proc/{tid}/fd/{fd}"
+    try:
+        link, status, root = os.readlink(path), stat_cached(path), stat_cached(f"/proc/{tid}/root")
+        if open_flags(tid, fd) & os.O_PATH:
+            return False
+    except OSError:
+        return True  # it is not open, so the call fails
+    kind = kind_of(link, status)
+    if kind in ("file", "deleted"):
+        return link.startswith("/memfd:") or (has_file_server and status.st_dev == root.st_dev)
+    return kind in ("pipe", "socket", "null") or link in _WITH_PLAIN_STATE
+
+
 def describe_copy(fd: int, departure: Departure) -> OpenFile:
-    """Describe the shim's descriptor `fd`.  If the tree has no such open file, it may join `departure.unheld`."""
+    """Describe the shim's descriptor `fd`.  If the tree has no such open file, it joins `departure.unheld`."""
     status, (link,) = os.fstat(fd), read_own_links(departure.pids[0], [f"../{os.getpid()}/fd/{fd}"])
     file = OpenFile(fd, link, reported_kind(link, status), fcntl.fcntl(fd, fcntl.F_GETFL), 0, fd, [], status.st_ino)
     for pid, state in (departure.states or {}).items():
@@ -66,22 +95,41 @@ def describe_copy(fd: int, departure: Departure) -> OpenFile:
             if one.inode == file.inode and is_same_open_file((pid, one.fd), (os.getpid(), fd)):
                 file.shared = state.pid, one.fd
                 return file
-    if file.kind in ("pipe", "socket"):
-        departure.unheld.append(file)
-    elif file.kind == "file" and not file.flags & os.O_PATH:
+    for one in departure.unheld:
+        if one.inode == file.inode and is_same_open_file((os.getpid(), one.fd), (os.getpid(), fd)):
+            return one
+    file.details = details_of(os.getpid(), fd, link, fdinfo_lines(os.getpid(), fd))
+    if file.kind == "file" and not file.flags & os.O_PATH:
         file.offset = os.lseek(fd, 0, os.SEEK_CUR)
+    departure.unheld.append(file)
     return file
 
 
-def reopen(file: OpenFile, user: Credentials, opened: contextlib.ExitStack) -> int | None:
-    """At home: open a file that is only in flight, until `opened` is closed.  None if it has lost its name."""
-    with contextlib.suppress(OSError), acting_as(user):
-        if file.kind == "file" and os.lstat(file.link).st_ino == file.inode:
-            opened.callback(os.close, fd := os.open(file.link, file.flags & ~CREATION_FLAGS))
-            if file.offset:
-                os.lseek(fd, file.offset, os.SEEK_SET)
-            return fd
+def recreate(file: OpenFile, back: Return, tree: Sequence[ProcessReturn], home: Home) -> int | None:
+    """At home: a new descriptor for a file that is only in flight; None if that is impossible.  Raises OSError."""
+    if file.link in _WITH_PLAIN_STATE:
+        return create_like(file)
+    for process in tree if file.kind == "pipe" else ():
+        if file.link in process.kept:
+            return copy_descriptor(process.state.pid, process.kept[file.link])
+    if (fd := back.replacement(tree[0], replace(file, fd=-file.fd, twin=-file.fd))) is not None:
+        return os.dup(fd)
+    with contextlib.suppress(OSError), acting_as(home.user):
+        if file.kind == "device" or (file.kind == "file" and os.lstat(file.link).st_ino == file.inode):
+            return _open_like(file, file.link)
+    for pid in home.local_pids() if file.kind == "file" else ():  # sent before it became a local guest
+        for sock in sockets_with_descriptors(pid):
+            with peeked(pid, sock) as links:
+                for link in (one for one in links if os.stat(one).st_ino == file.inode):
+                    return _open_like(file, link)
     return None
+
+
+def _open_like(file: OpenFile, path: str) -> int:
+    fd = os.open(path, file.flags & ~PATH_ONLY_FLAGS)
+    if file.offset:
+        os.lseek(fd, file.offset, os.SEEK_SET)
+    return fd
 
 
 def _messages(sock: socket.socket, copies: contextlib.ExitStack) -> Iterator[tuple[bytes, list[int]]]:

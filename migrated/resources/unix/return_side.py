@@ -20,7 +20,7 @@ from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.unix.datagram_return import fits, put_back
-from migrated.resources.unix.in_flight import reopen
+from migrated.resources.unix.in_flight import recreate
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.messages import InternalSockets
 from migrated.resources.unix.unread_return import (
@@ -60,7 +60,7 @@ class ReturningUnix(ReturnSide):
         self._passed = [file for one in self._internal.own_sockets for files in one.passed.values() for file in files]
         self._passed_fds: dict[int, int] = {}
         self._opened = contextlib.ExitStack()
-        self._root: ProcessReturn
+        self._tree: Sequence[ProcessReturn] = ()
 
     def reasons(self) -> list[Reason]:
         relays, unread = self._others, self.back.captured.unread
@@ -68,7 +68,7 @@ class ReturningUnix(ReturnSide):
         return [WhyNotBack.SOCKETS_UNREAD(count=full)] if full else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
-        self._root, held = tree[0], {(one.state.pid, file.fd) for one in tree for file in one.state.files}
+        self._tree, held = tree, {(one.state.pid, file.fd) for one in tree for file in one.state.files}
         if any(file.shared is not None and file.shared not in held for file in self._passed):
             raise BadMessage("a descriptor in flight is not the tree's")
         user, names = self.home.user, self.home.work_dir / "names"
@@ -90,11 +90,10 @@ class ReturningUnix(ReturnSide):
         return self._pairs.get(file.link, self._recreated).end_of(file)
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
-        for file in (one for one in self._passed if one.shared is None):
-            fd = self.back.replacement(self._root, file) or reopen(file, self.home.user, self._opened)
-            if fd is None:
+        for file in (one for one in self._passed if one.shared is None and one.fd not in restore.in_flight):
+            if (fd := recreate(file, self.back, self._tree, self.home)) is None:
                 raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_UNREAD(count=1)])
-            self._passed_fds[file.fd] = self._own(os.dup(fd))
+            restore.in_flight[file.fd] = self._passed_fds[file.fd] = self._own(fd)
 
     def _own(self, fd: int) -> int:
         self._opened.callback(os.close, fd)
