@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import fcntl
 import os
 import struct
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Final
 
 from migrated.core.x86 import Call
@@ -53,18 +54,22 @@ def find_displaced(files: Mapping[int, list[OpenFile]], own_pids: Mapping[int, i
                     file.displaced.append(DisplacedWatch(fd, events, data, in_tree))
 
 
-def add_displaced(main: Tracee, deputy: Deputy, files: Iterable[OpenFile], in_flight: Mapping[int, int]) -> None:
+def add_displaced(
+    main: Tracee, deputy: Deputy, files: Iterable[OpenFile], tree: Container[int], in_flight: Mapping[int, int]
+) -> None:
     """Add their displaced entries to the new epoll sets among `files`.  Raises OSError, ProcessGone.
 
-    `in_flight`: the shim's descriptors for the files in flight, by `OpenFile.fd`.
+    `tree`: the returning PIDs.  `in_flight`: the shim's descriptors for the files in flight, by `OpenFile.fd`.
     """
     for file in (one for one in files if one.twin == one.fd):
         for watch in file.displaced:
             if watch.holder is None:
                 continue
             pid, fd = watch.holder
+            if not (pid in tree if pid else fd in in_flight):
+                raise OSError(errno.EBADF, "an epoll set watches a file that is not the tree's")
             with contextlib.ExitStack() as held:
-                held.callback(os.close, ours := copy_descriptor(pid, fd) if pid else os.dup(in_flight.get(fd, -1)))
+                held.callback(os.close, ours := copy_descriptor(pid, fd) if pid else os.dup(in_flight[fd]))
                 child = held.enter_context(main.temporary_child(_CLONE_VM_AND_SIGHAND))
                 target = inject_descriptor(child, deputy.pid, deputy, ours)
                 epoll = child.call(Call.FCNTL, file.fd, fcntl.F_DUPFD, 0) if file.fd == watch.fd else file.fd

@@ -12,7 +12,7 @@ import fcntl
 import os
 import signal
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from collections.abc import Mapping as Table
 from pathlib import Path
 
@@ -300,7 +300,7 @@ class InPlaceRestore:
         deputy's own descriptors are open.
         """
         self.restore()
-        self.restore_rights({})
+        self.restore_rights({self.pid}, {})
         self.complete()
         self.take_locks()
         self.end_deputy()
@@ -320,14 +320,14 @@ class InPlaceRestore:
             set_status_flags(self._tracees[0], self._state.files)
             restore_mlocks(self._tracees[0], self._state.locked)
 
-    def restore_rights(self, in_flight: Table[int, int]) -> None:
+    def restore_rights(self, tree: Container[int], in_flight: Table[int, int]) -> None:
         """The end of step 1, once the whole tree has its descriptors: restore limits and credentials.
 
-        Displaced watches come first, since a limit may forbid them.  For `in_flight`, see `add_displaced`.
+        Displaced watches come first, since a limit may forbid them.  For the arguments, see `add_displaced`.
         """
         assert self._room is not None
         with self._as_restore_failure():
-            add_displaced(self._tracees[0], self._deputy, self._own_files(), in_flight)
+            add_displaced(self._tracees[0], self._deputy, self._own_files(), tree, in_flight)
             self._room.restore_limit(self._tracees[0])
             restore_credentials(self._tracees, self._state, self._deputy.stack)
 

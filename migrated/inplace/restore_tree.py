@@ -133,7 +133,7 @@ class TreeRestore:
         for process in self._restores.values():
             process.restore()
         for process in self._restores.values():
-            process.restore_rights(self.in_flight)
+            process.restore_rights(self._restores, self.in_flight)
         self._join_groups()
         if self._ended:
             for pid, (deputy, status) in self._ended.items():
