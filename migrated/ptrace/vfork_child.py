@@ -18,10 +18,11 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.core.x86 import WORD, Call
 from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import own_id, read_status
+from migrated.probe.other_holders import identity
 from migrated.probe.paths import read_own_links
 from migrated.probe.status import children, read_facts
 from migrated.ptrace.capabilities import credential_calls, credentials_of, read_thread_credentials
-from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_limits, read_open_files
+from migrated.ptrace.fd_state import PATH_ONLY_FLAGS, is_same_open_file, read_limits, read_open_files
 from migrated.ptrace.process_state import OpenFile
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
@@ -29,7 +30,8 @@ from migrated.ptrace.vfork_code import Replayed
 
 _SAME_STATUS: Final = ("Seccomp_filters", "Cpus_allowed")
 _SAME_LINKS: Final = ("root", "ns/user", "ns/mnt", "ns/net", "ns/uts", "ns/ipc", "ns/pid")
-_REOPENED_KINDS: Final = ("file", "directory", "device", "tty")
+_LENT_KINDS: Final = ("file", "directory", "pipe")
+_OF_KERNEL: Final = ("/proc/", "/sys/")
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 _SIGACTION_BYTES = _ITIMER_BYTES = 32
 _LAST_FD: Final = 0xFFFF_FFFF
@@ -39,11 +41,11 @@ class CannotRepeat(Exception):
     """A new child could not be given this child's state."""
 
 
-def calls_to_repeat(parent_tid: int, child: Tracee, fifos: dict[int, OpenFile]) -> list[Replayed]:
+def calls_to_repeat(parent_tid: int, child: Tracee, lent: dict[int, str]) -> list[Replayed]:
     """The calls that make a new child of `parent_tid` equal to the prepared `child`.
 
-    Adds to `fifos` the FIFOs that the child has opened, by the number at which the new child must inherit them.  Their
-    peers would notice if they were closed in between.
+    Adds to `lent` the child's own files that the new child must inherit: its number for each -> "cwd" or "fd/N".  A
+    path might no longer lead to them, and the peers of a FIFO would notice if it were closed in between.
 
     Raises CannotRepeat, OSError, ProcessGone, ProcessVanished.
     """
@@ -52,8 +54,7 @@ def calls_to_repeat(parent_tid: int, child: Tracee, fifos: dict[int, OpenFile]) 
     is_equal = all(inherited.get(name) == own.get(name) for name in _SAME_STATUS)
     if not is_equal or not all(_has_same(link, parent_tid, pid) for link in _SAME_LINKS) or children(pid):
         raise CannotRepeat
-    calls = [*_credentials(parent_tid, child), *_descriptors(parent_tid, pid, fifos)]
-    calls += [*_directory(parent_tid, pid), *_group(parent_tid, pid)]
+    calls = [*_credentials(parent_tid, child), *_files(parent_tid, pid, lent), *_group(parent_tid, pid)]
     calls.append((Call.UMASK, int(own["Umask"], 8)))
     limits = read_limits(pid).items() - read_limits(parent_tid).items()
     calls += [(Call.PRLIMIT64, 0, number, struct.pack("=2Q", *limit), 0) for number, limit in limits]
@@ -92,13 +93,23 @@ def _asked_of(child: Tracee, signals: list[int]) -> Iterator[Replayed]:
     yield Call.PERSONALITY, child.call(Call.PERSONALITY, WORD)
 
 
-def _descriptors(parent_tid: int, pid: int, fifos: dict[int, OpenFile]) -> Iterator[Replayed]:
-    """Each file that needs another number first goes to a spare one, so that no source is overwritten too early."""
+def _files(parent_tid: int, pid: int, lent: dict[int, str]) -> Iterator[Replayed]:
+    """The working directory and the descriptors.
+
+    Each file that needs another number first goes to a spare one, so that no source is overwritten too early.
+    """
     inherited, own = read_open_files(parent_tid), read_open_files(pid)
     used = {file.fd for file in (*inherited, *own)}
     free = (fd for fd in itertools.count() if fd not in used)
     spare: dict[int, int] = {}
     kept = []
+    if not _has_same("cwd", parent_tid, pid):
+        (path,) = read_own_links(pid, ["cwd"])
+        if path.startswith(_OF_KERNEL):
+            yield Call.CHDIR, _for_successor(path, pid)
+        else:
+            lent[number := next(free)] = "cwd"
+            yield Call.FCHDIR, number
     for file in own:
         sources = [
             one.fd
@@ -112,15 +123,15 @@ def _descriptors(parent_tid: int, pid: int, fifos: dict[int, OpenFile]) -> Itera
         elif sources:
             spare[file.fd] = next(free)
             yield Call.DUP2, sources[0], spare[file.fd]
-        elif file.kind in _REOPENED_KINDS and not file.link.endswith(DELETED):
+        elif path := _path_to_reopen(file, pid, parent_tid, inherited):
             spare[file.fd] = next(free)
-            yield Call.OPEN, _for_successor(file.link, pid), file.flags & ~CREATION_FLAGS | os.O_NOCTTY
+            yield Call.OPEN, _for_successor(path, pid), file.flags & ~PATH_ONLY_FLAGS | os.O_NOCTTY
             yield Call.DUP2, None, spare[file.fd]
             if file.offset:
                 yield Call.LSEEK, spare[file.fd], file.offset, os.SEEK_SET
-        elif file.kind == "pipe" and file.link.startswith("/") and not file.link.endswith(DELETED):
+        elif file.kind in _LENT_KINDS and file.link.startswith("/"):
             spare[file.fd] = next(free)
-            fifos[spare[file.fd]] = file
+            lent[spare[file.fd]] = f"fd/{file.fd}"
         elif file.flags & os.O_CLOEXEC:
             continue  # another thread of the parent has closed it since the vfork
         else:
@@ -134,17 +145,21 @@ def _descriptors(parent_tid: int, pid: int, fifos: dict[int, OpenFile]) -> Itera
             yield Call.CLOSE_RANGE, below + 1, above - 1, 0
 
 
+def _path_to_reopen(file: OpenFile, pid: int, parent_tid: int, inherited: list[OpenFile]) -> str:
+    """Empty for a file that can be lent.
+
+    What a file of the kernel shows depends on its node.  And a parent would lose its record locks by lending a file.
+    """
+    if file.kind in ("device", "tty") or (file.link.startswith(_OF_KERNEL) and not file.link.endswith(DELETED)):
+        return file.link
+    same = (one.fd for one in inherited if one.kind == "file" and one.inode == file.inode)
+    key = identity(f"/proc/{pid}/fd/{file.fd}")
+    return next((f"/proc/self/fd/{fd}" for fd in same if identity(f"/proc/{parent_tid}/fd/{fd}") == key), "")
+
+
 def _for_successor(path: str, pid: int) -> bytes:
     """The argument by which the new child opens what was `path` for the child `pid`."""
     return os.fsencode(re.sub(rf"^/proc/{innermost_id(pid)}\b", "/proc/self", path)) + b"\0"
-
-
-def _directory(parent_tid: int, pid: int) -> Iterator[Replayed]:
-    if not _has_same("cwd", parent_tid, pid):
-        (path,) = read_own_links(pid, ["cwd"])
-        if path.endswith(DELETED):
-            raise CannotRepeat
-        yield Call.CHDIR, _for_successor(path, pid)
 
 
 def _group(parent_tid: int, pid: int) -> Iterator[Replayed]:

@@ -15,18 +15,19 @@ import fcntl
 import mmap
 import os
 import signal
+import socket
 import struct
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import ALL_SIGNALS, ERESTARTNOHAND, ERESTARTNOINTR, ERESTARTSYS, WORD, Call, Registers
+from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.maps import read_status
 from migrated.probe.relatives import vforking_threads
 from migrated.probe.status import ProcessVanished, SyscallState, read_syscall
 from migrated.probe.thread_activity import until_asleep
-from migrated.ptrace.process_state import OpenFile
-from migrated.ptrace.scratch import call_with_path, scratch_in
+from migrated.ptrace.scratch import receive_descriptor, scratch_in
 from migrated.ptrace.seize import Freezable, release_all, seize_thread, seize_tree
 from migrated.ptrace.short_transfers import repair_threads
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, WAIT_ALL, InjectedCallFailed, Tracee
@@ -72,16 +73,18 @@ def undo_vforks(pids: Sequence[int], freezer: Freezable) -> None:
 
 
 def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee], opened: contextlib.ExitStack) -> None:
-    """In `held`, the parent thread `tid` takes the place of its child.  `opened` keeps the child's FIFOs open."""
-    fifos: dict[int, OpenFile] = {}
+    """In `held`, the parent thread `tid` takes the place of its child.  `opened` keeps the child's files open."""
+    lent: dict[int, str] = {}
     resumed = Continuation(_before_call(child), child.mask())
     with _prepared(child):
-        calls, vector_registers = calls_to_repeat(tid, child, fifos), child.xstate()
-        size = len(assemble(0, resumed, resumed, vector_registers, calls, fifos))
+        calls, vector_registers = calls_to_repeat(tid, child, lent), child.xstate()
+        size = len(assemble(0, resumed, resumed, vector_registers, calls, lent))
         flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _MAP_NORESERVE
         address = child.call(Call.MMAP, 0, size, mmap.PROT_READ | mmap.PROT_EXEC, flags, WORD, 0)
-    for file in fifos.values():
-        opened.callback(os.close, os.open(f"/proc/{child.tid}/fd/{file.fd}", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
+    copies: dict[int, int] = {}
+    for number, link in lent.items():
+        copies[number] = _copy(child.tid, link)
+        opened.callback(os.close, copies[number])
     had_sigchld = int(read_status(tid)["ShdPnd"], 16) & _SIGCHLD
     held.append(parent := seize_thread(tid, die_with_us=True))
     parent.interrupt()
@@ -91,7 +94,7 @@ def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee], opened: co
     parent.wait_stopped()
     with _prepared(parent) as registers:
         returned = Continuation(registers.copy(), parent.saved_mask)
-        parent.write(address, assemble(address, returned, resumed, vector_registers, calls, fifos))
+        parent.write(address, assemble(address, returned, resumed, vector_registers, calls, lent))
         registers.rip, registers.orig_rax, parent.saved_mask = address, WORD, ALL_SIGNALS
         if vfork.flags & _CLONE_PIDFD:
             parent.call(Call.CLOSE, int.from_bytes(parent.read(vfork.pidfd_at, 4), "little"))
@@ -99,19 +102,40 @@ def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee], opened: co
             parent.call(Call.WAIT4, returned.registers.rax, 0, WAIT_ALL, 0)
         if not had_sigchld:
             _discard_sigchld(parent)
-        for number, file in fifos.items():
-            _open_fifo(parent, number, file)
+        if copies:
+            with contextlib.suppress(InjectedCallFailed):  # the new child then exits with a message
+                _lend(parent, copies)
 
 
-def _open_fifo(parent: Tracee, number: int, file: OpenFile) -> None:
-    """If this fails, the new child exits with a message."""
-    flags = file.flags & os.O_ACCMODE | os.O_NONBLOCK | os.O_CLOEXEC
-    with scratch_in(parent) as scratch, contextlib.suppress(InjectedCallFailed):
-        fd = call_with_path(parent, scratch, Call.OPEN, file.link, flags)
-        parent.call(Call.FCNTL, fd, fcntl.F_SETFL, file.flags)
-        if fd != number:
-            parent.call(Call.DUP3, fd, number, os.O_CLOEXEC)
-            parent.call(Call.CLOSE, fd)
+def _copy(pid: int, link: str) -> int:
+    """This process's descriptor for "cwd" or "fd/N" of another."""
+    if link == "cwd":
+        return os.open(f"/proc/{pid}/cwd", os.O_PATH | os.O_CLOEXEC)
+    return copy_descriptor(pid, int(os.path.basename(link)))
+
+
+def _lend(parent: Tracee, copies: dict[int, int]) -> None:
+    """Give the prepared parent this process's descriptors, the values of `copies`, at the numbers that are its keys."""
+    with scratch_in(parent) as scratch, contextlib.ExitStack() as temporary:
+
+        def raised(fd: int) -> int:
+            """Out of the way of the wanted numbers."""
+            try:
+                above = parent.call(Call.FCNTL, fd, fcntl.F_DUPFD_CLOEXEC, max(copies) + 1)
+            finally:
+                parent.call(Call.CLOSE, fd)
+            return above
+
+        parent.call(Call.SOCKETPAIR, socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0, scratch)
+        near, far = map(raised, struct.unpack("=2i", parent.read(scratch, 8)))
+        for end in near, far:
+            temporary.callback(parent.call, Call.CLOSE, end)
+        sock = temporary.enter_context(socket.socket(fileno=copy_descriptor(int(read_status(parent.tid)["Tgid"]), far)))
+        for number, fd in copies.items():
+            socket.send_fds(sock, [b"\0"], [fd])
+            arrived = raised(receive_descriptor(parent, near, scratch))
+            parent.call(Call.DUP3, arrived, number, os.O_CLOEXEC)
+            parent.call(Call.CLOSE, arrived)
 
 
 @contextlib.contextmanager
