@@ -47,6 +47,18 @@ def _if_any(argument: int, bits: int, then: Rule, otherwise: Rule) -> Rule:
     return ByArgument(argument, {(0,): otherwise}, then, mask=bits)
 
 
+LESS_PERMITTED: Final = Recall(Cause.PRECAUTION, "take permissions from a directory or a running program")
+"""A deputy could not enter, open or become it.  The guest shim lets any other change of a mode or an ACL run."""
+
+
+def _chmod(mode: int) -> Rule:
+    return ByArgument(mode, {(0o500,): AT_HOME}, LESS_PERMITTED, mask=0o500)
+
+
+_SETXATTR: Final = ByArgument(3, {(4,): LESS_PERMITTED}, AT_HOME, mask=7)
+"""An ACL has a header of 4 bytes, and entries of 8."""
+
+
 # Processes.  The jail's PID namespace has the tree, and no other process of home.
 
 
@@ -374,8 +386,8 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     87: ("unlink", AT_HOME),
     88: ("symlink", AT_HOME),
     89: ("readlink", AT_HOME),
-    90: ("chmod", AT_HOME),
-    91: ("fchmod", AT_HOME),
+    90: ("chmod", _chmod(1)),
+    91: ("fchmod", _chmod(1)),
     92: ("chown", AT_HOME),
     93: ("fchown", AT_HOME),
     94: ("lchown", AT_HOME),
@@ -472,9 +484,9 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     185: ("security", _NOT_IMPLEMENTED),
     186: ("gettid", ANYWHERE),
     187: ("readahead", AT_HOME),
-    188: ("setxattr", AT_HOME),
-    189: ("lsetxattr", AT_HOME),
-    190: ("fsetxattr", AT_HOME),
+    188: ("setxattr", _SETXATTR),
+    189: ("lsetxattr", _SETXATTR),
+    190: ("fsetxattr", _SETXATTR),
     191: ("getxattr", AT_HOME),
     192: ("lgetxattr", AT_HOME),
     193: ("fgetxattr", AT_HOME),
@@ -552,7 +564,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     265: ("linkat", AT_HOME),
     266: ("symlinkat", AT_HOME),
     267: ("readlinkat", AT_HOME),
-    268: ("fchmodat", AT_HOME),
+    268: ("fchmodat", _chmod(2)),
     269: ("faccessat", AT_HOME),
     270: ("pselect6", _POLL),
     271: ("ppoll", _POLL),
@@ -649,7 +661,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     449: ("futex_waitv", ANYWHERE),
     450: ("set_mempolicy_home_node", _NUMA_HINT),
     451: ("cachestat", RECALL),
-    452: ("fchmodat2", AT_HOME),
+    452: ("fchmodat2", _chmod(2)),
     453: ("map_shadow_stack", RECALL),
     454: ("futex_wake", RECALL),
     455: ("futex_wait", RECALL),
@@ -660,7 +672,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     460: ("lsm_set_self_attr", RECALL),
     461: ("lsm_list_modules", RECALL),
     462: ("mseal", RECALL),
-    463: ("setxattrat", AT_HOME),
+    463: ("setxattrat", LESS_PERMITTED),
     464: ("getxattrat", AT_HOME),
     465: ("listxattrat", AT_HOME),
     466: ("removexattrat", AT_HOME),

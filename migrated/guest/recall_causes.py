@@ -13,10 +13,11 @@ from typing import Final
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
-from migrated.core.syscall_table import AFTER_VFORK, NEW_NAMESPACE
+from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED, NEW_NAMESPACE
 from migrated.core.x86 import Call
 from migrated.guest.recall_request import recall_request
 from migrated.guest.shared_mappings import new_mapping
+from migrated.jail.permission_changes import bars_return
 from migrated.linux.procfs import has_other_user_namespace, innermost_id, read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status, read_threads
@@ -66,6 +67,8 @@ class RecallCauses:
         else:
             verdict = decide(rule, call.words, _TreeIds(self._tree_pids))
         if not isinstance(verdict, Recall):
+            return None
+        if verdict == LESS_PERMITTED and not bars_return(call, name, self._tree_pids):
             return None
         status = read_status(call.tid)
         if name == "exit" and (int(status["Tgid"]) != call.tid or status["Threads"] == "1"):
