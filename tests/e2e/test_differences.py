@@ -154,11 +154,11 @@ CASES = {
     ],
     "directory-lock": ["0", "libc.flock(os.open('/tmp', 0), 2)", "$ ! flock -n /tmp true"],
     "closed-file": [
-        "subprocess.run(['cp', '/bin/true', path]), (fd := os.open(path, os.O_WRONLY))",
+        "os.system(f'cp /bin/true {path}'), os.fchmod(fd := os.open(path, os.O_WRONLY), 0o555)",
         BARRED,
         "$ migrate PID home",
         "os.close(fd)",
-        "$ /tmp/PARENT",
+        "os.system(path) == 0",
     ],
     "removed-directory": [
         "os.mkdir(path), os.chdir(path), os.rmdir(path)",

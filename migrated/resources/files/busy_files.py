@@ -44,12 +44,15 @@ class BusyFiles:
         self._exiting = -1
         home.recall_judges[Cause.EXECUTED] = self
 
-    def add_descriptor(self, pid: int, entry: Descriptor) -> None:
-        """Watch the file, unless it is a log: not executable, and standard output or error or open for appending."""
+    def add_descriptor(self, pid: int, entry: Descriptor, *, with_logs: bool = True) -> None:
+        """Watch the file if it is open for writing.
+
+        A log is not executable yet, and is standard output or error or open for appending.
+        """
         link = f"/proc/{pid}/fd/{entry.fd}"
         if entry.kind == "file" and entry.access != os.O_RDONLY:
-            is_log = entry.fd <= _STDERR or entry.flags & os.O_APPEND
-            if not is_log or stat_cached(link).st_mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH):
+            is_left_out = not with_logs and (entry.fd <= _STDERR or entry.flags & os.O_APPEND)
+            if not is_left_out or stat_cached(link).st_mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH):
                 self.add((entry.device, entry.inode), link, entry.target)
 
     def add(self, key: Key, link: str, name: str) -> None:
@@ -81,14 +84,14 @@ class BusyFiles:
     def recall_failed(self, wanted: RecallWanted) -> None:
         self.close()
 
-    def outlast_root(self) -> None:
-        """The root is about to exit: have `close` take effect only when it has, and so has closed its files."""
-        if self._names:
+    def outlast(self, pid: int) -> None:
+        """This process is about to exit: have `close` take effect only when it has, and so has closed its files."""
+        if self._names and self._exiting < 0:
             with contextlib.suppress(ProcessLookupError):
-                self._exiting = os.pidfd_open(self._home.pid)
-                asyncio.get_running_loop().add_reader(self._exiting, self._root_exited)
+                self._exiting = os.pidfd_open(pid)
+                asyncio.get_running_loop().add_reader(self._exiting, self._exited)
 
-    def _root_exited(self) -> None:
+    def _exited(self) -> None:
         asyncio.get_running_loop().remove_reader(self._exiting)
         os.close(self._exiting)
         self._exiting = -1

@@ -6,7 +6,6 @@ import contextlib
 import os
 import socket
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
 from functools import partial
 
 from migrated.core.deleted_suffix import DELETED
@@ -31,6 +30,9 @@ from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
+
+_LOG_WATCHERS_MAX = 32
+"""Each home shim that watches a file takes one of root's 128 fanotify groups, which locks and mappings need more."""
 
 
 class HomeFiles(HomeSide):
@@ -67,10 +69,11 @@ class HomeFiles(HomeSide):
     def _watch_kept_files(self) -> None:
         """Those that the deputies keep after the body has closed them: the shared and the mapped ones."""
         shared = {file.key for file in self._files}
+        with_logs = bool(shared) and len(os.listdir(self.home.work_dir.parent)) <= _LOG_WATCHERS_MAX
         for process in self.home.tree.all_processes:
             for entry in process.descriptors:
                 if (entry.device, entry.inode) in shared:
-                    self._busy.add_descriptor(process.facts.pid, entry)
+                    self._busy.add_descriptor(process.facts.pid, entry, with_logs=with_logs)
         for key, one in mapped_files(process.facts.pid for process in self.home.tree.all_processes).items():
             if one.is_writable and not one.is_semaphore and not one.name.endswith(DELETED):
                 self._busy.add(key, one.link, one.name)
@@ -111,6 +114,9 @@ class HomeFiles(HomeSide):
     @contextlib.contextmanager
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         self._written.session = session
+        if not session.has_file_server:
+            for pid, entry in self._written.close_for_local_guest({file.key for file in self._files}):
+                self._busy.add_descriptor(pid, entry)
         session.link.updates = lambda: self._files.offsets.changes() if self.home.is_away else ()
         yield
 
@@ -128,8 +134,13 @@ class HomeFiles(HomeSide):
         if is_on_a_host and self._kernel.is_recall_due(now()):
             self.home.recall_needed.set()
 
-    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        return contextlib.closing(ReturningFiles(self.home, back, self._files, self._kernel, self._originals))
+    @contextlib.contextmanager
+    def returning(self, back: Return) -> Iterator[ReturnSide]:
+        local_shims = self.home.own_pids() - {os.getpid(), *self.home.pids} if back.source.is_local else ()
+        with contextlib.closing(ReturningFiles(self.home, back, self._files, self._kernel, self._originals)) as side:
+            yield side
+        for pid in local_shims if back.is_home else ():  # it has the shared files too
+            self._busy.outlast(pid)
 
     @contextlib.contextmanager
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:

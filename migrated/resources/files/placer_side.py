@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -89,7 +88,8 @@ class PlacerFiles(PlacerSide, HomeFiles):
         if followed := self._files.offsets.followed:
             prepare.add(FilePlan(followed=followed))
 
-    def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
+    @contextlib.contextmanager
+    def returning(self, back: Return) -> Iterator[ReturnSide]:
         self._read_log_offsets()
         for state in back.states:
             for file in state.files:
@@ -99,13 +99,14 @@ class PlacerFiles(PlacerSide, HomeFiles):
                 one if (entry := self._handed_as(one.name)) is None else replace(one, name=entry.target)
                 for one in state.mappings
             ]
-        return super().returning(back)
+        with super().returning(back) as side:
+            yield side
 
     @contextlib.contextmanager
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:
         self._read_log_offsets()
         self._withdraw()
-        self._busy.outlast_root()
+        self._busy.outlast(self.home.pid)
         with super().ending(ended):
             yield
 
