@@ -35,7 +35,6 @@ from migrated.probe.status import ProcessStatus, descendants, read_facts
 from migrated.registry.table import RESOURCES
 from migrated.survey.check import survey
 from migrated.survey.retry import has_ended_for
-from migrated.survey.return_risks import return_risks
 from migrated.wire.request_socket import as_json
 from migrated.wire.requests import (
     Destination,
@@ -113,17 +112,10 @@ class MigrationService:
 
     def reasons(self, pid: int) -> list[Reason]:
         """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
-        if self._is_away(pid):
+        if self._homes.entry(self.root_of(pid)) or self._placers.entry(pid):
             return []
         found = survey(pid)
         return found.reasons or quick_page_table_reasons(found)
-
-    def return_risks(self, pid: int) -> list[Reason]:
-        """Return what would prevent a restore in place if this process left home now.  Raises ProcessVanished."""
-        return [] if self._is_away(pid) else return_risks(pid)
-
-    def _is_away(self, pid: int) -> bool:
-        return bool(self._homes.entry(self.root_of(pid)) or self._placers.entry(pid))
 
     async def move(
         self,

@@ -106,8 +106,7 @@ class MoveReport(msgspec.Struct):
     `members`: the descendants that moved too, PID -> start time in ticks.  `terminal`: the path of the process's
     terminal, after a return home.  `rounds`, `transfer_ms`: the pre-copy, during which the process ran.
     `stop_and_copy`: the reason if most of its memory was copied during the freeze instead.  `repeated_s`: after a
-    recovery, the work that the process repeats.  `notices`: what its user has to know of its files then, or of
-    the risks of a move out.
+    recovery, the work that the process repeats.  `notices`: what its user has to know of its files then.
     """
 
     pid: int

@@ -87,9 +87,6 @@ class MigrationControl(Protocol):
     def cantmove(self, pid: int) -> Sequence[str]:
         """Why the local process cannot move, as openMosix's `cantmove` keywords; empty when it can."""
 
-    def return_risks(self, pid: int) -> Sequence[str]:
-        """Why the balancer leaves the local process at home although it can move: a recall could fail."""
-
     async def usage(self, pid: int) -> Usage | None:
         """The usage of a migrated process on its host, or None if unknown. Applies its own timeout."""
 
@@ -113,9 +110,6 @@ class NoMigration:
         return 0
 
     def cantmove(self, pid: int) -> Sequence[str]:
-        return ()
-
-    def return_risks(self, pid: int) -> Sequence[str]:
         return ()
 
     async def usage(self, pid: int) -> Usage | None:

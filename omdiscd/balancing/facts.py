@@ -6,7 +6,7 @@ because they are expensive.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable
 
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
@@ -187,7 +187,7 @@ class ProcessFactsOfHere:
             return [CHILD_OF_GUEST], ""
         entry = Sampler().look_at(pid, now) if guest is None else None
         found, cure = [], ""
-        if guest is None and (reasons := self._survey(pid)):
+        if guest is None and (reasons := self._migration.cantmove(pid)):
             found, cure = [str(line := listed(reasons))], line.advice
         elif failure := self._failed.veto(pid, now):
             found = [failure]
@@ -206,9 +206,6 @@ class ProcessFactsOfHere:
         if (guest := self._guests.get(entry.pid)) is not None:
             return guest.is_placed  # it would move by way of its home
         return bool(sample.program) and any(map(self.is_placeable, (entry.parent, entry.pid)))
-
-    def _survey(self, pid: int) -> Sequence[str]:
-        return self._migration.cantmove(pid) or self._migration.return_risks(pid)
 
     def _exempt(self, entry: Seen, names: set[str], server: str = "") -> str:
         if entry.pid in self._guests:
@@ -268,7 +265,9 @@ class ProcessFactsOfHere:
         if not may_ask:
             return (NOT_SURVEYED,), "", 0
         try:
-            reasons = (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._survey(entry.pid)))
+            reasons = (
+                (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._migration.cantmove(entry.pid)))
+            )
         except (ProcessVanished, OSError):
             reasons = ("it has ended",)
         server = desktop.server_of(entry.pid)

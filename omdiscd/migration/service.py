@@ -27,7 +27,6 @@ from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.jail.placed_processes import PlacedAway, PlacedGuest
 from migrated.probe.status import ProcessStatus, ProcessVanished, read_facts
-from migrated.survey.return_risks import warning_for
 from migrated.wire.standing_offer import STANDING_VERB
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
@@ -215,10 +214,6 @@ class Migration:
         """Reasons why the local process cannot move; empty when it can."""
         return self.service.reasons(pid)
 
-    def return_risks(self, pid: int) -> Sequence[str]:
-        """Reasons why the balancer leaves a local process at home although it can move."""
-        return self.service.return_risks(pid)
-
     async def usage(self, pid: int) -> Usage | None:
         """The usage of a migrated process on its host; None if its shim does not know or does not answer."""
         root = self.service.root_of(pid)
@@ -318,7 +313,6 @@ class Migration:
         if recall is not None:  # already now: other runs may be about to leave, and this one may end once it is back
             for pid in {facts.pid, recall.pid}:
                 self.recalls.note_program(program_of(pid), recall, time.monotonic())
-        risks = self.service.return_risks(facts.pid)
         try:
             with self._cancellable(facts.pid):
                 if needs:
@@ -332,8 +326,6 @@ class Migration:
         has_moved = report.get("in_place") or report["origin"] != report["target"]
         if recall is not None and has_moved and report["target"] == self._node.number:
             self._note_recall(facts.pid, recall)
-        if risks and report["target"] != self._node.number and not report.get("already"):
-            report["notices"] = [warning_for(facts.pid, risks)]
         return report
 
     async def _move_for_instruction(self, pid: int, to: int) -> Mapping[str, Any]:

@@ -57,6 +57,8 @@ STATES = {
     "long_paths": ["moved"],
     "beyond_path_max": ["placed"],
     "barred_above": [],
+    "closed_directory": ["placed"],
+    "deleted_in_vfork": ["placed"],
     "execute_only": ["moved"],
     "subreaper": ["moved"],
     "moved_vdso": [],
@@ -147,21 +149,6 @@ memory = mmap.mmap(3, 0) if sys.argv[1] == "mapped" else open(os.devnull)
 print("ready", flush=True), input()
 memory.close(), os.close(3)
 print("closed", "away" if "Seccomp:\\t2" in open("/proc/self/status").read() else "home", flush=True), input()
-"""
-RISKS = """
-import ctypes, os, socket
-libc, server = ctypes.CDLL(None), socket.create_server(("127.0.0.1", 0))
-def connection():
-    global peer
-    sock, peer = socket.create_connection(server.getsockname()), server.accept()[0]
-    return sock
-def hand_on(sock):
-    "To a process outside the tree, which ends with this one."
-    reader, writer = os.pipe()
-    if not os.fork():
-        os.fork() or (os.close(writer), os.read(reader, 1))
-        os._exit(0)
-    os.wait(), os.close(reader), peer.close(), server.close()
 """
 
 
@@ -287,7 +274,7 @@ def test_new_clients_wait_at_home_while_a_server_is_recalled(home: Node) -> None
         *(slow(change, "place start change") for change in ("replaced", "removed", "unreadable")),
         *(slow(change, "start move change") for change in CHANGES),
         *(slow(change, "move start change") for change in CHANGES if change != "unreadable"),
-        *(slow(change, "move start settle change") for change in CHANGES if change != "hidden"),
+        *(slow(change, "move start settle change") for change in CHANGES),
         slow("removed", "start change move"),
         slow("removed", "move start change settle"),
     ],
@@ -450,28 +437,6 @@ def test_a_program_that_a_job_has_written_and_closed_runs_at_home(home: Node, wa
                 migrate(home, job, 2)
         assert ask(job, "") == "closed away"
         home.run(["sh", "-c", f"chmod +x {path}; {path}"], user=USER)
-
-
-@pytest.mark.parametrize(
-    ("state", "reason"),
-    [
-        ("libc.shmctl(one := libc.shmget(0, 1, 0o600), 0 * libc.shmat(one, 0, 0), 0)", "it has System V objects"),
-        ("ctypes.CDLL('/tmp/old/libm.so'), os.remove('/tmp/old/libm.so')", ""),
-        ("(sock := connection()).set_inheritable(True), hand_on(sock)", "it shares a TCP connection"),
-        ("hand_on(sock := connection())", ""),
-        ("os.chroot('/tmp/old')", "it has changed its root directory"),
-    ],
-)
-def test_only_migrate_moves_what_could_not_be_restored_in_place(home: Node, state: str, reason: str) -> None:
-    home.run(["sh", "-ec", "mkdir -p -m 777 /tmp/old; cp /usr/lib/x86_64-linux-gnu/libm.so.6 /tmp/old/libm.so"])
-    user = "root" if "chroot" in state else USER
-    with start(home, PYTHON, "-ISc", f"{RISKS}\n{state}\nprint('ready', flush=True)\ninput()", user=user) as job:
-        explained = " ".join(home.run(["mosctl", "explain", str(job.pid)]).stdout.split())
-        warning = home.run(["migrate", str(job.pid), "2"], user=user).stderr
-        assert reason in explained
-        assert reason in warning
-        assert ("A recall could therefore fail" in explained) == ("The job may be ended" in warning) == bool(reason)
-        assert home.path_of(f"/run/openmosix/away/{job.pid}").exists()
 
 
 def test_the_children_of_a_root_that_is_killed_at_home_come_home(home: Node) -> None:

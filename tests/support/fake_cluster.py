@@ -67,9 +67,6 @@ class FakeMigration:
     def cantmove(self, pid: int) -> Sequence[str]:
         return self.reasons.get(pid, [])
 
-    def return_risks(self, pid: int) -> Sequence[str]:
-        return []
-
     async def usage(self, pid: int) -> Usage | None:
         return self.uses.get(pid)
 

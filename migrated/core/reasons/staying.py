@@ -19,7 +19,6 @@ _CLOSE_SOCKET: Final = "It can move once it has closed that socket."
 _UNMAP: Final = "It can move once it has unmapped that file."
 _DETACH: Final = "Detach the debugger or tracer first."
 _CHILD_ENDED: Final = "It can move once process {member} has ended."
-_BY_HAND: Final = "A recall could therefore fail; `migrate` moves it regardless."
 _NO_IO_URING: Final = "If it can do without one, as Node.js and Julia can, start it with mosrun --no-io-uring."
 
 
@@ -242,11 +241,6 @@ class Why(Catalog):
         _MOMENT,
     )
     IN_SEMAPHORE_CALL = "it is about to finish a call on a semaphore", _MOMENT
-
-    # Only the balancer refuses these: the process could not be restored in place.
-    SYSTEM_V_OBJECTS = "it has System V objects, which cannot be put back at home", _BY_HAND
-    OTHER_ROOT = "it has changed its root directory, and cannot be restored there", _BY_HAND
-    SHARED_CONNECTION = "it shares a TCP connection (descriptor {fd}), whose input cannot be put back at home", _BY_HAND
 
     # As the shims of releases 0.1.0 and 0.2.0 word SHARED_FIFO and SHARED_MASTER.
     BOTH_FIFO_ENDS = "holds both ends of a FIFO that others hold too", _PARENT

@@ -31,7 +31,7 @@ ENOUGH_S = 0.7
     ],
 )
 def test_only_calls_that_home_would_serve_count(call: str, is_held: bool) -> None:
-    migration = SimpleNamespace(away=list, guests=list, cantmove=lambda _pid: [], return_risks=lambda _pid: [])
+    migration = SimpleNamespace(away=list, guests=list, cantmove=lambda _pid: [])
     administration = SimpleNamespace(processes=SimpleNamespace(rules=lambda _pid: None))
     facts = ProcessFactsOfHere(
         cast(AdminService, administration), cast(MigrationControl, migration), Selection(frozenset({0}))

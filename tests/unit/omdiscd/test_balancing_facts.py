@@ -157,9 +157,6 @@ class Migration:
         self.asked_reasons.append(pid)
         return self.reasons
 
-    def return_risks(self, pid: int) -> Sequence[str]:
-        return ()
-
     async def usage(self, pid: int) -> Usage | None:
         self.asked_usage.append(pid)
         delay_s = pid / 100 if self.delay_s is None else self.delay_s
