@@ -193,6 +193,8 @@ class HomeState:
     cancellation: Cancellation = field(init=False)
     is_recalled: bool = False
     """Whether the current request is a recall, during which the process waits anyway."""
+    is_undumpable: bool = False
+    """Whether the current request has failed to make the body a local guest."""
     is_root_killed: bool = False
     successor: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     """Closing it ends the deputy that has succeeded that of a killed root; see `migrated.home.successor`."""
@@ -238,7 +240,7 @@ class HomeState:
     @property
     def can_be_local_guest(self) -> bool:
         """Whether the body has another way home than a restore in place."""
-        return True
+        return not self.is_undumpable
 
     @property
     def run_dir(self) -> Path:

@@ -12,6 +12,7 @@ from migrated.probe.maps import read_stat
 from migrated.probe.relatives import thread_reason
 from migrated.probe.status import confining_label
 
+CHANGED_ROOT = "it has changed its root directory"
 _NAMESPACES = {"user": "user", "mnt": "mount", "net": "network", "uts": "UTS", "pid_for_children": "PID"}
 
 
@@ -28,7 +29,7 @@ def read_confinement(pid: int) -> list[str]:
     except (FileNotFoundError, ProcessLookupError) as error:
         raise ProcessGone(pid) from error
     if not found and (own.st_dev, own.st_ino) != (others.st_dev, others.st_ino):
-        found.append("it has changed its root directory")
+        found.append(CHANGED_ROOT)
     if label := confining_label(pid):
         found.append(f"it is confined by a security module ({label})")
     return [*found, reason] if (reason := thread_reason(pid)) else found

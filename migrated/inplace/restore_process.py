@@ -48,6 +48,7 @@ from migrated.inplace.replace_exe import (
 )
 from migrated.inplace.restore_event_fds import create_like, join_sets, leave_sets, set_like
 from migrated.inplace.restore_state import (
+    enter_directory,
     restore_credentials,
     restore_process_state,
     restore_thread_state,
@@ -352,7 +353,7 @@ class InPlaceRestore:
         if (ours := self._mapped.get(path)) is not None:
             fd = inject_descriptor(main, self.pid, self._deputy, ours)
             try:
-                main.call(Call.FCHDIR, fd)
+                enter_directory(main, fd)
             finally:
                 main.call(Call.CLOSE, fd)
         elif read_path(f"/proc/{self.pid}/cwd") != path and os.path.isdir(f"/proc/{self.pid}/root{path}"):

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from migrated.core.x86 import WORD, Call
 from migrated.inplace.fd_diff import SEEKABLE_KINDS, DescriptorPlan
+from migrated.linux.credentials import Credentials
 from migrated.probe.maps import read_status
 from migrated.probe.status import read_comm
 from migrated.ptrace.capabilities import set_thread_credentials
@@ -85,6 +86,33 @@ def restore_process_state(
     _actions(main, state, scratch)
     main.call(Call.PRCTL, _PR_SET_CHILD_SUBREAPER, state.is_subreaper)
     restore_memory_settings(main, state.wishes)
+
+
+def possible_users(pid: int) -> list[Credentials]:
+    """The ids with which a process may use files, the present ones first.  Raises ProcessGone."""
+    status = read_status(pid)
+    uids, gids, groups = (tuple(map(int, status[name].split())) for name in ("Uid", "Gid", "Groups"))
+    return list(dict.fromkeys(Credentials(uid, gid, groups) for uid in reversed(uids) for gid in reversed(gids)))
+
+
+def enter_directory(main: Tracee, fd: int) -> None:
+    """fchdir(2), if necessary with the process's real or saved ids, which the body may have used for that."""
+    present, *others = possible_users(main.tid)
+    with contextlib.ExitStack() as undo:
+        while True:
+            try:
+                main.call(Call.FCHDIR, fd)
+                return
+            except InjectedCallFailed as error:
+                if error.errno != errno.EACCES or not others:
+                    raise
+            undo.callback(_use_files_as, main, present)
+            _use_files_as(main, others.pop())
+
+
+def _use_files_as(main: Tracee, user: Credentials) -> None:
+    main.call(Call.SETFSGID, user.gid)
+    main.call(Call.SETFSUID, user.uid)
 
 
 def set_cloexec(main: Tracee, fd: int, flags: int) -> None:

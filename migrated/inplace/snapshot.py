@@ -158,7 +158,7 @@ class BodySnapshot:
             is_subreaper = _prctl_int(main, _PR_GET_CHILD_SUBREAPER, scratch)
         mappings = without_proxy(self.pid, read_mappings(self.pid))
         filters = max(int(read_status(tracee.tid).get("Seccomp_filters", "0")) for tracee in self._tracees)
-        cwd, executable = read_own_links(self.pid, ["cwd", "exe"])
+        cwd, executable, root = read_own_links(self.pid, ["cwd", "exe", "root"])
         return BodyState(
             pid=inside,
             threads=threads,
@@ -173,6 +173,7 @@ class BodySnapshot:
             stop_signal=main.stop_signal,
             files=read_open_files(self.pid),
             cwd=cwd,
+            root=root,
             umask=int(status["Umask"], 8),
             limits=read_limits(self.pid),
             dumpable=dumpable,

@@ -1,9 +1,9 @@
-"""Reads the paths in /proc/PID/maps, fd and cwd as the process itself sees them.
+"""Reads the paths in /proc/PID/maps, fd and cwd as they are in the process's mount namespace.
 
 The kernel resolves these paths relative to the reader's root.  Read from outside a jail, a file on one of the jail's
 mounts would get its path within that file system, which is correct only if the machine has a single file system.  So a
-short-lived thread reads them from the process's own root, while the caller waits.  No thread is needed for a process in
-the caller's mount namespace.  Read-only.
+short-lived thread reads them in that namespace, while the caller waits.  No thread is needed for a process in the
+caller's own.  A process's chroot(2) does not shorten them.  Read-only.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _LONGEST_BYTES: Final = 4096 - 64
 
 def usable_path(path: str, inode: int) -> str:
     """`path`, unless it is too long to be opened.  The file then gets a substitute name, as if it were deleted."""
-    return path if len(os.fsencode(path)) <= _LONGEST_BYTES else _substitute(inode)
+    return path if len(os.fsencode(path)) <= _LONGEST_BYTES else substitute_name(inode)
 
 
 def read_path(link: str, directory: int | None = None) -> str:
@@ -37,20 +37,21 @@ def read_path(link: str, directory: int | None = None) -> str:
     except OSError as error:
         if error.errno != errno.ENAMETOOLONG:
             raise
-    return _substitute(os.stat(link, dir_fd=directory).st_ino)
+    return substitute_name(os.stat(link, dir_fd=directory).st_ino)
 
 
-def _substitute(inode: int) -> str:
+def substitute_name(inode: int) -> str:
+    """The name of a file whose path is too long."""
     return f"{LONG_PATH}{inode}{DELETED}"
 
 
 def read_own_text(pid: int, name: str) -> str:
-    """Read a text file of /proc/PID, with paths as the process sees them.  Raises ProcessGone."""
+    """Read a text file of /proc/PID, with the paths of its mount namespace.  Raises ProcessGone."""
     return os.fsdecode(_read_as_process(pid, [], [name])[0])
 
 
 def read_own_links(pid: int, names: Sequence[str]) -> list[str]:
-    """Read links of /proc/PID ("cwd", "fd/3") as the process sees them.  Raises ProcessGone if one is missing."""
+    """Read links of /proc/PID ("cwd", "fd/3") in its mount namespace.  Raises ProcessGone if one is missing."""
     return [os.fsdecode(target) for target in _read_as_process(pid, names, [])]
 
 
@@ -62,7 +63,7 @@ def _read_as_process(pid: int, links: Sequence[str], texts: Sequence[str]) -> li
     try:
         if os.stat(f"/proc/{pid}/ns/mnt").st_ino == os.stat("/proc/self/ns/mnt").st_ino:
             return _read(directory, links, texts)
-        return _read_in_its_root(pid, directory, links, texts)
+        return _read_in_its_namespace(pid, directory, links, texts)
     except (FileNotFoundError, ProcessLookupError) as error:
         raise ProcessGone(pid) from error
     finally:
@@ -80,10 +81,11 @@ def _read(directory: int, links: Sequence[str], texts: Sequence[str]) -> list[by
     return found
 
 
-def _read_in_its_root(pid: int, directory: int, links: Sequence[str], texts: Sequence[str]) -> list[bytes]:
+def _read_in_its_namespace(pid: int, directory: int, links: Sequence[str], texts: Sequence[str]) -> list[bytes]:
     def read() -> list[bytes]:
         syscalls.unshare(syscalls.CLONE_FS)  # the other threads keep their root
-        os.chroot(f"/proc/{pid}/root")
+        with open(f"/proc/{pid}/ns/mnt", "rb", buffering=0) as namespace:
+            syscalls.set_namespace(namespace.fileno(), syscalls.CLONE_NEWNS)
         return _read(directory, links, texts)
 
     with ThreadPoolExecutor(1) as thread:

@@ -166,6 +166,8 @@ class BodyState(msgspec.Struct):
     wishes: MemorySettings = MemorySettings()
     vdso: bytes = b""
     forked: ForkedMemory = ForkedMemory()
+    root: str = ""
+    """Empty from a host of an earlier release, which gives the paths of a process relative to its root."""
 
 
 _DECODER = msgspec.msgpack.Decoder(BodyState)

@@ -209,3 +209,25 @@ def test_a_parent_leaves_a_child_frozen_that_is_on_its_way(home: Node) -> None:
             assert parents_move.wait() == 255
             assert time_run.read_text() == before
         assert childs_move.wait() == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "change",
+    ["chmod 111 sh", "mv sh old; cp old sh", f"for n in $(seq 21); do mkdir {'d' * 200}; cd -P d*; done"],
+    ids=["unreadable", "renamed", "long"],
+)
+def test_a_tree_that_criu_cannot_dump_is_restored_in_place_with_its_children(home: Node, change: str) -> None:
+    """The change is made away by the tree itself, or for its program by root at home."""
+    answers = 'echo ready; while read -r line; do eval "$line"; done'
+    path = home.run(["sh", "-ec", "cd $(mktemp -d); cp /bin/sh .; chmod 777 .; pwd"]).stdout.strip()
+    with start(home, "sh", "-c", answers, user="om") as shell:
+        migrate(home, shell, 2, "om")
+        assert ask(shell, f"cd {path}; exec ./sh -c '{answers}'") == "ready"
+        if "mkdir" in change:
+            assert ask(shell, f"{change}; exec 3< .; echo $?") == "0"
+        else:
+            home.run(["sh", "-ec", change], directory=path)
+        assert ask(shell, "sleep 999 & echo started") == "started"
+        migrate(home, shell, "home", "om")
+        assert ask(shell, "grep -c 'Seccomp:.0' /proc/$!/status; kill $!") == "1"

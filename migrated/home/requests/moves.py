@@ -171,7 +171,22 @@ class HomeMoves:
             if home.record.node == here.node and not needs_own_files:  # already a local guest
                 return MoveReport(home.pid, here.node, here.node, in_place=False)
             _log.info("home.behind_the_deputy", extra={"pid": home.pid, "why": obstacle.message})
+            return await self._as_local_guest(here, progress)
+
+    async def _as_local_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
+        """If CRIU cannot take the tree, as with a path that is too long, a restore in place is the last way."""
+        try:
             return await self._move_on(here, progress, root="local")
+        except GuestFailed as failure:
+            if is_transient(failure):
+                raise
+            self._home.is_undumpable = True
+            try:
+                return await self._in_place(progress, with_new_children=True)
+            except NotInPlace:
+                raise failure from None
+            finally:
+                self._home.is_undumpable = False
 
     async def _in_place(self, progress: ReportProgress, *, with_new_children: bool) -> MoveReport:
         home, dispatcher = self._home, self._current_dispatcher()

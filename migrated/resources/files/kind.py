@@ -13,7 +13,7 @@ from migrated.core.reasons.staying import Why
 from migrated.jail.served_paths import is_covered_later, needs_home
 from migrated.probe.fds import Descriptor
 from migrated.probe.mounts import kernel_file_systems
-from migrated.probe.other_holders import is_held_elsewhere
+from migrated.probe.other_holders import identity, is_held_elsewhere
 from migrated.probe.paths import LONG_PATH, read_path
 from migrated.probe.status import ProcessStatus
 from migrated.probe.tree import Survey
@@ -58,7 +58,12 @@ class FilesCheck(Check):
 
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         everything = [entry for one in tree for entry in one.descriptors]
-        return [*self._memfd_reasons(everything), *_former_name_reasons(everything)]
+        return [*self._memfd_reasons(everything), *_former_name_reasons(everything), *self._root_reasons()]
+
+    def _root_reasons(self) -> list[Reason]:
+        """Refuse a tree with several root directories: an orphan would come home with that of the first process."""
+        roots = {identity(f"/proc/{pid}/root") for pid in self.pids} - {(0, 0)}
+        return [Why.CHANGED_ROOT()] if len(roots) > 1 else []
 
     def _memfd_reasons(self, everything: list[Descriptor]) -> list[Reason]:
         """Refuse a tree that shares a memfd with a process outside it, because a memfd moves as a copy."""

@@ -71,3 +71,31 @@ def create_memfd(own: MemfdState, attachments: Attachments) -> int:
         os.close(memory)
         raise
     return memory
+
+
+class NewMemfds:
+    """The recreated memfds of a tree.  The constructor raises OSError.  Call `close` in the end."""
+
+    def __init__(self, states: Iterable[MemfdState], attachments: Attachments) -> None:
+        self._fds = {one.inode: create_memfd(one, attachments) for one in states}
+        self._handed_out: set[int] = set()
+
+    def open(self, inode: int, flags: int, *, is_mapping: bool) -> int | None:
+        """A new descriptor for the memfd that had this inode number, if there is one.  Raises OSError.
+
+        The open file from memfd_create(2) does not count as a writer for execve(2), unlike one opened through /proc.
+        It is therefore used for mappings, and for the first description that is open for reading and writing.
+        """
+        if inode not in self._fds:
+            return None
+        if flags & os.O_ACCMODE == os.O_RDWR and (is_mapping or inode not in self._handed_out):
+            if not is_mapping:
+                self._handed_out.add(inode)
+                fcntl.fcntl(self._fds[inode], fcntl.F_SETFL, flags)
+            return os.dup(self._fds[inode])
+        return os.open(f"/proc/self/fd/{self._fds[inode]}", flags | os.O_CLOEXEC)
+
+    def close(self) -> None:
+        """Idempotent."""
+        while self._fds:
+            os.close(self._fds.popitem()[1])

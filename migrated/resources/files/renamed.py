@@ -60,12 +60,11 @@ def check_names(pid: int, changed: FileNames, images: dict[str, bytes]) -> None:
                 raise MosixError("name-changed", f"Process {pid} goes on where it is: {reason}.", 255).because(reason)
 
 
-def update_paths(pid: int, server: int, states: Sequence[BodyState]) -> None:
+def update_paths(server: int, states: Sequence[BodyState]) -> None:
     """Update the paths in `states` to those that the file server's files have at home now.  Raises OSError."""
-    root = os.readlink(f"/proc/{pid}/root").rstrip("/")
     reported = {(file.inode, file.link) for state in states for file in state.files if file.kind == "file"}
     reported |= {(one.inode, one.name) for state in states for one in state.mappings if one.is_file}
-    served = {(inode, path.removeprefix(root)) for inode, path in names_served(server) if path.startswith(f"{root}/")}
+    served = names_served(server)
     # Files on the host's own disk have unrelated inode numbers, which no unmatched served file has.
     paths = dict(served - reported)
     new = {
@@ -74,7 +73,7 @@ def update_paths(pid: int, server: int, states: Sequence[BodyState]) -> None:
         if inode in paths
         and not is_alias(path)
         and not (path.endswith(DELETED) and paths[inode].endswith(DELETED))
-        and identity(root + path)[1] != inode
+        and identity(path)[1] != inode
     }
     for state in states:
         state.mappings = [replace(one, name=new.get((one.inode, one.name), one.name)) for one in state.mappings]

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 
+from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.deputy.file_locks import read_file_locks
+from migrated.inplace.confinement import CHANGED_ROOT
+from migrated.inplace.restore_state import possible_users
 from migrated.inplace.restore_tree import TreeRestore
-from migrated.linux.credentials import acting_as
-from migrated.mfs.server.open_fd_access import Use, uses_of
-from migrated.probe.paths import read_path
+from migrated.linux.credentials import Credentials, acting_as
+from migrated.probe.paths import LONG_PATH, read_path
 from migrated.ptrace.process_state import BodyState, OpenFile
-from migrated.resources.files.deleted_return import DeletedFiles
 from migrated.resources.files.final_offsets import merged_offset
+from migrated.resources.files.held_files import HeldFiles
+from migrated.resources.files.injected_files import InjectedFiles, may_open
 from migrated.resources.files.kernel_files import KernelFiles, is_alias
+from migrated.resources.files.memfd import NewMemfds
 from migrated.resources.files.messages import MemoryFiles
 from migrated.resources.files.originals import Originals
 from migrated.resources.files.renamed import update_paths
@@ -31,38 +36,39 @@ class ReturningFiles(ReturnSide):
         self._kernel = kernel
         self._originals = copied
         self._server = back.source.file_server_pid
-        self._nameless: DeletedFiles | None = None
+        self._injected: InjectedFiles | None = None
+        self._users: dict[int, list[Credentials]] = {}
         self._memory = NewSharedMemory()
-        self._inodes: dict[tuple[int, int], int] = {}
-        self._deputy = next(iter(home.deputies))
         if self._server is not None:
-            update_paths(self._deputy, self._server, back.states)
+            update_paths(self._server, back.states)
         copied.replace_copies(back.states)
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
-        memfds = self.back.captured.section(MemoryFiles).own_memory
-        self._nameless = DeletedFiles(
-            self._deputy, self.home.user, self._server, memfds, self._unserved(), self.back.attachments
-        )
+        memfds = NewMemfds(self.back.captured.section(MemoryFiles).own_memory, self.back.attachments)
+        held = HeldFiles(self.home.user, self._server, self.home.local_pids(), self._originals.uses)
+        self._injected = InjectedFiles(self.home.user, held, memfds)
         for process in tree:
             process.injected |= self._shared.logs_to_inject(process.files)
             self._keep_home_offsets(process)
             process.injected |= self._kernel.to_inject(process.files)
-            process.state.mappings, process.mapped = self._nameless.rename(process.state)
-            if (directory := self._working_directory(process.state)) is not None:
-                process.mapped[process.state.cwd] = directory
+            state = process.state
+            self._users[state.pid] = user, *_ = possible_users(state.pid)
+            _compare_roots(state)
+            state.mappings, process.mapped = self._injected.mapped_files(state, None if _is_chrooted(state) else user)
+            for name in process.mapped:  # the very files
+                state.program.versions.pop(name, None)
+            if (directory := self._working_directory(state)) is not None:
+                process.mapped[state.cwd] = directory
         self._memory.match(tree)
-        self._inodes = {(one.state.pid, entry.fd): entry.inode for one in tree for entry in one.present}
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
-        assert self._nameless is not None
-        is_in_deputy = self._inodes.get((process.state.pid, file.fd)) == file.inode
-        return None if is_in_deputy else self._nameless.descriptor_for(file)
+        assert self._injected is not None
+        return self._injected.descriptor_for(file) if self._needs_injection(process, file) else None
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
-        assert self._nameless is not None
-        if paths := self._nameless.replaced_meanwhile():
-            raise NotInPlace(self.home.pid, [WhyNotBack.OTHER_FILE(path=path) for path in paths])
+        assert self._injected is not None
+        if paths := self._injected.wrongly_mapped(self.back.states):
+            raise NotInPlace(self.home.pid, [WhyNotBack.OTHER_FILE(path=path) for path in sorted(paths)])
 
     def let_go(self) -> None:
         self.back.source.release_files()
@@ -71,32 +77,44 @@ class ReturningFiles(ReturnSide):
 
     def close(self) -> None:
         self._memory.close()
-        if self._nameless is not None:
-            self._nameless.close()
+        if self._injected is not None:
+            self._injected.close()
 
-    def _unserved(self) -> Iterator[Use]:
-        """The tree's files that no file server has.  A local guest's own shim reports its access truthfully."""
-        yield from self._originals.uses
-        for pid in self.home.local_pids():
-            yield from (use._replace(access=os.O_RDWR) for use in uses_of(pid))
+    def _needs_injection(self, process: ProcessReturn, file: OpenFile) -> bool:
+        """Whether the deputy lacks the file, and could not open it.  One in flight has a negative number."""
+        is_chrooted = _is_chrooted(process.state)
+        is_device = file.kind == "device" and is_chrooted
+        if file.kind not in ("file", "directory") and not is_device and not file.link.startswith(LONG_PATH):
+            return False
+        in_deputy = [
+            entry.fd
+            for entry in process.present
+            if entry.inode == file.inode or (file.kind != "file" and entry.target == file.link)
+        ]
+        if file.link.endswith(DELETED) or (file.fd < 0 and file.kind == "file"):
+            return file.fd not in in_deputy
+        if file.twin in in_deputy or (
+            not is_chrooted and may_open(self._users[process.state.pid][0], file.link, file.flags)
+        ):
+            return False
+        # An injection would release the deputy's record locks on the file.
+        return not in_deputy or all(lock.fd not in in_deputy for lock in read_file_locks(process.state.pid))
 
     def _working_directory(self, state: BodyState) -> int | None:
         """The shim's descriptor for it, if the deputy cannot enter it by its path.
 
         Raises NotInPlace now, since a chdir(2) that fails in the deputy would cost the recovery point.
         """
-        assert self._nameless is not None
-        if read_path(f"/proc/{state.pid}/cwd") == state.cwd or not os.path.isdir(state.cwd):
-            return self._nameless.directory_of(state)
-        if self._may_search(state.cwd):
+        assert self._injected is not None
+        is_there, users = os.path.isdir(state.cwd), self._users[state.pid]
+        if is_there and read_path(f"/proc/{state.pid}/cwd") == state.cwd:
             return None
-        if (ours := self._nameless.served_directory(state.cwd)) is None or not self._may_search(".", ours):
+        if is_there and not _is_chrooted(state) and _may_search(users[0], state.cwd):
+            return None
+        ours = self._injected.directory(state.cwd)
+        if is_there and (ours is None or not any(_may_search(user, ".", ours) for user in users)):
             raise NotInPlace(self.home.pid, [WhyNotBack.BARRED_DIRECTORY(path=state.cwd)])
         return ours
-
-    def _may_search(self, path: str, directory: int | None = None) -> bool:
-        with acting_as(self.home.user):
-            return os.access(path, os.X_OK, dir_fd=directory, effective_ids=True)
 
     def _keep_home_offsets(self, process: ProcessReturn) -> None:
         """For an offset shared with processes at home, keep home's value unless the body has moved it."""
@@ -109,3 +127,21 @@ class ReturningFiles(ReturnSide):
             is_shared_alias = is_alias(file.link) and file.inode == after.inode and str(file.fd) in self._shared.tracked
             if file.link == after.target or is_shared_alias:
                 file.offset = merged_offset(self._shared.agreed_offset(before), after.position, file.offset)
+
+
+def _may_search(user: Credentials, path: str, directory: int | None = None) -> bool:
+    with acting_as(user):
+        return os.access(path, os.X_OK, dir_fd=directory, effective_ids=True)
+
+
+def _is_chrooted(state: BodyState) -> bool:
+    """Whether it has a changed root directory, below which the paths in `state` are not valid."""
+    return state.root not in ("", "/")
+
+
+def _compare_roots(state: BodyState) -> None:
+    """A changed root directory is no obstacle if the deputy has it too."""
+    if state.root:
+        state.confined = [how for how in state.confined if how != CHANGED_ROOT]
+        if state.root != read_path(f"/proc/{state.pid}/root"):
+            state.confined.append(CHANGED_ROOT)

@@ -13,9 +13,10 @@ import locks
 import memory
 import processes
 import sockets
+import unreachable
 from job_steps import say
 
-MODULES = descriptors, fifos, files, locks, memory, processes, sockets
+MODULES = descriptors, fifos, files, locks, memory, processes, sockets, unreachable
 (state,) = {vars(module)[sys.argv[1]] for module in MODULES if sys.argv[1] in vars(module)}
 say("ready")
 sys.stdin.readline()

@@ -12,11 +12,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from migrated.inplace.attachments import Attachments
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.linux.credentials import Credentials
 from migrated.probe.maps import SHARED_ANONYMOUS, Mapping
-from migrated.resources.files.deleted_return import DeletedFiles
-from migrated.resources.files.memfd import read_memfds
+from migrated.resources.files.held_files import HeldFiles
+from migrated.resources.files.injected_files import InjectedFiles
+from migrated.resources.files.memfd import NewMemfds, read_memfds
 
 pytestmark = pytest.mark.root
 PROGRAM = """
@@ -44,7 +46,9 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
             state = snapshot.state
             memories = read_memfds({process.pid: state}, 1 << 20)
             assert read_memfds({process.pid: state}, 10) == []
-            with closing(DeletedFiles(process.pid, Credentials(0, 0), process.pid, memories)) as files:
+            root = Credentials(0, 0)
+            memfds = NewMemfds(memories, Attachments())
+            with closing(InjectedFiles(root, HeldFiles(root, process.pid), memfds)) as files:
                 ends = {file.link.split("/")[-1]: files.descriptor_for(file) for file in state.files}
                 deleted, memory = ends["doomed (deleted)"], ends["memfd:named (deleted)"]
                 assert deleted is not None
@@ -54,7 +58,7 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
                 assert os.fstat(memory).st_size == 1 << 30
                 assert os.pread(memory, 8, 1 << 29) == b"far away"
                 assert fcntl.fcntl(memory, fcntl.F_GET_SEALS) == fcntl.F_SEAL_SHRINK
-                mappings, ours = files.rename(state)
+                mappings, ours = files.mapped_files(state, root)
                 assert {os.pread(ours[one.name], 8, one.offset) for one in mappings if one.name in ours} == {
                     b"far away",
                     b"a delete",
@@ -64,6 +68,7 @@ def test_deleted_files_and_memfds_are_reopened(tmp_path: Path) -> None:
                 doomed = next(file for file in state.files if file.link.endswith("doomed (deleted)"))
                 assert files.descriptor_for(msgspec.structs.replace(doomed, link="/dev/shm/doomed (deleted)")) is None
                 anonymous = Mapping(0, 4096, "rw-s", 0, doomed.inode, SHARED_ANONYMOUS)
-                assert files.rename(msgspec.structs.replace(state, mappings=[anonymous])) == ([anonymous], {})
+                state = msgspec.structs.replace(state, mappings=[anonymous])
+                assert files.mapped_files(state, root) == ([anonymous], {})
         finally:
             snapshot.release(kill=True)
