@@ -141,3 +141,13 @@ def test_a_shared_log_that_all_have_closed_runs(home: Node, way: str) -> None:
         assert shell.stdin is not None
         shell.stdin.close()
         assert shell.wait() == 0
+
+
+def test_everyday_changes_of_permissions_bring_nothing_home(home: Node) -> None:
+    script = (
+        "cd $(mktemp -d); mkdir d; cp /bin/true d/program; chmod 644 d/program; install -m 600 d/program copy;"
+        " cp -a d e; chmod 555 d; chmod 700 .; tar -c e | tar -xC e"
+    )
+    with start(home, PYTHON, "-ISc", EVALUATES, "", user=USER) as job:
+        migrate(home, job, 2)
+        assert ask(job, f"subprocess.call(['sh', '-ec', {script!r}]), {IS_FILTERED}") == "(0, True)"
