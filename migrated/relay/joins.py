@@ -14,30 +14,36 @@ import socket
 import struct
 from typing import Final
 
+from migrated.linux.credentials import Credentials
 from migrated.linux.poll import until_readable, until_writable
 from migrated.linux.queues import unread_bytes
 from migrated.probe.socket_state import polled
+from migrated.relay.descriptor_channel import Ancillary
 from migrated.relay.holders import Holders
+from migrated.relay.home_end import peer_of
 
+NOBODY: Final = Credentials(65534, 65534)
 _CHUNK_BYTES: Final = 65536
 _CONTROL_BYTES: Final = socket.CMSG_SPACE(253 * 4)  # SCM_MAX_FD descriptors
 
 
-async def join_while_held(old: socket.socket, new: socket.socket, holders: Holders, output: bytes = b"") -> None:
+async def join_while_held(
+    old: socket.socket, new: socket.socket, user: Credentials, holders: Holders, output: bytes = b""
+) -> None:
     """Forward until the `holders` of the peer of `new` have closed it.  That does not shut `old` down.  Owns both.
 
-    `output` is sent to `old` first.
+    `output` is sent to `old` first.  `user`: that of the process.
     """
 
     async def inward() -> None:
-        await forward(old, new, holders if holders.is_on_demand else None)
+        await forward(old, new, peer_user(old), holders if holders.is_on_demand else None)
         _shut(new, socket.SHUT_WR)
 
     async def outward() -> None:
         with contextlib.suppress(ConnectionError, TimeoutError):
             if output:
-                await _send(old, output, b"")
-        await forward(new, old)
+                await _send(old, output, b"", user)
+        await forward(new, old, user)
         _shut(new, socket.SHUT_RD)
         if await holders.exist():  # so it was a shutdown(2)
             _shut(old, socket.SHUT_WR)
@@ -52,7 +58,9 @@ async def join_while_held(old: socket.socket, new: socket.socket, holders: Holde
                 _shut(new, socket.SHUT_RD)
 
 
-async def forward(source: socket.socket, sink: socket.socket, readers: Holders | None = None) -> None:
+async def forward(
+    source: socket.socket, sink: socket.socket, sender: Credentials, readers: Holders | None = None
+) -> None:
     """Copy data and descriptors until either side has ended.  With `readers`, copy only what they wait for."""
     with contextlib.suppress(ConnectionError, TimeoutError):  # a peer has closed its end, or is unreachable
         while True:
@@ -70,16 +78,29 @@ async def forward(source: socket.socket, sink: socket.socket, readers: Holders |
             if not (data or unread_bytes(source)) and polled(source, select.POLLRDHUP) & select.POLLRDHUP:
                 return
             if data is not None:
-                await _send(sink, data, b"".join(one for _, kind, one in control if kind == socket.SCM_RIGHTS))
+                await _send(sink, data, b"".join(one for _, kind, one in control if kind == socket.SCM_RIGHTS), sender)
 
 
-async def _send(sink: socket.socket, data: bytes, fds: bytes) -> None:
+def peer_user(sock: socket.socket) -> Credentials:
+    """The user of the socket's peer; NOBODY if the kernel does not know it."""
+    uid, gid = peer_of(sock.fileno())
+    return NOBODY if uid == -1 else Credentials(uid, gid)
+
+
+def sent_by(sender: Credentials) -> Ancillary:
+    """What a receiver with SO_PASSCRED is to see.  Data from a user must never appear to come from root."""
+    return [(socket.SOL_SOCKET, socket.SCM_CREDENTIALS, struct.pack("3i", os.getpid(), sender.uid, sender.gid))]
+
+
+async def _send(sink: socket.socket, data: bytes, fds: bytes, sender: Credentials) -> None:
     """Closes `fds`, an array of descriptors."""
-    control = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, fds)] if fds else []
+    always = sent_by(sender) if sink.family == socket.AF_UNIX else []
+    control = always + ([(socket.SOL_SOCKET, socket.SCM_RIGHTS, fds)] if fds else [])
     try:
         while True:
             try:
-                data, control = data[sink.sendmsg([data], control, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL) :], []
+                count = sink.sendmsg([data], control, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+                data, control = data[count:], always
                 if not data:
                     return
             except BlockingIOError:

@@ -89,6 +89,26 @@ def test_a_pipe_end_that_the_body_closes_is_closed_at_home(home: Node) -> None:
         assert process.wait() == 3
 
 
+@pytest.mark.slow
+def test_a_worker_that_ends_away_leaves_the_connections_of_its_parent_open(home: Node) -> None:
+    script = """
+import os, socket
+server = socket.create_server(("127.0.0.1", 0))
+near = socket.create_connection(server.getsockname())
+if not (worker := os.fork()):
+    print("ready", flush=True), input(), print(os.getpid(), flush=True), input(), near.send(b"one"), os._exit(0)
+far = server.accept()[0]
+first = far.recv(3)
+os.wait(), near.send(b"two"), near.close()
+print(first.decode(), far.makefile().read(), flush=True)
+"""
+    with start(home, PYTHON, "-c", script, user="om") as parent:
+        worker = ask(parent, "")
+        for node in "23":
+            home.run(["migrate", worker, node])
+        assert ask(parent, "") == "one two"
+
+
 def test_unread_output_does_not_prevent_migrating_back(home: Node) -> None:
     lines = 1_000_000  # more than pipes and relays can hold, or the process could end before its last move
     script = f"print('ready', flush=True); [print('%07d' % number) for number in range({lines})]"

@@ -195,8 +195,10 @@ def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -
     "state",
     [
         "shared_sockets",
+        *map(slow, ("shared_sockets_closed", "shared_sockets_shut", "shared_sockets_left")),
         *map(slow, ("tcp_unaccepted", "tcp_over_a_frame", "tcp_unsent", "tcp_clients", "tcp_shared_listener")),
-        *map(slow, ("connected_datagrams", "about_to_listen_as_local_guest")),
+        *map(slow, ("connected_datagrams", "overfull_datagrams", "shared_datagrams")),
+        *map(slow, ("about_to_listen_as_local_guest", "name_in_use")),
     ],
 )
 def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -> None:
@@ -216,6 +218,7 @@ def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -
         *(slow(SHARED_SOCKET.replace("FAMILY", "AF_UNIX"), "polled_socket", way) for way in ("moved", "placed")),
         slow(SHARED_SOCKET.replace("FAMILY", "AF_INET"), "polled_socket", "moved"),
         slow(FIFOS, "fifos_from_home", "moved"),
+        slow('mkfifo full; seq 200000 > full & "$@"; exit', "fifo_for_both", "moved"),
         slow(PACKETS, "packets_from_home", "moved"),
     ],
     ids=lambda value: value if len(value) < 20 else "",

@@ -17,6 +17,7 @@ from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.home_interfaces import IOCTL, SOCKET, answer_for_home
+from migrated.resources.inet.inherited import SharedConnections
 from migrated.resources.inet.messages import (
     ConnectionEnds,
     Frame,
@@ -33,6 +34,7 @@ from migrated.resources.inet.uncarried import uncarried_reasons
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 from migrated.wire.messages import BodyEnded, Message
 from omprotocol.reason import Reason
+from omprotocol.rhythm import BEAT_S, next_beat
 
 
 class GuestInet(GuestSide):
@@ -47,6 +49,8 @@ class GuestInet(GuestSide):
         self._configured: Awaitable[None] | None = None
         if (addresses := arrival.prepare.section(NetworkPlan).addresses) is not None:
             self._configured = arrival.in_background(lambda: self._network.configure(guest.jail.init_pid, addresses))
+        self._shared = SharedConnections(addresses.shared_connections if addresses else (), guest.link.post)
+        guest.cleanup.callback(self._shared.close)
 
     async def before_body(self, arrival: Arrival) -> None:
         """Only the restore of a socket has to wait for the interfaces."""
@@ -55,11 +59,17 @@ class GuestInet(GuestSide):
 
     def at_barrier(self, arrival: Arrival) -> None:
         apply_socket_states(arrival.prepare.section(SocketStates).socket_states, arrival.host_pids)
+        self._shared.hold(arrival.host_pids.values())
         self._network.prepare_port_report()
         self._network.add_shortcuts()
 
     def resume(self) -> None:
         self._network.start()
+
+    async def run(self) -> None:
+        while self._shared.held:
+            await next_beat(BEAT_S)
+            self._shared.report_closed(self.guest.jail.pids())
 
     def handle(self, message: Message) -> None:
         match message:
@@ -87,6 +97,7 @@ class GuestInet(GuestSide):
 
     async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
         network, found = self._network, []
+        self._shared.report_closed(pids)
         if for_dump:
             await network.drain()
             if network.has_unowned_self_connection or has_pending_self_connect(pids, network.diag_socket):
@@ -98,6 +109,7 @@ class GuestInet(GuestSide):
 
     @contextlib.asynccontextmanager
     async def detaching(self, departure: Departure) -> AsyncIterator[None]:
+        self._shared.report_closed(departure.pids)
         if departure.states is None:
             self._network.stop()
             self._network.return_unaccepted(departure.pids)
@@ -143,4 +155,6 @@ class GuestInet(GuestSide):
         departure.answer.add(options)
 
     async def exited(self, ended: BodyEnded, cpu_s: tuple[float, float]) -> None:
+        if self._shared.held:
+            self._shared.report_closed(self.guest.jail.pids())
         await self._network.flush()

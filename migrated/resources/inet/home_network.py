@@ -37,7 +37,13 @@ from migrated.resources.inet.addresses import BoundSocket, UnacceptedConnection
 from migrated.resources.inet.bound_ports import BoundPorts
 from migrated.resources.inet.closed_connections import ClosedConnections
 from migrated.resources.inet.inherited import InheritedSocket
-from migrated.resources.inet.messages import ConnectionEnd, Frame, SocketInputReady, SocketInputWanted
+from migrated.resources.inet.messages import (
+    ConnectionEnd,
+    Frame,
+    SharedConnectionClosed,
+    SocketInputReady,
+    SocketInputWanted,
+)
 from migrated.resources.inet.proxy_namespace import ProxyNamespace, normalize_address
 from migrated.resources.inet.replacement.tcp_queues import SendQueue
 from migrated.resources.inet.splice import SplicedConnection, ends_of
@@ -109,6 +115,17 @@ class HomeNetwork:
         return [
             (kept.found.protocol, *normalize_address(kept.found.local)) for kept in self._inherited if kept.is_shared
         ]
+
+    @property
+    def shared_connections(self) -> list[tuple[Address, Address]]:
+        """The local and remote addresses of those that are TCP connections."""
+        found = (kept.found for kept in self._inherited if kept.is_shared and kept.found.protocol == TCP)
+        return [(normalize_address(one.local), normalize_address(one.remote)) for one in found if one.remote[1]]
+
+    def leave(self, closed: SharedConnectionClosed) -> None:
+        """The body has closed one of `shared_connections`."""
+        for stream in [one for one in self._streams if one.kept and one.ends == (closed.remote, closed.local)]:
+            stream.leave()
 
     def attach(self, user: Credentials, link: MessageLink) -> None:
         """Serve the body at the other end of `link` as `user`.  It gets no input before `resume`.  Raises OSError."""
@@ -231,6 +248,8 @@ class HomeNetwork:
                     stream.want(asked.count)
 
     def _announce_input(self, local: Address, remote: Address) -> None:
+        if self._namespace is not None and not self._is_held:
+            self._namespace.flush()  # or a thread that still waits for the last data would get more
         if self._link is not None:
             self._link.post(SocketInputReady(local=local, remote=remote))
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from migrated.core.ip_packets import Address
-from migrated.linux.clock import now
 from migrated.linux.ipv6 import has_ipv6
 from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.home_network import HomeNetwork
@@ -20,6 +18,7 @@ from migrated.resources.inet.messages import (
     NotAccepted,
     PortReply,
     PortsBound,
+    SharedConnectionClosed,
     SocketInputWanted,
     SocketStates,
     UnreadDatagrams,
@@ -32,24 +31,21 @@ from migrated.resources.inet.user_sockets import free_port
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
-from migrated.resources.interface.return_side import Return, ReturnSide
+from migrated.resources.interface.return_side import GracePeriod, Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Message, Prepare
 
 _NEXT_ATTEMPT_S = 2.0
 """A recall that has failed is attempted again within this time."""
-_PATIENCE_S = 1.0
-"""How long a return waits for a server to accept a client, before it replaces the listener."""
 
 
 class HomeInet(HomeSide):
-    handles = (Frame, PortsBound, SocketInputWanted, NotAccepted, ChoosePort, CheckPort)
+    handles = (Frame, PortsBound, SocketInputWanted, NotAccepted, ChoosePort, CheckPort, SharedConnectionClosed)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
         self._network = HomeNetwork(home.relays.request_recall)
         self._addresses = Addresses({}, {})
-        self._waiting_since: dict[Address, float] = {}
-        """By client: when an attempt to return first found it unaccepted."""
+        self._accepting = GracePeriod()
 
     async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
         if source is None:
@@ -65,6 +61,7 @@ class HomeInet(HomeSide):
                 raise CannotMove(self.home.pid, reasons)
             self._network.keep(take_sockets(self.home.tree))
             self._addresses.shared = self._network.shared
+            self._addresses.shared_connections = self._network.shared_connections
             yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:
@@ -95,6 +92,8 @@ class HomeInet(HomeSide):
                 self._network.bound(sockets)
             case SocketInputWanted():
                 self._network.wanted(message)
+            case SharedConnectionClosed():
+                self._network.leave(message)
             case NotAccepted(call=call):
                 self._network.requeue_unaccepted(call)
             case ChoosePort(number=number, protocol=protocol, is_6=is_6):
@@ -109,11 +108,11 @@ class HomeInet(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
-        since = {one.caller: self._waiting_since.get(one.caller, now()) for one in self._network.unaccepted}
-        self._waiting_since, is_overdue = since, any(now() > one + _PATIENCE_S for one in since.values())
-        side = ReturningInet(self.home, back, self._network, replaces_listeners=back.is_last_way and is_overdue)
+        replaces_listeners = back.is_last_way and self._accepting.is_over
+        side = ReturningInet(self.home, back, self._network, replaces_listeners=replaces_listeners)
         with contextlib.closing(side):
             if (unaccepted := side.reasons()) and (self.home.is_recalled or back.is_last_way):
+                self._accepting.note_failure()
                 self._network.hold_clients(_NEXT_ATTEMPT_S)
             back.reasons += unaccepted
             yield side

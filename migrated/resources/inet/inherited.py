@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
-from migrated.core.ip_packets import UDP
+from migrated.core.ip_packets import UDP, Address
 from migrated.linux.socket_options import Option, read_options, set_options
+from migrated.probe.fds import socket_links
 from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.socket_state import OpenSocket, copy_socket, describe
 from migrated.probe.tree import Survey
+from migrated.relay.ends import Post
+from migrated.resources.inet.messages import SharedConnectionClosed
+from migrated.resources.inet.proxy_namespace import normalize_address
+from migrated.resources.inet.replacement.tcp_queues import is_shut
 from migrated.resources.inet.user_sockets import pktinfo_and_recverr
 
 
@@ -64,3 +70,40 @@ def take_sockets(found: Survey) -> list[InheritedSocket]:
         for inode, kept in taken.items():
             kept.is_shared = f"socket:[{inode}]" in shared
     return list(taken.values())
+
+
+class SharedConnections:
+    """On the host: tells a close of a TCP connection that processes at home share from a shutdown.
+
+    Both send a FIN, but only a shutdown may end the connection for those processes.  So the guest shim keeps the socket
+    open until the tree has closed it, and tells home before the FIN is sent.  `ends`: local and remote addresses.
+    """
+
+    def __init__(self, ends: Collection[tuple[Address, Address]], post: Post) -> None:
+        self._ends, self._post = ends, post
+        self.held: dict[str, tuple[socket.socket, tuple[Address, Address]]] = {}
+
+    def hold(self, pids: Iterable[int]) -> None:
+        """Duplicate the sockets of the restored tree.  Raises OSError."""
+        holders = {link: (pid, fd) for pid in pids for link, fd in socket_links(pid).items()} if self._ends else {}
+        for link, holder in holders.items():
+            sock = copy_socket(*holder)
+            found = describe(sock)
+            ends = found and (normalize_address(found.local), normalize_address(found.remote))
+            if ends and ends in self._ends:
+                self.held[link] = sock, ends
+            else:
+                sock.close()
+
+    def report_closed(self, pids: Iterable[int]) -> None:
+        """Tell home of those that these processes no longer have, and close them."""
+        for link in self.held.keys() - {link for pid in pids if self.held for link in socket_links(pid)}:
+            sock, ends = self.held.pop(link)
+            if not is_shut(sock):  # its FIN may still be on its way
+                self._post(SharedConnectionClosed(*ends))
+            sock.close()
+
+    def close(self) -> None:
+        """Drop the duplicates."""
+        while self.held:
+            self.held.popitem()[1][0].close()

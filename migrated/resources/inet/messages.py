@@ -59,6 +59,13 @@ class SocketInputWanted(Message, tag="InputAsked"):
     is_polling: bool = False
 
 
+class SharedConnectionClosed(Message, tag="SharedConnectionClosed"):
+    """Guest to home: the body has closed one of `Addresses.shared_connections`.  Its FIN or RST follows."""
+
+    local: Address
+    remote: Address
+
+
 class ChoosePort(Message, tag="PortAsked"):
     """Guest to home: choose a free port for TCP (6) or UDP (17).  `number` identifies the request."""
 

@@ -120,7 +120,11 @@ class ProxyNamespace:
         if self._is_busy():
             self._loop.remove_reader(self._tunnel)
             self._timer = self._loop.call_later(_BUSY_S, self.resume)
-            return
+        else:
+            self.flush()
+
+    def flush(self) -> None:
+        """Forward a batch of the queued packets now."""
         for _ in range(_BATCH):
             try:
                 frame = os.read(self._tunnel, _FRAME_BYTES)

@@ -39,6 +39,7 @@ class OneWaySplice:
         self._is_reading = self._is_writing = False
         self.finished = False
         self.total_bytes = 0
+        self.forwards_end = True
 
     @property
     def is_empty(self) -> bool:
@@ -127,7 +128,8 @@ class OneWaySplice:
             return
         if self._ended:
             with contextlib.suppress(OSError):
-                self._sink.shutdown(socket.SHUT_WR)
+                if self.forwards_end:
+                    self._sink.shutdown(socket.SHUT_WR)
             self.finished = True
             self._changed(None)
         elif not self._paused:
@@ -220,6 +222,11 @@ class SplicedConnection:
         self._outward.resume()
         self._inward.resume()
 
+    def leave(self) -> None:
+        """The body has closed a shared socket: end after its output, and leave the real connection as it is."""
+        self._outward.forwards_end = False
+        self._changed(None)
+
     def pause_input(self) -> None:
         """Stop reading from the peer, and drain the body's output: the body is about to be frozen."""
         self._inward.pause()
@@ -250,7 +257,7 @@ class SplicedConnection:
             reset_on_close(self.inner)
             if self.kept is None:
                 reset_on_close(self.outer)
-            else:
+            elif self._outward.forwards_end:
                 disconnect(self.outer, is_shared=self.kept.is_shared)
         self.inner.close()
         if self.kept is None:
@@ -259,7 +266,7 @@ class SplicedConnection:
     def _changed(self, error: OSError | None) -> None:
         if error is not None:
             self.close(reset=error.errno in _RESETS or error.errno == errno.ETIMEDOUT)
-        elif self.is_finished:
+        elif self.is_finished or (self._outward.finished and not self._outward.forwards_end):
             self.close()
         if self.ended:
             self._on_end(self)

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from migrated.deputy.taken_locks import TakenLock
 from migrated.inplace.attachments import Attachments
 from migrated.inplace.restore_tree import TreeRestore
+from migrated.linux.clock import now
 from migrated.probe.fds import Descriptor
 from migrated.probe.tree import Survey
 from migrated.ptrace.process_state import BodyState, OpenFile
 from migrated.resources.interface.home import Home, Session
 from migrated.wire.messages import Captured
 from omprotocol.reason import Reason
+
+_GRACE_S, _FORGOTTEN_S = 1.0, 20.0
 
 
 @dataclass
@@ -62,6 +66,24 @@ class ProcessReturn:
     mapped: dict[str, int] = field(default_factory=dict)
     """Name of a mapped file or working directory that has no path -> the shim's descriptor for that file."""
     locks: list[TakenLock] = field(default_factory=list)
+
+
+class GracePeriod:
+    """The time that a process gets to remove an obstacle itself, before a return does that at a lasting cost."""
+
+    def __init__(self) -> None:
+        self._first_at = self._last_at = -math.inf
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the obstacle has prevented attempts for long enough."""
+        return self._first_at + _GRACE_S < now() < self._last_at + _FORGOTTEN_S
+
+    def note_failure(self) -> None:
+        """The obstacle has prevented an attempt."""
+        if now() > self._last_at + _FORGOTTEN_S:
+            self._first_at = now()
+        self._last_at = now()
 
 
 class ReturnSide:

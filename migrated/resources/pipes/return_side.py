@@ -11,6 +11,7 @@ from migrated.inplace.restore_tree import TreeRestore
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.home_end import HomeRelay
+from migrated.relay.reopen import reopen_nonblocking
 from migrated.resources.interface.check import Tables
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
@@ -41,32 +42,40 @@ class ReturningPipes(ReturnSide):
         self.feeds: list[Feed] = []
         self._fed: list[tuple[HomeRelay, bytes]] = []
         self._put_back: list[tuple[HomeRelay, bytes]] = []
-        self._readers: dict[str, int] = {}
-        """By link: the new pipe of each feed whose FIFO was opened away."""
+        self._ends: dict[tuple[str, int], int] = {}
+        """By link and access mode: the new pipe of each feed whose old one is shared, or was opened away."""
         for relay in home.relays.of(*PIPES):
             if unread := back.captured.unread.get(relay.number, b"") + relay.front:
                 (self._fed if self._needs_feed(relay) else self._put_back).append((relay, unread))
 
     def _needs_feed(self, relay: HomeRelay) -> bool:
-        if relay.numbers:
-            return not relay.has_other_readers or (self.back.is_last_way and relay.may_have_waiting_writer)
+        if _is_exclusive(relay):
+            return True
+        modes = self._modes(relay)
+        is_allowed = (modes == {os.O_RDONLY} and not relay.numbers) or (bool(modes) and self.back.is_last_way)
+        return is_allowed and relay.may_have_waiting_writer
+
+    def _modes(self, relay: HomeRelay) -> set[int]:
         link = self.back.captured.links.get(relay.number)
-        modes = {file.flags & os.O_ACCMODE for state in self.back.states for file in state.files if file.link == link}
-        return os.O_RDONLY in modes and os.O_RDWR not in modes and relay.may_have_waiting_writer
+        return {file.flags & os.O_ACCMODE for state in self.back.states for file in state.files if file.link == link}
 
     def reasons(self) -> list[Reason]:
         """Why the unread input rules out this restore."""
-        is_overtaken = any(relay.may_have_waiting_writer for relay, _ in self._put_back)
-        is_refused = is_overtaken or (self._put_back and not self.back.is_last_way)
-        return [WhyNotBack.SHARED_INPUT_UNREAD()] if is_refused else []
+        return [WhyNotBack.SHARED_INPUT_UNREAD()] if self._put_back and not self.back.is_last_way else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
         self._prepare({process.state.pid: process.present for process in tree})
         for process in tree:
             self._match_kept(process)
         for relay, unread in self._fed:
-            if not relay.numbers:
-                self._readers[self.back.captured.links[relay.number]] = self._feed(relay, unread)
+            if not _is_exclusive(relay):
+                link, modes = self.back.captured.links[relay.number], self._modes(relay)
+                self._ends[link, os.O_RDONLY] = reader = self._feed(relay, unread, is_endless=os.O_RDWR in modes)
+                if os.O_RDWR in modes:  # what it writes there stays in the tree, as on the host
+                    self._ends[link, os.O_RDWR] = reopen_nonblocking(reader, os.O_RDWR)
+        for process, file in ((one, file) for one in tree for file in one.files):
+            if (end := self._ends.get((file.link, file.flags & os.O_ACCMODE))) is not None:
+                process.injected[file.fd] = end
 
     def _prepare(self, present: Tables) -> None:
         captured, states = self.back.captured, self.back.states
@@ -97,24 +106,23 @@ class ReturningPipes(ReturnSide):
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         assert self._recreated is not None
-        is_fed = file.link in self._readers and file.flags & os.O_ACCMODE == os.O_RDONLY
-        end = self._readers[file.link] if is_fed else self._recreated.end_of(file)
+        end = self._ends.get((file.link, file.flags & os.O_ACCMODE)) or self._recreated.end_of(file)
         return self._fifos.end_of(file) if end is None and file.kind == "pipe" else end
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
         """Unread input goes into a new pipe, which the shim feeds from the old one."""
         for relay, unread in self._fed:
-            if relay.numbers:
+            if _is_exclusive(relay):
                 reader = self._feed(relay, unread)
                 try:
                     restore.put(reader, relay.numbers)
                 finally:
                     os.close(reader)
 
-    def _feed(self, relay: HomeRelay, unread: bytes) -> int:
+    def _feed(self, relay: HomeRelay, unread: bytes, *, is_endless: bool = False) -> int:
         """Returns the read end of the new pipe, which the caller owns."""
         self.back.needs_shim = True
-        self.feeds.append(feed := Feed(relay, unread))
+        self.feeds.append(feed := Feed(relay, unread, is_endless=is_endless))
         return feed.reader
 
     def let_go(self) -> None:
@@ -129,8 +137,13 @@ class ReturningPipes(ReturnSide):
     def close(self) -> None:
         while self.feeds and not self.back.is_home:
             self.feeds.pop().close()
-        while self._readers:
-            os.close(self._readers.popitem()[1])
+        while self._ends:
+            os.close(self._ends.popitem()[1])
         for made in (self._recreated, self._fifos):
             if made is not None:
                 made.close()
+
+
+def _is_exclusive(relay: HomeRelay) -> bool:
+    """Whether the tree had it when it left, and no other process reads it."""
+    return bool(relay.numbers) and not relay.has_other_readers

@@ -17,7 +17,7 @@ from migrated.relay.home_end import HomeRelay
 from migrated.relay.messages import Broken, Data, EndOfInput, InputAvailable, InputWanted, Taken
 from migrated.relay.packet_ends import PacketSink, PacketSource
 from migrated.relay.read_on_demand import SharedSource
-from migrated.relay.reopen import put_in_front, read_back, resize, size_of
+from migrated.relay.reopen import put_in_front, read_back, reopen_nonblocking, resize, size_of
 from migrated.wire.messages import Message
 
 
@@ -25,9 +25,11 @@ class Feed:
     """Copies the pipe or FIFO of `relay` into a new pipe that starts with `front`.  Raises OSError.
 
     The caller owns `reader`, the new pipe's read end.  Nothing is read from the old pipe before `run`.
+    `is_endless`: the process has the FIFO open for writing too, so the last other writer does not end the input.
     """
 
-    def __init__(self, relay: HomeRelay, front: bytes) -> None:
+    def __init__(self, relay: HomeRelay, front: bytes, *, is_endless: bool = False) -> None:
+        self._writers = [reopen_nonblocking(relay.fd, os.O_WRONLY)] if is_endless else []
         self._is_over = asyncio.Event()
         source, sink = (PacketSource, PacketSink) if relay.packets else (Source, Sink)
         source = SharedSource if relay.has_other_readers else source
@@ -59,6 +61,8 @@ class Feed:
         """Drop our ends.  Idempotent."""
         if self._asking is not None:
             self._asking.cancel()
+        while self._writers:
+            os.close(self._writers.pop())
         self._source.close()
         self._sink.close()
 

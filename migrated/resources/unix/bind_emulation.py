@@ -1,7 +1,7 @@
 """Emulates bind(2) for the body's unix datagram sockets, so that home learns of the name in time.
 
 A process that then receives a datagram from the socket must find its name at home, and home must know that the name
-belongs to a datagram socket.
+belongs to a datagram socket.  The abstract name of a stream socket must be free at home, where it is bound later.
 """
 
 from __future__ import annotations
@@ -35,13 +35,15 @@ class BindEmulation(PendingSyscalls):
     def __init__(self) -> None:
         super().__init__()
         self.is_at_home = False
+        self.checks_streams = False
 
     def take(self, listener: int, call: InterceptedCall, pids: Collection[int], datagrams: GuestDatagrams) -> bool:
-        """Carry out a bind(2) of a unix datagram socket; False for any other.  Raises ProcessGone."""
+        """Carry out a bind(2) of a unix datagram or stream socket; False for any other.  Raises ProcessGone."""
         if (found := socket_of_call(call, pids)) is None:
             return False
         pid, sock = found
-        if sock.family != socket.AF_UNIX or sock.type != socket.SOCK_DGRAM:
+        is_checked = sock.type == socket.SOCK_STREAM and self.checks_streams
+        if sock.family != socket.AF_UNIX or not (sock.type == socket.SOCK_DGRAM or is_checked):
             sock.close()
             return False
         self._begin(listener, lambda own: self._bind(own, call, pid, sock, datagrams), "bind")
@@ -57,9 +59,11 @@ class BindEmulation(PendingSyscalls):
             with sock:
                 name = _name(call)
                 if name.startswith(b"\0"):
-                    await datagrams.claim(name)
+                    await datagrams.claim(name, sock.type)
                 elif name and self.is_at_home:
                     return  # a plain bind(2) is enough: other processes see the same file
+                if sock.type == socket.SOCK_STREAM:
+                    return
                 await asyncio.get_running_loop().run_in_executor(thread, _bind_as, pid, sock, name)
                 datagrams.register(sock)
                 error = 0

@@ -100,7 +100,7 @@ class HomeProxies:
             except OSError:  # the name is in use at home: only the tree itself can connect
                 self._post(Broken(relay=message.relay))
         elif isinstance(message, BindRequest):
-            self._claim(message.name)
+            self._claim(message.name, message.type)
         elif message.proxy in self._files:
             self._connect(message)
 
@@ -182,13 +182,16 @@ class HomeProxies:
             sock.listen(message.backlog)
         self._sockets.add(message.relay, sock, (message.directory, message.name))
 
-    def _claim(self, name: bytes) -> None:
+    def _claim(self, name: bytes, kind: int) -> None:
         error = 0
-        if name not in self._claimed and len(self._claimed) < PROXIES_MAX:
-            try:
-                self._claimed[name] = self._named(name, socket.SOCK_DGRAM)
-            except OSError as failure:
-                error = failure.errno or errno.EINVAL
+        try:
+            if kind == socket.SOCK_DGRAM:
+                if name not in self._claimed and len(self._claimed) < PROXIES_MAX:
+                    self._claimed[name] = self._named(name, kind)
+            elif not self._sockets.has_name(name):  # the host's kernel knows whether the body still has it
+                self._named(name, kind).close()
+        except OSError as failure:
+            error = failure.errno or errno.EINVAL
         self._post(BindReply(name=name, error=error))
 
     def _named(self, name: bytes, kind: int) -> socket.socket:

@@ -86,18 +86,19 @@ class GuestDatagrams:
             partial(self._peer_of, inode),
         )
 
-    async def claim(self, name: bytes) -> None:
-        """Bind this abstract name at home, before the body gets it.  Raises the OSError of home's bind(2)."""
+    async def claim(self, name: bytes, kind: int = socket.SOCK_DGRAM) -> None:
+        """Send a BindRequest before the body gets this abstract name.  Raises the OSError of home's bind(2)."""
         if name not in self._claims:
             self._claims[name] = asyncio.get_running_loop().create_future()
-            self._post(BindRequest(name=name))
-        error = errno.EADDRNOTAVAIL
+            self._post(BindRequest(name=name, type=kind))
+        error = errno.EADDRNOTAVAIL if kind == socket.SOCK_DGRAM else 0
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CLAIM_S):
                 error = await asyncio.shield(self._claims[name])
         if error:
             raise OSError(error, os.strerror(error))
-        self._proxies.give_up(name)
+        if kind == socket.SOCK_DGRAM:
+            self._proxies.give_up(name)
 
     def claimed(self, name: bytes, error: int) -> None:
         """Home has answered a `claim`."""

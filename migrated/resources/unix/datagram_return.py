@@ -2,26 +2,36 @@
 
 The kernel can only append to the queue.  So the queue is emptied and everything is sent again, from sockets with the
 original senders' names.  If another datagram arrives in between, this is repeated.
+
+That is not possible if they do not fit, or if other processes read the socket.  The last way is then a new socket
+that reports the same path, which the shim feeds from the old one.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Iterable, Mapping
+import tempfile
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
+from migrated.linux.poll import until_readable
 from migrated.probe.socket_state import find_socket
 from migrated.probe.unix_diag import unix_sockets
 from migrated.relay.datagram_ends import address_of, sendto_address, split_sender
+from migrated.relay.descriptor_channel import close_all, rights
+from migrated.relay.holders import Holders
 from migrated.relay.home_end import HomeRelay, socket_of
+from migrated.relay.joins import NOBODY, sent_by
 from migrated.relay.packet_framing import framed, unframed
-from migrated.relay.socket_ends import DescriptorsPassed, enlarge_send_buffer, unread_in
+from migrated.relay.socket_ends import DescriptorsPassed, enlarge_send_buffer, read_socket, unread_in
 from migrated.resources.unix.unreachable_names import UnreachableNames
 
 _MOST_WAITING = Path("/proc/sys/net/unix/max_dgram_qlen")
 _TRIES = 10
+_FULL_PAUSE_S = 0.005
 
 
 def fits(relay: HomeRelay, unread: bytes) -> bool:
@@ -61,6 +71,37 @@ def put_back(relays: Iterable[HomeRelay], unread: Mapping[int, bytes], directory
     finally:
         names.close()
     return True
+
+
+async def feed_datagrams(old: socket.socket, address: int | bytes, unread: list[bytes], holders: Holders) -> None:
+    """Send `unread`, and then the datagrams of `old`, to `address` while that has `holders`.  Owns both."""
+
+    async def deliver(packet: bytes, fds: Sequence[int] = ()) -> None:
+        with contextlib.suppress(OSError):  # the new socket is closed, or has been connected
+            while True:
+                with contextlib.suppress(BlockingIOError):
+                    return _send(packet, address, names, fds)
+                await asyncio.sleep(_FULL_PAUSE_S)
+
+    async def copy() -> None:
+        for packet in unread:
+            await deliver(packet)
+        while True:
+            await until_readable(old.fileno())
+            if holders.is_on_demand:
+                await holders.until_waiting()
+            fds: list[int] = []
+            with contextlib.suppress(BlockingIOError), contextlib.ExitStack() as held:  # another reader was first
+                held.callback(close_all, fds)
+                await deliver(unframed(read_socket(old, with_sender=True, fds=fds))[0], fds)
+
+    with old, contextlib.closing(UnreachableNames(Path(tempfile.mkdtemp()))) as names:
+        async with asyncio.TaskGroup() as tasks:
+            copying = tasks.create_task(copy())
+            await holders.until_gone()
+            copying.cancel()
+    if isinstance(address, int):
+        os.close(address)
 
 
 def _take_out(filled: Iterable[tuple[HomeRelay, list[bytes]]]) -> None:
@@ -103,10 +144,10 @@ def _without(packets: list[bytes], known: list[bytes]) -> list[bytes]:
     return others
 
 
-def _send(packet: bytes, address: int | bytes, names: UnreachableNames) -> None:
+def _send(packet: bytes, address: int | bytes, names: UnreachableNames, fds: Sequence[int] = ()) -> None:
     name, datagram = split_sender(packet)
     with _sender(name, names) as sock:
-        sock.sendmsg([datagram], [], socket.MSG_DONTWAIT, sendto_address(address))
+        sock.sendmsg([datagram], sent_by(NOBODY) + rights(fds), socket.MSG_DONTWAIT, sendto_address(address))
 
 
 def _sender(name: bytes, names: UnreachableNames) -> socket.socket:

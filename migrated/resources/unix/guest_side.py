@@ -157,6 +157,7 @@ class GuestUnix(GuestSide):
         self._peers = PeerEmulation(guest.link.post)
         self._bindings = BindEmulation()
         self._bindings.is_at_home = guest.spec.root == "local"
+        self._bindings.checks_streams = arrival.prepare.revision >= LISTENERS_REVISION
         self.emulators += [self._bindings, self._peers]
         offer = arrival.prepare.section(ChannelOffered).descriptor_channel
         if offer is not None and self.guest.spec.root == "local":

@@ -20,7 +20,7 @@ from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
-from migrated.resources.interface.return_side import Return, ReturnSide
+from migrated.resources.interface.return_side import GracePeriod, Return, ReturnSide
 from migrated.resources.unix.connect_home import HomeProxies
 from migrated.resources.unix.details import credentials_of, read_details
 from migrated.resources.unix.home_sockets import HomeSockets
@@ -65,6 +65,7 @@ class HomeUnix(HomeSide):
         """The offered channels that a guest shim has taken."""
         self._options: dict[int, list[Option]] = {}
         """By relay: the options that its socket had when the tree left."""
+        self._reading = GracePeriod()
         self._attached: HomeProxies | None = None
         self._sockets: HomeSockets  # from `holding` on: the user is known only once the tree is frozen
 
@@ -148,6 +149,7 @@ class HomeUnix(HomeSide):
                     self._sockets.keep(message.relay, copy_socket(message.pid, message.fd)).place = message.place
 
     def returning(self, back: Return) -> AbstractContextManager[ReturnSide]:
-        side = ReturningUnix(self.home, back, self._options, self._attached.bound if self._attached else {})
+        bound = self._attached.bound if self._attached else {}
+        side = ReturningUnix(self.home, back, self._options, bound, self._reading)
         back.reasons += side.reasons()
         return contextlib.closing(side)

@@ -66,6 +66,10 @@ class HomeSockets:
                 if relay.sink is not None:
                     relay.sink.leave()
 
+    def has_name(self, name: bytes) -> bool:
+        """Whether one of these sockets has this name."""
+        return any(relay.own_name == name for relay in self._table.of("unix"))
+
     def _attach_socket(self, relay: HomeRelay) -> None:
         if relay.is_waiting:
             return

@@ -158,8 +158,7 @@ class RecreatedSockets:
         if not one.file:
             with acting_as(user):
                 sock = self._held.enter_context(socket.socket(socket.AF_UNIX, one.type))
-                if one.name.startswith(b"\0"):
-                    sock.bind(one.name)
+            self._names.give(sock, one.name)
         elif (bound := self._bound.get(one.file)) is not None and bound.type == one.type:
             sock = self._held.enter_context(bound.dup())
         else:

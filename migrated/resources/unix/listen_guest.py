@@ -111,7 +111,7 @@ class GuestListeners:
         for sock, placeholder in list(self._placeholders.items()):
             if self._sockets.peer_of(os.fstat(placeholder.fileno()).st_ino) or readable([placeholder], 0):
                 del self.taken[sock], self._placeholders[sock]
-                self._start(join(sock, placeholder))
+                self._start(join(sock, placeholder, Credentials(*peer_of(sock.fileno()))))
         for incoming, sock in list(self._waiting.values()):
             peer = self._sockets.peer_of(os.fstat(sock.fileno()).st_ino)
             if peer or readable([sock], 0):  # the body may already have replied and closed

@@ -109,9 +109,13 @@ class Listening(Message, tag="Listens"):
 
 
 class BindRequest(Message, tag="Claim"):
-    """From the host: the body is binding a datagram socket to this abstract name, and waits for BindReply."""
+    """From the host: the body is binding a socket to this abstract name, and waits for BindReply.
+
+    Home reserves the name of a datagram socket.  That of a stream socket it only checks.
+    """
 
     name: bytes
+    type: int = socket.SOCK_DGRAM
 
 
 class BindReply(Message, tag="Claimed"):

@@ -18,7 +18,7 @@ from migrated.relay.home_end import socket_of
 from migrated.relay.messages import SocketOptions
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
-from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
+from migrated.resources.interface.return_side import GracePeriod, ProcessReturn, Return, ReturnSide
 from migrated.resources.unix.datagram_return import fits, put_back
 from migrated.resources.unix.in_flight import recreate
 from migrated.resources.unix.internal import RecreatedSockets
@@ -28,7 +28,7 @@ from migrated.resources.unix.unread_return import (
     copy_shutdown,
     join_unaccepted,
     joining,
-    pair_with_unread,
+    replace_socket,
 )
 from migrated.wire.messages import BadMessage
 from omprotocol.reason import Reason
@@ -38,11 +38,19 @@ _log = logging.getLogger(__name__)
 
 class ReturningUnix(ReturnSide):
     def __init__(
-        self, home: Home, back: Return, departed: Mapping[int, list[Option]], bound: Mapping[int, socket.socket]
+        self,
+        home: Home,
+        back: Return,
+        departed: Mapping[int, list[Option]],
+        bound: Mapping[int, socket.socket],
+        reading: GracePeriod,
     ) -> None:
-        """`departed`: by relay, the options that its socket had when the tree left.  `bound`: see RecreatedSockets."""
+        """`departed`: by relay, the options that its socket had when the tree left.  `bound`: see RecreatedSockets.
+
+        `reading`: for the datagrams that cannot be put back into a named socket.
+        """
         super().__init__(home, back)
-        self._departed, self._bound = departed, bound
+        self._departed, self._bound, self._reading = departed, bound, reading
         links = back.captured.links
         self._relays = {links[relay.number]: relay for relay in home.relays.of("unix") if relay.number in links}
         self._recreated: RecreatedSockets | None = None
@@ -50,9 +58,9 @@ class ReturningUnix(ReturnSide):
         self._unread = {
             link: data
             for link, data in unread.items()
-            if data and can_join(self._relays[link], is_last_way=back.is_last_way)
+            if data and can_join(self._relays[link], is_last_way=back.is_last_way, is_overdue=reading.is_over)
         }
-        """By link: the unread data of each connection that is replaced."""
+        """By link: the unread data of each socket that is replaced."""
         replaced = {self._relays[link].number for link in self._unread}
         self._others = [relay for relay in home.relays.relays if relay.number not in replaced]
         self._pairs: dict[str, RecreatedSockets] = {}
@@ -65,6 +73,8 @@ class ReturningUnix(ReturnSide):
     def reasons(self) -> list[Reason]:
         relays, unread = self._others, self.back.captured.unread
         full = sum(relay.is_socket and not fits(relay, unread.get(relay.number, b"")) for relay in relays)
+        if full:
+            self._reading.note_failure()
         return [WhyNotBack.SOCKETS_UNREAD(count=full)] if full else []
 
     def match(self, tree: Sequence[ProcessReturn]) -> None:
@@ -77,7 +87,7 @@ class ReturningUnix(ReturnSide):
             raise NotInPlace(self.home.pid, [WhyNotBack.UNACCEPTED(count=len(lost))])
         for link, data in self._unread.items():
             options = self.back.captured.section(SocketOptions).options.get(link, [])
-            self._pairs[link] = pair_with_unread(self._relays[link], link, data, options, user, names)
+            self._pairs[link] = replace_socket(self._relays[link], link, data, options, user, names)
         for process, file in ((one, file) for one in tree for file in one.files if file.link in self._pairs):
             if (end := self._pairs[file.link].end_of(file)) is None:
                 raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
@@ -101,9 +111,11 @@ class ReturningUnix(ReturnSide):
 
     def requeue(self) -> None:
         if not put_back(self._others, self.back.captured.unread, self.home.work_dir / "names"):
+            self._reading.note_failure()
             raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])
         for link, pair in self._pairs.items():
-            copy_shutdown(self._relays[link], pair)
+            if not self._relays[link].name:
+                copy_shutdown(self._relays[link], pair)
         # Last, because a relay cannot read a socket that has SO_PASSCRED or SO_PEEK_OFF.
         for link, options in self.back.captured.section(SocketOptions).options.items():
             if (relay := self._relays.get(link)) is not None and relay.fd >= 0 and link not in self._pairs:
@@ -130,7 +142,7 @@ class ReturningUnix(ReturnSide):
 
     def _join_connections(self) -> None:
         for link, pair in self._pairs.items():
-            self.home.linger(joining(self._relays[link], link, pair))
+            self.home.linger(joining(self._relays[link], link, self._unread[link], pair, self.home.user))
         for relay in (relay for relay in self._others if relay.is_waiting):
             self._call_listener(socket_of(relay.fd), relay.listener)
         for link, listener in self._internal.unaccepted_sockets.items():
@@ -139,6 +151,6 @@ class ReturningUnix(ReturnSide):
 
     def _call_listener(self, accepted: socket.socket, number: int) -> None:
         if (listener := self.home.relays.find(number)) is not None and listener.fd >= 0:
-            self.home.linger(partial(join_unaccepted, accepted, socket_of(listener.fd)))
+            self.home.linger(partial(join_unaccepted, accepted, socket_of(listener.fd), self.home.user))
         else:
             accepted.close()

@@ -1,4 +1,4 @@
-"""Gives a returning process the connections that it has not accepted, and the data that it has not read of others.
+"""Gives a returning process the unix connections that it has not accepted, and the data that it has not read.
 
 No system call can put either back.  So the process gets a new connection, which the shim joins to the old one until
 that ends, as a Feed does for a pipe.  SO_PEERCRED then gives the peer's user and the shim's PID.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 import select
 import socket
 from collections.abc import Awaitable, Callable
@@ -17,26 +18,31 @@ from pathlib import Path
 from migrated.linux.credentials import Credentials
 from migrated.linux.socket_options import Option
 from migrated.probe.socket_state import polled
-from migrated.relay.datagram_ends import AddressedSource, SharedAddressedSource, split_sender
+from migrated.relay.datagram_ends import AddressedSource, SharedAddressedSource, address_of, split_sender
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import HomeRelay, peer_of, socket_of, type_of
-from migrated.relay.joins import forward, join_while_held
+from migrated.relay.joins import forward, join_while_held, peer_user
 from migrated.relay.packet_framing import unframed
 from migrated.relay.socket_ends import enlarge_send_buffer
+from migrated.resources.unix.datagram_return import feed_datagrams
 from migrated.resources.unix.internal import RecreatedSockets
 from migrated.resources.unix.listen_home import BACKLOG_PAUSE_S, connect_to
 from migrated.resources.unix.messages import InternalSocket
+from migrated.resources.unix.unreachable_names import can_bind
 
 _BACKLOG_TRIES = 6000
 """About a minute.  The wait must end, because it keeps open a listener that the process may have closed."""
 SHIM_END = "the shim's end"
 
 
-def can_join(relay: HomeRelay, *, is_last_way: bool) -> bool:
-    """Whether the shim is to read this socket on behalf of a process at home."""
-    if not relay.is_socket or relay.fd < 0 or relay.name:
+def can_join(relay: HomeRelay, *, is_last_way: bool, is_overdue: bool) -> bool:
+    """Whether the shim is to read this socket on behalf of a process at home.
+
+    `is_overdue`: attempts to put datagrams back into a named socket have failed.
+    """
+    if not relay.is_socket or relay.fd < 0:
         return False
-    return is_last_way or is_exclusive_stream(relay)
+    return is_exclusive_stream(relay) or (is_last_way and (is_overdue or not relay.name))
 
 
 def is_exclusive_stream(relay: HomeRelay) -> bool:
@@ -44,10 +50,16 @@ def is_exclusive_stream(relay: HomeRelay) -> bool:
     return not relay.is_shared and type_of(relay.fd) != socket.SOCK_DGRAM
 
 
-def pair_with_unread(
+def replace_socket(
     relay: HomeRelay, link: str, unread: bytes, options: list[Option], user: Credentials, names: Path
 ) -> RecreatedSockets:
-    """A connection to replace that of `relay`.  Its end `link` holds `unread`; the other is SHIM_END."""
+    """A connection to replace that of `relay`.  Its end `link` holds `unread`; the other is SHIM_END.
+
+    For a named datagram socket it is a single one, and empty.  The old one keeps an abstract name.
+    """
+    if relay.name:
+        name = relay.name if can_bind(relay.name) else b"\0" + secrets.token_hex(8).encode()
+        return RecreatedSockets([InternalSocket(link, None, socket.SOCK_DGRAM, [], 0, options, name)], user, names)
     (own, peer), kind = relay.paths, type_of(relay.fd)
     parts = [unread] if kind == socket.SOCK_STREAM else unframed(unread)
     if isinstance(relay.source, AddressedSource | SharedAddressedSource):  # it was connected while away
@@ -69,27 +81,35 @@ def copy_shutdown(relay: HomeRelay, pair: RecreatedSockets) -> None:
             new.shutdown(socket.SHUT_RD)
 
 
-async def join(old: socket.socket, new: socket.socket) -> None:
-    """Forward data and descriptors between two connections until both directions have ended.  Owns both."""
+async def join(old: socket.socket, new: socket.socket, user: Credentials) -> None:
+    """Forward data and descriptors between two connections until both directions have ended.  Owns both.
+
+    `user`: that of the process at the other end of `new`.
+    """
     with old, new:
         if new.type == socket.SOCK_SEQPACKET:
             enlarge_send_buffer(new)
             enlarge_send_buffer(old)
-        await asyncio.gather(_forward(old, new), _forward(new, old))
+        await asyncio.gather(_forward(old, new, peer_user(old)), _forward(new, old, user))
 
 
-def joining(relay: HomeRelay, link: str, pair: RecreatedSockets) -> Callable[[], Awaitable[None]]:
-    """The task that forwards between the socket of `relay` and the result of `pair_with_unread`."""
-    old, new = socket_of(relay.fd), pair.copy_of(SHIM_END)
+def joining(
+    relay: HomeRelay, link: str, unread: bytes, made: RecreatedSockets, user: Credentials
+) -> Callable[[], Awaitable[None]]:
+    """The task that forwards between the socket of `relay` and the result of `replace_socket`."""
+    old = socket_of(relay.fd)
     if is_exclusive_stream(relay):
-        return partial(join, old, new)
-    if new.type != socket.SOCK_STREAM:
+        return partial(join, old, made.copy_of(SHIM_END), user)
+    with made.copy_of(link) as given:
+        holders = Holders(given.fileno(), is_on_demand=relay.is_shared)
+        if SHIM_END not in made:
+            return partial(feed_datagrams, old, address_of(given), unframed(unread), holders)
+    if (new := made.copy_of(SHIM_END)).type != socket.SOCK_STREAM:
         enlarge_send_buffer(new)
-    with pair.copy_of(link) as given:
-        return partial(join_while_held, old, new, Holders(given.fileno(), is_on_demand=relay.is_shared))
+    return partial(join_while_held, old, new, user, holders)
 
 
-async def join_unaccepted(old: socket.socket, listener: socket.socket) -> None:
+async def join_unaccepted(old: socket.socket, listener: socket.socket, user: Credentials) -> None:
     """Connect to `listener` again for a connection that only the shim has accepted, and join the two.  Owns both."""
     new, client = None, Credentials(*peer_of(old.fileno()))
     with old:
@@ -100,10 +120,10 @@ async def join_unaccepted(old: socket.socket, listener: socket.socket) -> None:
                     break
                 await asyncio.sleep(BACKLOG_PAUSE_S)
         if new is not None:
-            await join(old, new)
+            await join(old, new, user)
 
 
-async def _forward(source: socket.socket, sink: socket.socket) -> None:
-    await forward(source, sink)
+async def _forward(source: socket.socket, sink: socket.socket, sender: Credentials) -> None:
+    await forward(source, sink, sender)
     source.shutdown(socket.SHUT_RD)
     sink.shutdown(socket.SHUT_RDWR if polled(source, 0) & select.POLLHUP else socket.SHUT_WR)

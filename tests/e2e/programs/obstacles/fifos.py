@@ -40,6 +40,17 @@ def fifos_from_home() -> None:
     say(hashlib.md5(first[0] + read_polling(full, 1 << 30)).hexdigest(), first[1], read_polling(ended, 99))
 
 
+def fifo_for_both() -> None:
+    """It has opened one with O_RDWR, whose writer waits for room.  Another writer follows."""
+    without_local_guest()
+    fd = os.open("full", os.O_RDWR)
+    data = read_polling(fd, 2)
+    need_home()
+    data += read_polling(fd, len("".join(f"{n}\n" for n in range(1, 200001))) - 2)
+    os.system("printf later > full")
+    say(hashlib.md5(data).hexdigest(), read_polling(fd, 5), os.write(fd, b"own"), os.read(fd, 9))
+
+
 def own_fifos() -> None:
     """As make's jobserver, as a shell's semaphore that has lost its name, and one whose writer has gone."""
     without_local_guest()

@@ -295,6 +295,18 @@ def about_to_listen() -> None:
             say(os.fsdecode(server.getsockname()) == name, server.accept()[0].recv(1))
 
 
+def name_in_use() -> None:
+    """A process at home has the abstract name, so the socket could not get it in a return."""
+    without_local_guest()
+    at_home(f"CLIENTS.setdefault(0, socket.socket(socket.AF_UNIX)).bind({(name := chr(0) + str(os.getpid()))!r})")
+    server = socket.socket(socket.AF_UNIX)
+    try:
+        server.bind(name)
+    except OSError as error:
+        say(error.strerror)
+    need_home()
+
+
 def about_to_listen_as_local_guest() -> None:
     barred = bar_restore_in_place()
     os.close(libc.inotify_init())
@@ -318,6 +330,32 @@ def shared_sockets() -> None:
         say(at, at_home(f"PAIRS[{at}][1].recv(3), PAIRS[{at}][0].send(b'on'), PAIRS[{at}][1].recv(3)"))
 
 
+def shared_sockets_closed() -> None:
+    """It closes connections that a process at home goes on using."""
+    for at, (sock, _) in enumerate(PAIRS):
+        sock.send(b"out"), sock.close()
+        say(at, at_home(f"PAIRS[{at}][1].recv(3)"))
+    need_home()
+    say(at_home("[(near.send(b'on'), far.recv(2)) for near, far in PAIRS]"))
+
+
+def shared_sockets_shut() -> None:
+    """A shutdown ends a TCP connection for all, although it closes that at once."""
+    sock = PAIRS[-1][0]
+    sock.send(b"out"), sock.shutdown(socket.SHUT_WR), sock.close()
+    say(at_home("read_to_end(PAIRS[-1][1])"))
+    need_home()
+
+
+def shared_sockets_left() -> None:
+    """The process at home has closed them too, so their peers see the end."""
+    at_home("[near.close() for near, _ in PAIRS]")
+    for sock, _ in PAIRS[1:]:
+        sock.send(b"out"), sock.close()
+    say(at_home("[read_to_end(far) for _, far in PAIRS[1:]]"))
+    need_home()
+
+
 def connected_datagrams() -> None:
     """Its peer at home has sent more than a named socket could hold."""
     without_local_guest()
@@ -326,6 +364,31 @@ def connected_datagrams() -> None:
     need_home()
     at_home("PAIRS[0][1].send(b'later')")
     say([sock.recv(9) for _ in range(41)], sock.send(b"last"), sock.close(), at_home("PAIRS[0][1].recv(9)"))
+
+
+def send_datagrams(count: int) -> None:
+    """In the background, since the sender must wait for room."""
+    threading.Thread(target=lambda: [SENDER.sendto(b"%d" % n, NAME) for n in range(count)]).start()
+
+
+def overfull_datagrams() -> None:
+    """More datagrams wait for its named socket than that can hold."""
+    without_local_guest()
+    with open("/proc/sys/net/unix/max_dgram_qlen") as limit:
+        at_home(f"send_datagrams({(count := 3 * int(limit.read()))})")
+    select.select([NAMED], [], [])
+    need_home()
+    say([NAMED.recvfrom(9) for _ in range(count)] == [(b"%d" % n, f"{NAME}.from") for n in range(count)])
+    say(NAMED.sendto(b"back", f"{NAME}.from"), at_home("SENDER.recvfrom(9)") == (b"back", NAME))
+
+
+def shared_datagrams() -> None:
+    """It has peeked at a named socket that a process at home reads too."""
+    without_local_guest()
+    at_home("send_datagrams(3)")
+    NAMED.recv(9, socket.MSG_PEEK)
+    need_home()
+    say(NAMED.recv(9), at_home("NAMED.recv(9)"), NAMED.recvfrom(9) == (b"2", f"{NAME}.from"))
 
 
 def polled_socket() -> None:
@@ -346,6 +409,8 @@ if sys.argv[1].startswith("tcp_"):
 if sys.argv[1] == "tcp_to_itself":
     EARLY_ENDS = tcp_pair()
 CLIENTS = {}
+if sys.argv[1] == "name_in_use":
+    NEIGHBOUR = start_neighbour()
 if sys.argv[1] == "tcp_clients":
     NEIGHBOUR = start_neighbour()
     OLD_SERVER, OLD_SET = socket.create_server(("", 0), family=socket.AF_INET6, dualstack_ipv6=True), select.epoll()
@@ -353,9 +418,16 @@ if sys.argv[1] == "tcp_clients":
 if sys.argv[1] == "tcp_shared_listener":
     (OLD_SERVER := socket.create_server(("127.0.0.1", 0))).setblocking(False)
     NEIGHBOUR = start_neighbour()
-if sys.argv[1] in ("shared_sockets", "connected_datagrams"):
+if sys.argv[1] in ("overfull_datagrams", "shared_datagrams"):
+    NAMED, SENDER = (socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) for _ in range(2))
+    NAMED.bind(NAME := tempfile.mktemp()), SENDER.bind(f"{NAME}.from")
+    NEIGHBOUR = start_neighbour()
+    SENDER.close()
+    if sys.argv[1] == "overfull_datagrams":
+        at_home("NAMED.close()")
+if sys.argv[1].startswith(("shared_sockets", "connected_datagrams")):
     PAIRS = [socket.socketpair(type=socket.SOCK_DGRAM)]
-    if sys.argv[1] == "shared_sockets":
+    if sys.argv[1] != "connected_datagrams":
         PAIRS += [socket.socketpair(), tcp_pair()]
     NEIGHBOUR = start_neighbour()
     for _, far_end in PAIRS:
