@@ -33,7 +33,7 @@ from migrated.resources.inet.messages import (
 from migrated.resources.inet.namespaces import BodyNetwork, configure_body_network
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.connection_ends import connection_ends
-from migrated.resources.inet.replacement.own_calls import read_own_calls
+from migrated.resources.inet.replacement.own_calls import pull_from_closed, read_own_calls
 from migrated.resources.inet.shortcuts import DIRECTIONS_MAX, Direction, Shortcuts
 from migrated.resources.inet.unread import take_datagrams, take_unaccepted
 from migrated.wire.message_link import MessageLink
@@ -215,6 +215,13 @@ class GuestNetwork:
         if not (with_others or waiting <= self._inside.keys()):
             return []
         return await read_own_calls(pids, self._inside, lambda call: self._link.post(NotAccepted(call=call)))
+
+    async def pull_from_closed(self, pids: Collection[int]) -> None:
+        """See `own_calls.pull_from_closed`."""
+        inner = _internal(self._sockets(connections=True)) if self._inside else set()
+        closed = (one for one in inner if not one.inode and one.state not in _OPEN and _has_unacknowledged(one))
+        if senders := {(normalize_address(one.local), normalize_address(one.remote)) for one in closed}:
+            await pull_from_closed(pids, senders)
 
     def from_home(self, frame: bytes) -> None:
         """Deliver a packet from home.  A client there may have the addresses of an earlier connection of the body."""

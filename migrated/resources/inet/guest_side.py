@@ -132,6 +132,7 @@ class GuestInet(GuestSide):
         takes_all, calls = self.guest.home_revision >= LISTENERS_REVISION, []
         if takes_all or departure.is_recalled:
             calls = await self._network.read_calls(departure.pids, with_others=takes_all)
+        await self._network.pull_from_closed(departure.pids)
         is_rerouted = self.guest.home_revision >= ORPHANS_REVISION
         relayed = {relay.identity for relay in self.guest.relays if is_rerouted}
         has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)

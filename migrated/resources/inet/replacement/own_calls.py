@@ -1,7 +1,7 @@
 """On the host: reads the TCP connections that a stopped body has made with itself and not accepted.
 
 That is possible only by accepting them.  So each client then connects again and repeats its data, which leaves the
-listeners as they were.
+listeners as they were.  It also fetches what a closed end has not sent yet.
 """
 
 from __future__ import annotations
@@ -9,25 +9,28 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import select
 import socket
 from collections.abc import Callable, Collection, Container, Iterator
+from contextlib import AbstractContextManager
 from ipaddress import ip_address
 from typing import Final
 
 from migrated.core.ip_packets import TCP, Address
 from migrated.linux.netns import inside
 from migrated.linux.queues import disconnect_socket, unsent_bytes
-from migrated.probe.socket_state import describe, sockets_of
+from migrated.probe.socket_state import describe, polled, sockets_of
 from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.shortcuts import Direction
+from migrated.resources.inet.splice import ends_of
 from migrated.resources.inet.unread import accept_all, read_available, take_connection
 from omprotocol.timeouts import scaled
 
 _TIMEOUT_S: Final = scaled(5.0)
 _POLL_S: Final = 0.001
-_SO_SNDBUFFORCE, _SO_BUF_LOCK = 32, 72
-_SPARE_BYTES: Final = 1 << 20
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE, _SO_BUF_LOCK = 32, 33, 72
+_SPARE_BYTES, _ANY_QUEUE_BYTES = 1 << 20, 1 << 29
 
 
 async def read_own_calls(
@@ -73,15 +76,34 @@ def family_of(address: Address) -> int:
     return socket.AF_INET6 if ":" in address[0] else socket.AF_INET
 
 
-@contextlib.contextmanager
-def room_for(sock: socket.socket, data: bytes) -> Iterator[None]:
+async def pull_from_closed(pids: Collection[int], senders: Container[tuple[Address, Address]]) -> None:
+    """Have the body's sockets receive all that their closed peers have yet to send.  Raises OSError.
+
+    `senders`: the local and remote addresses of those peers, whose own queues cannot be read.
+    """
+    for sock in sockets_of(pids, TCP):
+        if (ends := ends_of(sock)) is not None and ends[::-1] in senders:
+            with _buffer_of(sock, socket.SO_RCVBUF, _SO_RCVBUFFORCE, _ANY_QUEUE_BYTES):
+                async with asyncio.timeout(_TIMEOUT_S):
+                    while not polled(sock, select.POLLRDHUP):
+                        with contextlib.suppress(BlockingIOError):  # this makes the kernel announce the new window
+                            sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+                        await asyncio.sleep(_POLL_S)
+
+
+def room_for(sock: socket.socket, data: bytes) -> AbstractContextManager[None]:
     """Enlarge the send buffer for this block, so that it takes `data` although nothing is read."""
-    size_bytes, locks = (sock.getsockopt(socket.SOL_SOCKET, name) for name in (socket.SO_SNDBUF, _SO_BUF_LOCK))
-    sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(data) + _SPARE_BYTES)
+    return _buffer_of(sock, socket.SO_SNDBUF, _SO_SNDBUFFORCE, len(data) + _SPARE_BYTES)
+
+
+@contextlib.contextmanager
+def _buffer_of(sock: socket.socket, option: int, forced: int, size_bytes: int) -> Iterator[None]:
+    before, locks = (sock.getsockopt(socket.SOL_SOCKET, name) for name in (option, _SO_BUF_LOCK))
+    sock.setsockopt(socket.SOL_SOCKET, forced, size_bytes)
     try:
         yield
     finally:
-        sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, size_bytes // 2)  # the kernel doubles what it is given
+        sock.setsockopt(socket.SOL_SOCKET, forced, before // 2)  # the kernel doubles what it is given
         sock.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, locks)
 
 

@@ -205,13 +205,16 @@ def interfaces() -> None:
 
 
 def tcp_unsent() -> None:
-    """Two clients of its own have sent more than their unaccepted ends hold.  One of them has closed."""
+    """Clients of its own have sent more than their peers hold.  Two are not accepted, and two have closed."""
     without_local_guest()
     server = socket.create_server(("127.0.0.1", 0))
     clients = [socket.create_connection(server.getsockname()) for _ in range(2)]
     counts = [flood(client) for client in clients]
-    clients[1].close()
+    closed, accepted = tcp_pair()
+    sent = flood(closed)
+    clients[1].close(), closed.close()
     need_home()
+    say(read_to_end(accepted) == STREAM[:sent])
     clients[0].shutdown(socket.SHUT_WR)
     say([read_to_end(server.accept()[0]) == STREAM[:count] for count in counts])
 
