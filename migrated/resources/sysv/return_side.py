@@ -14,6 +14,7 @@ from migrated.core.x86 import Call
 from migrated.inplace.own_pages import move_pages
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.inplace.sparse_file import data_in
+from migrated.ptrace.guard_regions import set_guards
 from migrated.ptrace.process_state import BodyState
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
@@ -117,6 +118,8 @@ class ReturningSystemV(ReturnSide):
             move_pages(main, whole + mapping.offset, mapping.end - mapping.start, mapping.start)
             main.call(Call.MUNMAP, whole, segment.size)
             main.call(Call.MPROTECT, mapping.start, mapping.end - mapping.start, mapping.protection)
+        if state.guards:  # those in a segment have gone with the memory that it has replaced
+            set_guards(main, state.guards)
         if undo := self._undo.get(state.pid):
             for number in undo:
                 _lend(self._objects["sem", number], main)
