@@ -19,7 +19,7 @@ from migrated.core.compatibility import PATHS_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
-from migrated.core.syscall_table import STATS_OPTION
+from migrated.core.syscall_table import LOCAL_OPTION, STATS_OPTION
 from migrated.guest.covers.examined_lookups import examine, is_examined, is_question
 from migrated.guest.covers.kernel_mounts import KernelMounts, show_real_ancestors
 from migrated.guest.covers.recall_mount import RecallMount
@@ -141,7 +141,7 @@ class GuestCalls:
             cause = Cause.HOME_PATH if is_local else Cause.SYSTEM_CALL
             with contextlib.suppress(ProcessGone):
                 self.recalls.hold(self._listener, call, cause, need.action, need.missing)
-        elif not is_question(call) and is_intercepted(decide(rule, call.words, (), [STATS_OPTION])):
+        elif not is_question(call) and is_intercepted(decide(rule, call.words, (), [STATS_OPTION, LOCAL_OPTION])):
             self._dispatch(call)
         else:
             answer(self._listener, call, None)

@@ -66,7 +66,7 @@ class BusyFiles:
 
     async def make_way(self, key: Key, tid: int) -> None:
         """The thread `tid` executes the file: return when the deputies no longer matter."""
-        if key in self._names and not descends_from(tid, self._home.own_pids()):
+        if key in self._names and (self._exiting >= 0 or not descends_from(tid, self._home.own_pids())):
             self._wanted, closed = self._names[key], self._closed
             self.ask_for_recall()
             await closed.wait()

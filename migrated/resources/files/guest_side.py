@@ -1,4 +1,4 @@
-"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, fstatfs and epoll_ctl."""
+"""Regular files in the guest shim: shared offsets, tmpfiles, dirty mappings, fstatfs, epoll_ctl and execve."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator, Awaitable, Iterable
 from functools import partial
 
 from migrated.core.recall import Cause
-from migrated.linux.seccomp_notify import EPOLL_CTL, FSTATFS, InterceptedCall, answer
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.seccomp_notify import EPOLL_CTL, EXECVE, EXECVEAT, FSTATFS, InterceptedCall, answer
 from migrated.mfs.server.shared_descriptions import FILES_MAX
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.relay.guest_end import GuestRelay
@@ -26,7 +27,7 @@ from migrated.wire.messages import Message
 class GuestFiles(GuestSide):
     handles = (OffsetMoved,)
     relayed = ("file",)
-    syscalls = (FSTATFS, EPOLL_CTL)
+    syscalls = (FSTATFS, EPOLL_CTL, EXECVE, EXECVEAT)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -36,6 +37,7 @@ class GuestFiles(GuestSide):
         plan = arrival.prepare.section(FilePlan)
         self._file_systems.kinds, self._file_systems.facts = plan.file_systems, plan.mount_facts
         arrival.needs.tracked = plan.tracked
+        self._written = plan.written if guest.spec.root == "local" else []
 
     async def before_body(self, arrival: Arrival) -> None:
         is_at_home = self.guest.spec.root == "local"
@@ -54,7 +56,11 @@ class GuestFiles(GuestSide):
         return self._offsets.apply(message, self.guest.link.post)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if call.number == FSTATFS:
+        if call.number in (EXECVE, EXECVEAT):
+            if not any(map(_is_executable, self._written)):
+                return False
+            self.guest.recall(listener, call, Cause.PRECAUTION, "start a program that it may have written")
+        elif call.number == FSTATFS:
             self._file_systems.take(listener, call)
         elif self.guest.spec.root != "mfs":
             answer(listener, call, None)
@@ -78,6 +84,13 @@ class GuestFiles(GuestSide):
             memfds = read_memfds(departure.states, departure.room_bytes, departure.attachments, departure.unheld)
             departure.answer.add(MemoryFiles(memfds))
         yield
+
+
+def _is_executable(link: str) -> bool:
+    try:
+        return bool(stat_cached(link).st_mode & 0o111)
+    except OSError:
+        return False  # the deputy has closed it
 
 
 def _open_tmpfiles(root: str) -> None:

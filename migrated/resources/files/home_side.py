@@ -44,6 +44,7 @@ class HomeFiles(HomeSide):
         self._kernel = KernelFiles(home.pid)
         self._written = WrittenFiles(home)
         self._busy = BusyFiles(home)
+        self._mapped_links: list[str] = []
         self._originals = Originals()
         self._names_before: FileNames = set()
         self._ghosts: dict[Session, list[str]] = {}
@@ -74,9 +75,11 @@ class HomeFiles(HomeSide):
             for entry in process.descriptors:
                 if (entry.device, entry.inode) in shared:
                     self._busy.add_descriptor(process.facts.pid, entry, with_logs=with_logs)
+        self._mapped_links = []
         for key, one in mapped_files(process.facts.pid for process in self.home.tree.all_processes).items():
             if one.is_writable and not one.is_semaphore and not one.name.endswith(DELETED):
                 self._busy.add(key, one.link, one.name)
+                self._mapped_links.append(one.link)
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
@@ -107,7 +110,9 @@ class HomeFiles(HomeSide):
             move.images, kernel_files = self._kernel.pass_to_local_guest(move.images)
             prepare.relays += [*shared_files, *kernel_files]
         if move.source is not None:
-            prepare.add(self._plan(move.dumped))
+            plan = self._plan(move.dumped)
+            plan.written = [] if move.target.has_file_server else [*self._written.links(), *self._mapped_links]
+            prepare.add(plan)
         yield
         check_names(self.home.pid, self._names(move.source) - self._names_before, images)
 

@@ -149,9 +149,9 @@ static int is_prompt(const struct registers *asked) {
     if (number == IOCTL && command == TIOCSPGRP) return !catches(SIGTTOU);
     if (number == IOCTL && command >= TCGETS && command <= TCSETSF2) return command == TIOCSCTTY || command == TIOCNOTTY;
     if (number == IOCTL && command >> 8 == 0x89) return 1; /* for network interfaces */
-    if (number == FCNTL) return 1;
+    if (number == FCNTL || number == EXECVE) return 1;
     /* The rest of MAY_BLOCK in call_sites.py.  On a host they cause a recall first; at home no filter holds them. */
-    static const short may_block[] = {IOCTL, 59, 103, 208, 242, 243, 249, 333, 426, 437, 455};
+    static const short may_block[] = {IOCTL, 103, 208, 242, 243, 249, 333, 426, 437, 455};
     for (unsigned at = 0; at < sizeof may_block / sizeof *may_block; at++)
         if (number == may_block[at]) return table.count != 0;
     return 1;
