@@ -1,8 +1,8 @@
 """Descriptors in flight: sent over a unix socket (SCM_RIGHTS) and not yet received.
 
 They are in no descriptor table, so the survey does not see them.  CRIU restores a pipe in flight disconnected from its
-other end, and hangs on a socket in flight.  So only regular files that still have a name can move, and only if they are
-in the socket's first message.
+other end, and hangs on a socket in flight.  It also drops a lock.  So only regular files that have a name and no lock
+can move, and only if they are in the socket's first message.
 For shims, not for the daemon: closing our copy of a file may wait for its server.
 """
 
@@ -18,6 +18,7 @@ from typing import Final
 from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import fdinfo_field
+from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import socket_links
 from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
 from migrated.probe.socket_state import copy_socket
@@ -33,7 +34,7 @@ def in_flight_reason(pids: Iterable[int]) -> Reason:
     for pid in pids:
         for fd, count in sockets_with_descriptors(pid).items():
             with contextlib.suppress(ProcessLookupError), peeked(pid, fd) as links:
-                if len(links) != count or not all(map(_is_named_file, links)):
+                if len(links) != count or not all(map(_can_move, links)):
                     return IN_FLIGHT
     return NO_REASON
 
@@ -69,6 +70,6 @@ def peeked(pid: int, fd: int) -> Iterator[list[str]]:
             os.close(copy)
 
 
-def _is_named_file(link: str) -> bool:
-    status = stat_cached(link)
-    return stat.S_ISREG(status.st_mode) and status.st_nlink > 0
+def _can_move(link: str) -> bool:
+    status, locks = stat_cached(link), descriptor_locks(os.getpid(), int(os.path.basename(link)))
+    return stat.S_ISREG(status.st_mode) and status.st_nlink > 0 and not any(locks)

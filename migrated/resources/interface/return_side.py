@@ -38,6 +38,8 @@ class Return:
     is_last_way: bool = False
     """The tree cannot become a local guest instead, or that would be of no use."""
     sides: Sequence[ReturnSide] = ()
+    locked_in_flight: dict[int, int] = field(default_factory=dict)
+    """`OpenFile.fd` of a file that is only in flight -> the shim's descriptor that holds its flock(2) lock."""
 
     def replacement(self, process: ProcessReturn, file: OpenFile) -> int | None:
         """The first descriptor that a kind offers for `file`.  All kinds must have been asked to `match`."""

@@ -14,22 +14,23 @@ from migrated.core.compatibility import ORPHANS_REVISION
 from migrated.core.file_locks import FLOCK_QUERY, NONE, OFD_GETLK, READ, WRITE, from_kernel, to_kernel
 from migrated.linux.syscalls import copy_descriptor
 from migrated.resources.interface.guest_side import Departure, Guest
-from migrated.resources.locks.messages import WithoutFlock
+from migrated.resources.locks.messages import IN_FLIGHT, WithoutFlock
 
 
 def add_unlocked(guest: Guest, departure: Departure) -> None:
-    """Ask the file server about each file that is open twice, or open and mapped, and add the result to the answer."""
+    """Add to the answer what the file server says of each file that is open twice, mapped too, or only in flight."""
     if departure.states is None or guest.spec.root != "mfs" or guest.home_revision < ORPHANS_REVISION:
         return
-    files = [(pid, file) for pid, state in departure.states.items() for file in state.files if file.kind == "file"]
+    files = [(pid, file) for pid, opened in departure.files.items() for file in opened if file.kind == "file"]
     descriptions: dict[int, set[tuple[int, int]]] = defaultdict(set)
     for pid, file in files:
         descriptions[file.inode].add(file.shared or (pid, file.twin))
     mapped = {one.inode for state in departure.states.values() for one in state.mappings}
+    own_pids = {pid: state.pid for pid, state in departure.states.items()}
     answers = [
-        (departure.states[pid].pid, file.fd, *_ask(pid, file.fd))
+        (own_pids.get(pid, IN_FLIGHT), file.fd, *_ask(pid, file.fd))
         for pid, file in files
-        if len(descriptions[file.inode]) > 1 or file.inode in mapped
+        if len(descriptions[file.inode]) > 1 or file.inode in mapped or pid not in own_pids
     ]
     unlocked = [(pid, fd) for pid, fd, kind, _ in answers if kind != WRITE]
     departure.answer.add(WithoutFlock(unlocked, [one for one in answers if one[2] != NONE]))

@@ -1,7 +1,8 @@
 """Locks in the guest shim: hands those taken while away to a local guest, and says which files of a body hold one.
 
 A restore in place cannot take a record lock over from a local guest.  Nor can it give a deputy the open file that holds
-an flock(2) without releasing its record locks on that file.  A precaution precedes either.
+an flock(2) without releasing its record locks on that file, or find a local guest's flock(2) on a file that is only in
+flight.  A precaution precedes each of these.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
@@ -34,7 +36,7 @@ class GuestLocks(GuestSide):
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._record_locked = arrival.prepare.section(RecordLocked).record_locked
-        arrival.needs.intercepts_flocks = bool(self._record_locked)
+        arrival.needs.intercepts_flocks = bool(self._record_locked) or self.guest.spec.root == "local"
         if arrival.prepare.section(LocksAtHome).record_locks:
             if self.guest.spec.root != "local":  # only then is the sender a shim of this node
                 raise ValueError("only a local guest can take over locks")
@@ -49,7 +51,9 @@ class GuestLocks(GuestSide):
         with contextlib.suppress(OSError, OverflowError):  # a bad argument, which the kernel reports
             if call.number == Call.FLOCK:
                 inode = stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}").st_ino
-                return inode in self._record_locked and not call.integer(1) & fcntl.LOCK_UN
+                is_local = self.guest.spec.root == "local"
+                may_be_in_flight = is_local and any(map(sockets_with_descriptors, self.guest.jail.pids()))
+                return (may_be_in_flight or inode in self._record_locked) and not call.integer(1) & fcntl.LOCK_UN
             if call.integer(1) in (fcntl.F_SETLK, fcntl.F_SETLKW):
                 return read_memory(call.tid, call.words[2], 2) != struct.pack("=h", NONE)
         return False

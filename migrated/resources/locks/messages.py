@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from migrated.core.file_locks import FileLock
 from migrated.wire.messages import Captured, Prepare, Section
+
+IN_FLIGHT: Final = 0
+"""Stands for the PID of an open file that is only in flight.  Its number is `OpenFile.fd`."""
 
 
 class LocksAtHome(Section):

@@ -1,7 +1,7 @@
 """Hands the locks taken while away over to the deputies in a return in place.
 
 A lock that a deputy holds through an open file description goes with that description to wherever the tree has it now:
-under another number, or only in a child.
+under another number, only in a child, or only in flight.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
-from migrated.resources.locks.messages import WithoutFlock
+from migrated.resources.locks.messages import IN_FLIGHT, WithoutFlock
 
 _MODE = os.O_ACCMODE | os.O_PATH
 _MAPPED = -1
@@ -43,6 +43,7 @@ class ReturningLocks(ReturnSide):
             if not any(is_same_open_file((lock.pid, lock.fd), other) for other in followed):
                 followed.append((lock.pid, lock.fd))
                 self._follow(lock, tree)
+        self.back.locked_in_flight = {one.lock.fd: one.fd for one in self._taken if one.lock.pid == IN_FLIGHT}
         for process in tree:
             locks = (with_first_holder(one, process.inherited) for one in self._taken)
             process.locks += [one for one in locks if one.lock.pid == process.state.pid and one.lock.fd != _MAPPED]
@@ -63,17 +64,20 @@ class ReturningLocks(ReturnSide):
                     descriptions.setdefault(file.shared or (state.pid, file.twin), set()).add((state.pid, file.fd))
         numbers = {holder_number(*one) for one in holders}
         named, inherited = _answered(self.back, READ, numbers), _answered(self.back, READ, {0})
+        descriptions |= {holder: {holder} for holder in named if holder[0] == IN_FLIGHT}
         found = [one for one in descriptions.values() if one & named][:1]
         found = found or [one for one in descriptions.values() if one & holders][:1]
         found = found or [one for one in descriptions.values() if one & inherited and not one & others]
         found = found or [one for one in descriptions.values() if not one & others]
         if len(found) > 1:
             raise NotInPlace(self.home.pid, [WhyNotBack.UNKNOWN_LOCK()])
-        for process in tree if found else ():
-            for file in process.files:
-                if file.twin == file.fd and (process.state.pid, file.fd) in found[0] - holders:
-                    moved = replace(lock, pid=process.state.pid, fd=file.fd, kind=FLOCK)
-                    self._taken.append(TakenLock(moved, copy_descriptor(lock.pid, lock.fd), own.device, own.inode))
+        # A deputy with a record lock duplicates its own descriptor instead, since an injection would release that lock.
+        staying = {pid for pid, fd in holders.intersection(*found) if _has_record_lock(pid, alike)}
+        firsts = {(one.state.pid, file.fd) for one in tree for file in one.files if file.twin == file.fd}
+        for pid, fd in found[0] - holders if found else ():
+            if pid == IN_FLIGHT or ((pid, fd) in firsts and pid not in staying):
+                moved = replace(lock, pid=pid, fd=fd, kind=FLOCK)
+                self._taken.append(TakenLock(moved, copy_descriptor(lock.pid, lock.fd), own.device, own.inode))
 
     def let_go(self) -> None:
         self.close()
@@ -82,6 +86,10 @@ class ReturningLocks(ReturnSide):
         """Close the shim's duplicates.  Idempotent."""
         taken, self._taken = self._taken, []
         close_taken_locks(taken)
+
+
+def _has_record_lock(pid: int, descriptors: Container[Holder]) -> bool:
+    return any(lock.kind == POSIX and (pid, lock.fd) in descriptors for lock in read_file_locks(pid))
 
 
 def _answered(back: Return, kind: int, numbers: Container[int]) -> set[Holder]:
@@ -111,4 +119,6 @@ def captured_files(back: Return) -> dict[int, list[DumpedFile]]:
     for state in back.states:
         mapped = {one.inode: one.name for one in state.mappings if one.inode and one.inode not in lockable}
         files[state.pid] += [DumpedFile(_MAPPED, name, _MAPPED, os.O_ACCMODE, inode) for inode, name in mapped.items()]
+    in_flight = {fd: number for (pid, fd), number in held_by.items() if pid == IN_FLIGHT}
+    files[IN_FLIGHT] = [DumpedFile(fd, "", fd, 0, flock_fd=number) for fd, number in in_flight.items()]
     return files

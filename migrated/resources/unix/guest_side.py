@@ -286,7 +286,8 @@ class GuestUnix(GuestSide):
 
     def _holds_internal_send(self, listener: int, call: InterceptedCall, fds: list[int]) -> bool:
         has_file_server = self.guest.spec.root == "mfs"
-        if all(can_return_in_flight(call.tid, fd, has_file_server=has_file_server) for fd in fds):
+        pipes = {relay.identity for relay in self.guest.relays if relay.spec.kind == "pipe"}
+        if all(can_return_in_flight(call.tid, fd, pipes, has_file_server=has_file_server) for fd in fds):
             return False
         self.guest.recall(listener, call, Cause.PRECAUTION, "pass a descriptor that could not return in flight")
         return True

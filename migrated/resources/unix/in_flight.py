@@ -71,12 +71,15 @@ def read_passing_queues(
     return queues
 
 
-def can_return_in_flight(tid: int, fd: int, *, has_file_server: bool) -> bool:
-    """Whether home could restore this descriptor of a thread, should it be open only in flight.  Does not block."""
+def can_return_in_flight(tid: int, fd: int, relayed_pipes: Container[str], *, has_file_server: bool) -> bool:
+    """Whether home could restore this descriptor of a thread, should it be open only in flight.  Does not block.
+
+    A relayed pipe is restored from a deputy that has it, and the last of those may exit.
+    """
     path = f"/proc/{tid}/fd/{fd}"
     try:
         link, status, root = os.readlink(path), stat_cached(path), stat_cached(f"/proc/{tid}/root")
-        if open_flags(tid, fd) & os.O_PATH:
+        if open_flags(tid, fd) & os.O_PATH or link in relayed_pipes:
             return False
     except OSError:
         return True  # it is not open, so the call fails
@@ -109,6 +112,10 @@ def recreate(file: OpenFile, back: Return, tree: Sequence[ProcessReturn], home: 
     """At home: a new descriptor for a file that is only in flight; None if that is impossible.  Raises OSError."""
     if file.link in _WITH_PLAIN_STATE:
         return create_like(file)
+    if (locked := back.locked_in_flight.get(file.fd)) is not None:
+        os.lseek(locked, file.offset, os.SEEK_SET)
+        fcntl.fcntl(locked, fcntl.F_SETFL, file.flags)
+        return os.dup(locked)
     for process in tree if file.kind == "pipe" else ():
         if file.link in process.kept:
             return copy_descriptor(process.state.pid, process.kept[file.link])
