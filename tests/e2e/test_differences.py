@@ -153,13 +153,6 @@ CASES = {
         "offset == 3",
     ],
     "directory-lock": ["0", "libc.flock(os.open('/tmp', 0), 2)", "$ ! flock -n /tmp true"],
-    "closed-file": [
-        "os.system(f'cp /bin/true {path}'), os.fchmod(fd := os.open(path, os.O_WRONLY), 0o555)",
-        BARRED,
-        "$ migrate PID home",
-        "os.close(fd)",
-        "os.system(path) == 0",
-    ],
     "removed-directory": [
         "os.mkdir(path), os.chdir(path), os.rmdir(path)",
         "os.readlink('/proc/self/cwd') == path + ' (deleted)'",
@@ -255,6 +248,12 @@ CASES = {
         "(poll := select.epoll()).register(os.eventfd(1), select.EPOLLIN | select.EPOLLET), poll.poll(0)",
         "not poll.poll(0)",
     ],
+    "closed-watch": [
+        "parent share(os.pipe()[1])",
+        "(poll := select.epoll()).register(9, select.EPOLLOUT)",
+        "os.close(9), libc.inotify_init()",
+        "bool(poll.poll(0))",
+    ],
     "reserved-unit": [
         f"parent {SEMAPHORE}",
         f"setattr(libc.sem_open, 'restype', ctypes.c_long), (unit := ctypes.c_long({SEMAPHORE}))",
@@ -302,6 +301,8 @@ NOT_AWAY_AT_THE_END = {
     "all-processors",
     "lost-time",
     "killed-children",
+    "closed-file",
+    "closed-watch",
     "lost-input",
     "passed-descriptor",
     "spanning-mremap",
@@ -405,6 +406,15 @@ def killed_children(trial):
         trial.kill()
     trial.until_no_shims()  # its file server holds the lock
     return trial.step("$ ! flock -w 3 /tmp/PARENT/lock true && fuser -k /tmp/PARENT/lock")
+
+
+@case("closed-file")
+def closed_file(trial):
+    trial.move()
+    trial.step("libc.flock(os.open(path, os.O_CREAT), 2)")
+    with trial.stopped(trial.host, "om-guest"), trial.stopped(trial.home, "om-home"):  # or that would give up waiting
+        trial.kill()
+        return trial.step("$ flock -n /tmp/PARENT true")
 
 
 @case("restarted-wait")

@@ -77,6 +77,8 @@ CASES += [("moved_system_v", "moved"), ("only_in_flight", "moved")]
 CASES += [slow(state, "moved") for state in ("large_memfd", "output_in_flight", "epoll_in_flight")]
 CASES += [slow(state, "moved") for state in ("record_lock_as_local_guest", "lock_among_twins", "both_kinds_of_lock")]
 CASES += [slow("terminal_by_open", "moved"), slow("terminal_of_root", "moved")]
+CASES += [slow(state, "moved") for state in ("pipe_of_an_ended_child", "new_lock_in_flight", "old_lock_in_flight")]
+CASES += [slow("both_kinds_renumbered", "moved"), slow("guarded_segment", "moved")]
 CHANGES = {
     "replaced": "for f in sh lib/libm.so data; do cp $f new; mv new $f; done",
     "removed": "rm -r $PWD",
@@ -343,6 +345,45 @@ def test_a_local_guest_comes_home_with_a_file_that_was_deleted_in_flight(home: N
         assert ask(job, f"{is_filtered}, os.remove('/tmp/sent')") == "(True, None)"
         assert ask(job, f"libc.unshare(0x1000_0000), {is_filtered}") == "(0, False)"
         assert ask(job, "os.pread(fd := socket.recv_fds(pair[1], 1, 1)[1][0], 9, 0), os.read(fd, 9)") == "(b'ab', b'')"
+
+
+@pytest.mark.slow
+def test_a_lock_in_flight_at_home_is_kept(home: Node) -> None:
+    send = "socket.send_fds(pair[0], [b'x'], [fd := os.open('/tmp/locked', os.O_RDWR | os.O_CREAT)])"
+    with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
+        ask(job, f"(pair := (socket := __import__('socket')).socketpair()), {send}, libc.flock(fd, 2), os.close(fd)")
+        moved = home.run(["migrate", str(job.pid), "2"], check=False)
+        assert ask(job, "libc.inotify_init() > 0") == "True"
+        assert home.run(["flock", "-n", "/tmp/locked", "true"], check=False).returncode == 1
+        assert moved.returncode
+
+
+@pytest.mark.slow
+def test_a_local_guest_keeps_a_lock_that_it_leaves_in_flight(home: Node) -> None:
+    send = "socket.send_fds(pair[0], [b'x'], [fd := os.open('/tmp/left', os.O_RDWR | os.O_CREAT)])"
+    with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
+        ask(job, f"(pair := (socket := __import__('socket')).socketpair()), {send}")
+        migrate(home, job, 2)
+        ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
+        migrate(home, job, "home")
+        assert ask(job, "libc.flock(fd, 2), os.close(fd), libc.unshare(0x1000_0000)") == "(0, None, 0)"
+        assert home.run(["flock", "-n", "/tmp/left", "true"], check=False).returncode == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["shared", "read-only"])
+def test_a_local_guest_runs_a_program_that_it_has_written_and_closed(home: Node, way: str) -> None:
+    path, is_filtered = f"/tmp/own-{way}", "'Seccomp:\\t2' in open('/proc/self/status').read()"
+    script = f"exec 3<> {path}; cat /bin/true >&3; exec {PYTHON} -ISc {shlex.quote(EVALUATES)}"
+    with start(home, "sh", "-c", script, user=USER) as job:
+        other = f"exec 3>> {path}; echo ready; read go"
+        with start(home, "sh", "-c", other, user=USER) if way == "shared" else contextlib.nullcontext():
+            ask(job, f"os.fchmod(3, {0o644 if way == 'shared' else 0o444})")
+            migrate(home, job, 2)
+        ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
+        migrate(home, job, "home")
+        assert ask(job, f"os.system('/bin/true'), {is_filtered}") == "(0, True)"
+        assert ask(job, f"os.fchmod(3, 0o555), os.close(3), os.system('{path}')") == "(None, None, 0)"
 
 
 def test_a_job_starts_programs_at_home_if_its_user_gets_no_user_namespace(home: Node) -> None:

@@ -56,6 +56,20 @@ def output_in_flight() -> None:
     need_home()
 
 
+def pipe_of_an_ended_child() -> None:
+    """The child is from before the move, and alone has the output."""
+    EARLY_PAIR[1].send(b"x"), os.wait()
+    without_local_guest()
+    libc.inotify_init()
+    os.dup2(socket.recv_fds(EARLY_PAIR[1], 1, 1)[1][0], 1)
+    need_home()
+
+
+def send_output_on_request() -> None:
+    EARLY_PAIR[0].recv(1), say("ready")
+    EARLY_PAIR[0].recv(1), send_and_close(EARLY_PAIR[0], 1)
+
+
 def epoll_in_flight() -> None:
     without_local_guest()
     (sender, receiver), waiting = socket.socketpair(), select.epoll()
@@ -141,3 +155,7 @@ if sys.argv[1] == "watched_from_the_start":
 if sys.argv[1] == "passed_events":
     EARLY_PAIR = socket.socketpair()
     fork("counter", count_on_request)
+if sys.argv[1] == "pipe_of_an_ended_child":
+    EARLY_PAIR = socket.socketpair()
+    fork("sender", send_output_on_request)
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1), EARLY_PAIR[1].send(b"x")

@@ -3,6 +3,7 @@
 import contextlib
 import fcntl
 import os
+import socket
 import sys
 import tempfile
 
@@ -141,6 +142,38 @@ def both_kinds_of_lock() -> None:
     say(fcntl.flock(again, fcntl.LOCK_UN), is_free(fcntl.flock, LOCKED[4]), is_free(fcntl.lockf, LOCKED[4]))
 
 
+def both_kinds_renumbered() -> None:
+    """Both locks are from before the move.  A close would release the record lock, so the old number stays."""
+    without_local_guest()
+    os.dup2(24, 14)
+    need_home()
+    say(is_free(fcntl.lockf, LOCKED[4]), is_free(fcntl.flock, LOCKED[4]))
+    say(fcntl.flock(14, fcntl.LOCK_UN), is_free(fcntl.flock, LOCKED[4]), is_free(fcntl.lockf, LOCKED[4]))
+
+
+def new_lock_in_flight() -> None:
+    """The lock is taken after its descriptor has been sent."""
+    (sender, receiver), (fd, name) = socket.socketpair(), tempfile.mkstemp()
+    socket.send_fds(sender, [b"x"], [fd]), fcntl.flock(fd, fcntl.LOCK_EX)
+    receive_lock_at_home(receiver, fd, name)
+
+
+def old_lock_in_flight() -> None:
+    sender, receiver = socket.socketpair()
+    socket.send_fds(sender, [b"x"], [21])
+    receive_lock_at_home(receiver, 21, LOCKED[1])
+
+
+def receive_lock_at_home(receiver: socket.socket, fd: int, name: str) -> None:
+    """The file is also open without a lock."""
+    os.write(fd, b"abc"), os.lseek(fd, 1, os.SEEK_SET), os.close(fd), (other := os.open(name, os.O_RDWR))
+    without_local_guest()
+    need_home()
+    say(fcntl.flock(other, fcntl.LOCK_UN), is_free(fcntl.flock, name))
+    (fd,) = socket.recv_fds(receiver, 1, 1)[1]
+    say(os.lseek(fd, 0, os.SEEK_CUR), os.get_blocking(fd), fcntl.flock(fd, fcntl.LOCK_UN), is_free(fcntl.flock, name))
+
+
 def locked_through_mapping() -> None:
     without_local_guest()
     fd, name = tempfile.mkstemp()
@@ -154,5 +187,8 @@ if sys.argv[1] == "locked_twice":
     EARLY = tempfile.NamedTemporaryFile()
     if not WAS_PLACED:  # it would be recalled
         fcntl.lockf(EARLY, fcntl.LOCK_EX)
-if sys.argv[1] in ("locks_renumbered", "lock_among_twins", "both_kinds_of_lock"):
+if sys.argv[1] in ("locks_renumbered", "lock_among_twins", "both_kinds_of_lock", "old_lock_in_flight"):
     LOCKED = lock_early()
+if sys.argv[1] == "both_kinds_renumbered":
+    LOCKED = lock_early()
+    fcntl.flock(24, fcntl.LOCK_EX)

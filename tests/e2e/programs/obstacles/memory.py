@@ -93,6 +93,18 @@ def moved_system_v() -> None:
     say(libc.semctl(SEMAPHORES, 0, 0), libc.shmctl(SEGMENT, 0, None), libc.shmctl(DETACHED, 0, None))
 
 
+def guarded_segment() -> None:
+    """The first guard region is from before the move.  A kernel may refuse both."""
+    without_local_guest()
+    install_guard(GUARDED + 2 * mmap.PAGESIZE)
+    need_home()
+    say([libc.write(os.pipe()[1], ctypes.c_void_p(GUARDED + page * mmap.PAGESIZE), 1) for page in range(3)])
+
+
+def install_guard(address: int) -> None:
+    libc.madvise(ctypes.c_void_p(address), mmap.PAGESIZE, 102)  # MADV_GUARD_INSTALL
+
+
 def system_call(number: int, *arguments: int) -> int:
     libc.syscall.restype = ctypes.c_long
     result = libc.syscall(number, *map(ctypes.c_long, arguments))
@@ -234,3 +246,6 @@ if sys.argv[1] == "moved_system_v":
     libc.shmctl(MARKED, 0, None), change_semaphore(0, 3, SEM_UNDO), change_semaphore(1, 5), send_message(1, b"first")
 if sys.argv[1] == "shared_otherwise":
     SHARED = mmap.mmap(-1, mmap.PAGESIZE)
+if sys.argv[1] == "guarded_segment":
+    install_guard(GUARDED := attach(SEGMENT := libc.shmget(0, 3 * mmap.PAGESIZE, 0o600)))
+    libc.shmctl(SEGMENT, 0, None)
