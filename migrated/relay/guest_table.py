@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Protocol
 
-from migrated.probe.fds import read_descriptors
+from migrated.probe.fds import read_descriptors, socket_links
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
@@ -82,10 +82,10 @@ class GuestRelays:
     def handed_over(self) -> None:
         """Finish the setup once the body has its descriptors, and start to read its sockets.
 
-        Closes the shim's copies of those descriptors, unless `return_shared_input` needs them.
+        Closes the shim's copies of those descriptors, unless `return_shared_input` or `held_sockets` needs them.
         """
         for relay in self.by_number.values():
-            if not relay.spec.is_terminal and not relay.spec.is_lent and relay.body_fd >= 0:
+            if not (relay.spec.is_terminal or relay.spec.is_lent or relay.spec.is_shared) and relay.body_fd >= 0:
                 os.close(relay.body_fd)
                 relay.body_fd = -1
             if relay.spec.is_socket and relay.source is not None:
@@ -94,6 +94,21 @@ class GuestRelays:
                 relay.sink.charge_requeued()
             if relay.spec.kind == "pipe" and relay.sink is not None:
                 relay.sink.watch_readers()
+
+    @property
+    def held_sockets(self) -> list[GuestRelay]:
+        """The shared connections whose body's end the shim keeps open, since a close would hide an earlier shutdown."""
+        return [relay for relay in self if relay.spec.is_shared and relay.body_fd >= 0]
+
+    def release_closed_sockets(self, pids: Callable[[], Iterable[int]]) -> None:
+        """Close those of `held_sockets` that the tree has closed, after reading their output and any shutdown."""
+        held = self.held_sockets
+        links = {link for pid in pids() for link in socket_links(pid)} if held else set()
+        for relay in held:
+            if relay.identity not in links and relay.source is not None:
+                relay.source.drain()
+                os.close(relay.body_fd)
+                relay.body_fd = -1
 
     def handle(self, message: Message) -> None:
         """Handle a relay message from home.  A message about an unknown relay is ignored."""

@@ -118,6 +118,7 @@ class HomeRelay:
         if self.is_socket:
             spec.socket_type, spec.peer, spec.listens = type_of(self.fd), peer_of(self.fd), listens(self.fd)
             spec.directory, spec.name, spec.paths = self.place[0], self.name, self.paths
+            spec.is_shared = self.is_shared and not spec.listens and spec.socket_type != socket.SOCK_DGRAM
             own, peer = spec.abstract = self._abstract_names()
             # Only a listener's name can belong to several sockets.
             spec.is_accepted = bool(own) and (not peer or sum(one.name == own for one in unix_sockets().values()) > 1)

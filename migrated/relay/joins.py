@@ -17,23 +17,31 @@ from typing import Final
 from migrated.linux.credentials import Credentials
 from migrated.linux.poll import until_readable, until_writable
 from migrated.linux.queues import unread_bytes
-from migrated.probe.socket_state import polled
+from migrated.probe.socket_state import polled, tcp_state
 from migrated.relay.descriptor_channel import Ancillary
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import peer_of
 
 NOBODY: Final = Credentials(65534, 65534)
+_CAN_SEND: Final = (1, 8)  # ESTABLISHED, CLOSE_WAIT
 _CHUNK_BYTES: Final = 65536
 _CONTROL_BYTES: Final = socket.CMSG_SPACE(253 * 4)  # SCM_MAX_FD descriptors
 
 
 async def join_while_held(
-    old: socket.socket, new: socket.socket, user: Credentials, holders: Holders, output: bytes = b""
+    old: socket.socket,
+    new: socket.socket,
+    given: socket.socket,
+    user: Credentials,
+    holders: Holders,
+    output: bytes = b"",
 ) -> None:
-    """Forward until the `holders` of the peer of `new` have closed it.  That does not shut `old` down.  Owns both.
+    """Forward until the `holders` of `given`, the peer of `new`, have closed it.  Owns the three sockets.
 
+    Only their shutdown(2) shuts `old` down.  `given` is kept open until then, since its close would look the same.
     `output` is sent to `old` first.  `user`: that of the process.
     """
+    is_only_closed = False
 
     async def inward() -> None:
         await forward(old, new, peer_user(old), holders if holders.is_on_demand else None)
@@ -45,15 +53,20 @@ async def join_while_held(
                 await _send(old, output, b"", user)
         await forward(new, old, user)
         _shut(new, socket.SHUT_RD)
-        if await holders.exist():  # so it was a shutdown(2)
+        if not is_only_closed:
             _shut(old, socket.SHUT_WR)
 
-    with old, new:
+    with old, new, given:
         async with asyncio.TaskGroup() as tasks:
             reading = tasks.create_task(inward())
             tasks.create_task(outward())
             await holders.until_gone()
             reading.cancel()
+            if given.family == socket.AF_UNIX:
+                is_only_closed = not polled(new, select.POLLRDHUP) & select.POLLRDHUP
+            else:  # its FIN may wait behind data
+                is_only_closed = tcp_state(given) in _CAN_SEND
+            given.close()
             if new.type == socket.SOCK_DGRAM:  # it has no end of file otherwise
                 _shut(new, socket.SHUT_RD)
 

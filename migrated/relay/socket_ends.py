@@ -186,8 +186,8 @@ class SocketSink(Sink):
         super().data(WithDescriptors(data, fds) if fds else data)
 
     def leave(self) -> None:
-        """Close the descriptor once everything is written, without shutting the socket down."""
-        self._skips_shutdown = True
+        """Close the descriptor once everything is written, without a shutdown unless `end` has asked for one."""
+        self._skips_shutdown |= not self._end_wanted
         self.end()
 
     def close(self) -> None:

@@ -32,6 +32,7 @@ class RelaySpec(msgspec.Struct):
     marks a listener, which the body bound to `name` in `directory`; `name` is b"" if it has lost its name.  A datagram
     socket open to any sender has a `name` but no `directory`.  `paths`: a connection's own and peer address, b"" if
     there is no path.  `abstract`: the same for abstract names.  `is_accepted`: the own one is a listener's name.
+    `is_shared`: processes at home have the connection too, so a shutdown differs from a close.
 
     Pipes and FIFOs: `ahead` is already in the pipe when the body starts, and is not sent again.  `is_over`: no data
     follows it, or the pipe has no reader.  `size_bytes`: the capacity, 0 for the default.
@@ -55,6 +56,7 @@ class RelaySpec(msgspec.Struct):
     paths: tuple[bytes, bytes] = (b"", b"")
     abstract: tuple[bytes, bytes] = (b"", b"")
     is_accepted: bool = False
+    is_shared: bool = False
 
     @property
     def is_terminal(self) -> bool:

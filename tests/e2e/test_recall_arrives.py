@@ -201,12 +201,14 @@ def test_a_job_ends_as_it_would_have_at_home(home: Node, state: str, way: str) -
         *map(slow, ("tcp_unaccepted", "tcp_over_a_frame", "tcp_unsent", "tcp_clients", "tcp_shared_listener")),
         *map(slow, ("connected_datagrams", "overfull_datagrams", "shared_datagrams")),
         *map(slow, ("about_to_listen_as_local_guest", "name_in_use")),
+        *map(slow, ("connecting", "datagrams_as_local_guest", "shared_sockets_shut_at_home")),
     ],
 )
 def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -> None:
     logged, expected = len(home.log()), outcome(home, state, "at home")
     assert expected[1] == 0
     assert outcome(home, state, "moved") == expected, home.log()[logged:]
+    assert ("home.returned_changed" in home.log()[logged:]) == (state in ("overfull_datagrams", "shared_datagrams"))
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,8 @@ class GuestNetwork:
         self._shared: set[tuple[int, str, int]] = set()
         self._has_sent = self._is_sending = False
         self._inside: dict[Direction, None] = {}
+        self._silenced: set[Direction] = set()
+        """Of the stopped body's unfinished connects to itself: their packets are dropped."""
         self._bound: list[BoundSocket] | None = None  # home keeps its previous list until the first report
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: asyncio.TimerHandle | None = None
@@ -95,6 +97,7 @@ class GuestNetwork:
         if self._network is None:
             return
         self._is_forwarding = True
+        self._silenced.clear()
         self.add_shortcuts()
         unread, self._unread = self._unread, []
         for frame in unread:
@@ -186,8 +189,11 @@ class GuestNetwork:
 
     def is_unsettled(self, pids: Collection[int]) -> bool:
         """Whether these stopped processes have a socket that is connecting, or a unix socket in a transient state."""
-        is_connecting = any(one.inode and one.state == CONNECTING for one in self._sockets(connections=True))
-        return is_connecting or has_transient_socket(pids, self.diag_socket)
+        return bool(self.connecting()) or has_transient_socket(pids, self.diag_socket)
+
+    def connecting(self) -> list[InetSocket]:
+        """The body's sockets that wait for the answer to their SYN."""
+        return [one for one in self._sockets(connections=True) if one.inode and one.state == CONNECTING]
 
     @property
     def diag_socket(self) -> socket.socket | None:
@@ -208,12 +214,13 @@ class GuestNetwork:
 
         Clients from outside are handed back to home.  Without `with_others`, nothing is done if there is one.
         """
-        found = self._sockets(connections=True)
-        waiting = _directions(_unaccepted(found))
-        if not waiting or any(one.state == CONNECTING for one in found):
+        waiting = _directions(_unaccepted(self._sockets(connections=True)))
+        if not waiting or not (with_others or waiting <= self._inside.keys()):
             return []
-        if not (with_others or waiting <= self._inside.keys()):
-            return []
+        for there in _directions(self.connecting()) & self._inside.keys():  # it would take another's place in a backlog
+            for direction in (there, _reverse(there)):
+                self._silenced.add(direction)
+                self._shortcuts.remove(direction)
         return await read_own_calls(pids, self._inside, lambda call: self._link.post(NotAccepted(call=call)))
 
     async def pull_from_closed(self, pids: Collection[int]) -> None:
@@ -336,6 +343,8 @@ class GuestNetwork:
         if packet is None:
             if self._is_own(target_of(frame)):
                 self.frame(frame)  # home handles only TCP and UDP; other protocols work within the body
+            return True
+        if self._silenced and (packet.source, packet.source_port, packet.target, packet.target_port) in self._silenced:
             return True
         if self._is_own(packet.target) and self._stays_inside(packet):
             self._turn_around(packet, frame)

@@ -6,6 +6,8 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable
 from typing import ClassVar
 
+from msgspec.structs import replace
+
 from migrated.core.compatibility import LISTENERS_REVISION, ORPHANS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.images.tcp import uses_network
@@ -152,6 +154,9 @@ class GuestInet(GuestSide):
             ends = self._network.connection_ends(departure.pids, [link for link, _ in calls])
             if departure.reserve([*(end.unread for end in ends.values()), *(call.data for _, call in calls)]):
                 departure.answer.add(ConnectionEnds(ends, calls))
+        for one in self._network.connecting():  # last: such a socket has been connecting all along
+            if (link := f"socket:[{one.inode}]") in idle.sockets:
+                idle.sockets[link] = replace(idle.sockets[link], remote=one.remote)
         departure.answer.add(idle)
         departure.answer.add(options)
 

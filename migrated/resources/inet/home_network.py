@@ -29,7 +29,7 @@ from migrated.core.ip_packets import (
     unreachable,
 )
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.probe.socket_state import CLOSED, LISTENING, REFUSED, OpenSocket
+from migrated.probe.socket_state import CLOSED, CONNECTING, LISTENING, REFUSED, OpenSocket, tcp_state
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.read_on_demand import RECALL_PAUSE_S
 from migrated.resources.inet.accepted import IncomingConnection, IncomingConnections
@@ -82,6 +82,8 @@ class HomeNetwork:
         self._link: MessageLink | None = None
         self._namespace: ProxyNamespace | None = None
         self._connecting: dict[tuple[Address, Address], socket.socket] = {}
+        self._withdrawn: set[tuple[Address, Address]] = set()
+        """The connects of the stopped body that a restore in place is to begin again."""
         self._listeners: dict[Address, _ProxyListener] = {}
         self._streams: set[SplicedConnection] = set()
         self._undelivered: dict[SplicedConnection, SendQueue] = {}
@@ -164,6 +166,7 @@ class HomeNetwork:
     def resume(self) -> None:
         """The body runs: deliver its queued input and resume forwarding."""
         self._is_held = False
+        self._withdrawn.clear()
         unread, self._unread = self._unread, []
         for frame in unread:
             self._send_frame(frame)
@@ -303,7 +306,9 @@ class HomeNetwork:
         sock: socket.socket | None = None
         if found.protocol not in (TCP, UDP):
             return None
-        if not local[1] or found.state == REFUSED:  # its port, if any, was chosen by the kernel
+        if found.state == CONNECTING and not (remote[1] and self._withdraw_connect(local, remote)):
+            return None
+        if not local[1] or found.state in (REFUSED, CONNECTING):  # the caller repeats the connect, if any
             with acting_as(self._user):
                 self._fresh.append(sock := socket.socket(found.family, _TYPES[found.protocol]))
         elif found.protocol == TCP and remote[1]:
@@ -314,6 +319,24 @@ class HomeNetwork:
         else:
             sock = self._ports.opened(found.protocol, local)
         return sock if sock is not None and sock.family == found.family else None
+
+    def _withdraw_connect(self, origin: Address, target: Address) -> bool:
+        """End home's attempt for a connect of the body.  False if it has succeeded, which the body learns at once.
+
+        If the body stays away, its next SYN starts another attempt.
+        """
+        if self._has_connected(origin, target) or any(one.ends == (target, origin) for one in self._streams):
+            return False
+        if (outer := self._connecting.get((origin, target))) is not None:
+            if tcp_state(outer) != CONNECTING:
+                return False
+            self._loop.remove_writer(outer.fileno())
+            self._connecting.pop((origin, target)).close()
+        self._withdrawn.add((origin, target))
+        return True
+
+    def _has_connected(self, origin: Address, target: Address) -> bool:
+        return target in self._listeners and origin in self._listeners[target].expected
 
     def replaceable(self, end: ConnectionEnd) -> tuple[SplicedConnection, bytes] | None:
         """The connection of the captured body's `end`, and all input that the body has not read of it.
@@ -387,9 +410,7 @@ class HomeNetwork:
     def _open(self, packet: Packet, frame: bytes) -> None:
         """Handle a SYN from the body: connect to the real peer."""
         origin, target = packet.origin, packet.destination
-        if (origin, target) in self._connecting or (
-            target in self._listeners and origin in self._listeners[target].expected
-        ):
+        if (ends := (origin, target)) in self._connecting or ends in self._withdrawn or self._has_connected(*ends):
             return  # a retransmitted SYN
         if len(self._connecting) + len(self._streams) >= STREAMS_MAX:
             return

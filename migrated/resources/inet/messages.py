@@ -124,6 +124,7 @@ class InternalConnections(Section):
 class IdleSockets(Section):
     """A returning tree's TCP and UDP sockets that hold no data, keyed by their /proc/PID/fd link.
 
+    A socket that is connecting has its target as `remote`.
     `calls`: the number of connections that the tree has not accepted yet.
     """
 

@@ -1,6 +1,7 @@
 """TCP and UDP in a return in place: the process gets the real sockets that home has held for it.
 
 A connection or a listener for which that would lose data or clients is replaced, if the tree has no other way home.
+A connect that its peer has not answered yet is begun again, from the same port.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from migrated.core.ip_packets import UDP
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.socket_options import Option, read_options, set_options
-from migrated.probe.socket_state import REFUSED
+from migrated.probe.socket_state import CONNECTING, REFUSED
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.addresses import UnacceptedConnection
@@ -23,7 +24,7 @@ from migrated.resources.inet.messages import ConnectionEnds, IdleSockets, PeerPl
 from migrated.resources.inet.refused_connects import provoke_refusal
 from migrated.resources.inet.replacement.new_connections import NewConnections
 from migrated.resources.inet.replacement.new_listeners import NewListeners
-from migrated.resources.inet.user_sockets import resend_datagrams
+from migrated.resources.inet.user_sockets import connect_again, resend_datagrams
 from migrated.resources.interface.home import Home
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from omprotocol.reason import Reason
@@ -114,6 +115,10 @@ class ReturningInet(ReturnSide):
             self.back.captured.section(UnreadDatagrams).datagrams
         )  # before the process can read later ones
         self._new.call_listeners(self._unaccepted)
+        for sock, file in self._opened_away:
+            if (idle := self._idle.sockets[file.link]).state == CONNECTING:
+                connect_again(self.home.user, sock, idle.local, idle.remote)
+                self._replaced.append((sock, file))
         for sock, file in self._replaced:
             set_options(sock, self._options.get(file.link, []))
             os.set_blocking(sock.fileno(), not file.flags & os.O_NONBLOCK)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import socket
 import struct
 from collections.abc import Collection, Iterator
@@ -44,36 +45,49 @@ def start_connect(user: Credentials, source: Address, target: Address) -> socket
     The host has chosen the port of `source`, and the body knows it.  So it is used even if another socket at home has
     it, unless it is no ephemeral port here or the whole connection exists already; then the kernel picks another.
     """
-    if family_of(target) == socket.AF_INET6 and source[0] == source_towards(socket.AF_INET6, target[0]):
-        source = "::", source[1]  # binding to a single address would set IPV6_V6ONLY
-    # From the target's own port, the socket could connect to itself.
-    may_share = source[1] != target[1] and source[1] in _ephemeral_ports()
     try:
-        return _connect_from(user, source, target, shares_port=may_share)
+        return _connect_from(user, source, target)
     except OSError as error:
         if error.errno not in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES):
             raise
-    return _connect_from(user, (source[0], 0), target, shares_port=False)
+    return _connect_from(user, (source[0], 0), target)
 
 
-def _connect_from(user: Credentials, source: Address, target: Address, *, shares_port: bool) -> socket.socket:
+def connect_again(user: Credentials, sock: socket.socket, source: Address, target: Address) -> None:
+    """As `start_connect`, with a given socket, which it makes non-blocking."""
+    with contextlib.suppress(OSError):  # then the kernel picks another port
+        _bind_source(user, sock, source, target)
+    os.set_blocking(sock.fileno(), False)
+    with acting_as(user), contextlib.suppress(BlockingIOError):
+        sock.connect(target)
+
+
+def _connect_from(user: Credentials, source: Address, target: Address) -> socket.socket:
     with acting_as(user):
         sock = _socket(family_of(target), socket.SOCK_STREAM)
     try:
         # Without this, bind(2) would pick a port 0 from those that servers get, which may be the target's.
         sock.setsockopt(socket.SOL_IP, BIND_ADDRESS_NO_PORT, int(source[1] == 0))
-        if shares_port:  # in repair mode bind(2) ignores other sockets; connect(2) still refuses a duplicate
-            sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
-        with acting_as(user):
-            sock.bind(source)
-        if shares_port:
-            sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 0)
+        _bind_source(user, sock, source, target)
         with acting_as(user), contextlib.suppress(BlockingIOError):
             sock.connect(target)
     except OSError:
         sock.close()
         raise
     return sock
+
+
+def _bind_source(user: Credentials, sock: socket.socket, source: Address, target: Address) -> None:
+    if family_of(target) == socket.AF_INET6 and source[0] == source_towards(socket.AF_INET6, target[0]):
+        source = "::", source[1]  # binding to a single address would set IPV6_V6ONLY
+    with contextlib.ExitStack() as repairing:
+        # From the target's own port, the socket could connect to itself.
+        if source[1] != target[1] and source[1] in _ephemeral_ports():
+            # In repair mode bind(2) ignores other sockets; connect(2) still refuses a duplicate.
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
+            repairing.callback(sock.setsockopt, socket.IPPROTO_TCP, TCP_REPAIR, 0)
+        with acting_as(user):
+            sock.bind(source)
 
 
 def _ephemeral_ports() -> range:

@@ -37,6 +37,8 @@ class Return:
     needs_shim: bool = False
     is_last_way: bool = False
     """The tree cannot become a local guest instead, or that would be of no use."""
+    notices: list[str] = field(default_factory=list)
+    """What the user must be told if the return succeeds."""
     sides: Sequence[ReturnSide] = ()
     locked_in_flight: dict[int, int] = field(default_factory=dict)
     """`OpenFile.fd` of a file that is only in flight -> the shim's descriptor that holds its flock(2) lock."""

@@ -32,6 +32,7 @@ from migrated.resources.unix.local_connection import ExternalSocket
 from migrated.resources.unix.messages import (
     AbstractNameConnected,
     CreateProxy,
+    LocalPeerFound,
     LocalSocketFound,
     ProxyConnected,
     ProxyCreated,
@@ -84,8 +85,6 @@ class GuestProxies:
 
         `named`: relay number -> inode of the peer, for the sockets that already had a relay and were connected since.
         """
-        if named and self._is_at_home:
-            raise OSError("it has connected a datagram socket that has a name")
         proxies = {os.fstat(sock.fileno()).st_ino: number for number, sock in self._proxies.items()}
         relayed = {relay.identity for relay in self._relays.values()}
         for found in self._sockets.known().values() if proxies else ():
@@ -95,6 +94,10 @@ class GuestProxies:
         for relay, peer in named.items():
             if peer in proxies:
                 self._request_connection(proxies[peer], relay)
+            elif (own := self._sockets.known().get(peer)) is not None and own.name.startswith(b"\0"):
+                self._request_connection(own.name, relay)  # home has that name too
+            elif self._is_at_home:
+                self._post(LocalPeerFound(relay, peer))
 
     def named(self, name: bytes) -> socket.socket | None:
         """The proxy for this abstract name, created on demand; None if a socket on the host has the name."""

@@ -192,12 +192,13 @@ class GuestUnix(GuestSide):
     async def run(self) -> None:
         while True:
             self._report_closed()
-            await next_beat(_CLOSED_POLL_S)
+            await next_beat(BEAT_S if self.guest.relays.held_sockets else _CLOSED_POLL_S)
 
     def _report_closed(self) -> None:
         """Tell home which listeners, datagram sockets and shut-down connections the body has closed."""
         self._namespace.listeners.report_closed()
         self._namespace.datagrams.report_closed()
+        self.guest.relays.release_closed_sockets(self.guest.jail.pids)
         report_closed_connections(self.guest.relays)
 
     def handle(self, message: Message) -> None:
@@ -312,7 +313,10 @@ class GuestUnix(GuestSide):
         ):
             raise Stays(Why.OWN_CONNECTION_REROUTED())
         yield
-        self._namespace.proxies.adopt_senders(self._namespace.datagrams.connected())
+        connected = self._namespace.datagrams.connected()
+        if connected and self._bindings.is_at_home and self.guest.home_revision < LISTENERS_REVISION:
+            raise Stays(Why.DATAGRAM_CONNECTED())
+        self._namespace.proxies.adopt_senders(connected)
         self._namespace.proxies.adopt_external(departure.pids, is_dumped=departure.states is None)
         if departure.states is not None and self.guest.home_revision >= QUEUES_REVISION:
             self._read_descriptors_in_flight(departure)

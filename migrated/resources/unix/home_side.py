@@ -30,6 +30,7 @@ from migrated.resources.unix.messages import (
     ChannelOffered,
     ConnectionAccepted,
     Listening,
+    LocalPeerFound,
     LocalSocketFound,
     OwnListenerConnected,
     PeerReply,
@@ -52,6 +53,7 @@ class HomeUnix(HomeSide):
         ProxyConnected,
         Listening,
         BindRequest,
+        LocalPeerFound,
         LocalSocketFound,
         DescriptorsFollow,
         PeerRequest,
@@ -142,6 +144,8 @@ class HomeUnix(HomeSide):
             case DescriptorsFollow() if session in self._channels:
                 relay = self.home.relays.find(message.relay)
                 attach_descriptors(self._channels[session], relay.sink if relay is not None else None)
+            case LocalPeerFound() if session is self.home.session and session.is_local:
+                self._sockets.connect_to_socket(message.relay, message.inode)
             case LocalSocketFound() if (
                 session is self.home.session and session.is_local
             ):  # no other may name a process here

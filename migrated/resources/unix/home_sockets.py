@@ -10,7 +10,15 @@ import socket
 from functools import partial
 
 from migrated.linux.credentials import Credentials
-from migrated.relay.datagram_ends import AddressedSink, AddressedSource, SharedAddressedSource, name_if_addressed
+from migrated.probe.socket_state import find_socket
+from migrated.relay.datagram_ends import (
+    AddressedSink,
+    AddressedSource,
+    SharedAddressedSource,
+    address_of,
+    name_if_addressed,
+    sendto_address,
+)
 from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.home_end import NEW_SOCKET, HomeRelay, listens, peer_of, socket_of, type_of
 from migrated.relay.home_table import HomeRelays
@@ -165,6 +173,14 @@ class HomeSockets:
                 sock.connect(name)
             self.add(number, sock, address=address)
             self._table.post(ConnectionAccepted(relay=number))
+
+    def connect_to_socket(self, number: int, inode: int) -> None:
+        """As `connect`, to the named socket with this inode, unless that has been closed."""
+        if (peer := find_socket(inode)) is not None:
+            with peer:
+                self.connect(number, sendto_address(address := address_of(peer)))
+            if isinstance(address, int):
+                os.close(address)
 
     def connect(self, number: int, to: str | bytes) -> bool:
         """Connect a relay's socket, as the body has connected its own.  False if there is no such relay."""

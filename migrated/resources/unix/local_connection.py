@@ -3,7 +3,7 @@
 A stream socket or an unconnected, named datagram socket is simply copied.  CRIU cannot dump a datagram socket whose
 peer is in another network namespace, so such a socket is disconnected, and home gets a new one with the same peer. If
 the move fails, the body's socket is connected again.  A restore in place can take the socket itself, and does so if
-it holds unread datagrams.
+it has a name or holds unread datagrams.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ class ExternalSocket:
             own = copy_socket(pid, fd)
         except OSError:
             return None
-        if own.type != socket.SOCK_DGRAM or name_if_addressed(own.fileno()) or (not is_dumped and _has_unread(own)):
+        if own.type != socket.SOCK_DGRAM or name_if_addressed(own.fileno()) or not (is_dumped or _is_replaceable(own)):
             return cls(own)
         try:
             peer = own.getpeername()
-            if not isinstance(peer, str) or not peer.startswith("/") or _has_unread(own):
+            if not isinstance(peer, str) or not peer.startswith("/") or not _is_replaceable(own):
                 own.close()
                 return None
             new = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -67,5 +67,5 @@ class ExternalSocket:
             self._disconnected.close()
 
 
-def _has_unread(sock: socket.socket) -> bool:
-    return fcntl.ioctl(sock, termios.FIONREAD, b"\0" * 4) != b"\0" * 4
+def _is_replaceable(sock: socket.socket) -> bool:
+    return not sock.getsockname() and fcntl.ioctl(sock, termios.FIONREAD, b"\0" * 4) == b"\0" * 4

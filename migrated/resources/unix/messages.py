@@ -80,6 +80,14 @@ class LocalSocketFound(Message, tag="Found"):
     place: tuple[str, bytes] = ("", b"")
 
 
+class LocalPeerFound(Message, tag="LocalPeerFound"):
+    """From a local guest: the body has connected the relay's named datagram socket to the socket with this `inode`."""
+
+    is_effect = False
+    relay: int
+    inode: int
+
+
 class IncomingUnixConnection(Message, tag="Incoming"):
     """From home: a client with the user and group `peer`, bound to `name`, has connected to the body's listener.
 

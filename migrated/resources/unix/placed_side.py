@@ -73,6 +73,7 @@ class PlacedUnix(GuestSide, PendingSyscalls):
     async def run(self) -> None:
         while self._links:
             await next_beat(BEAT_S)
+            self.guest.relays.release_closed_sockets(self.guest.jail.pids)
             report_closed_connections(self.guest.relays)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:

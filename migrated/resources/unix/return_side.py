@@ -29,6 +29,7 @@ from migrated.resources.unix.unread_return import (
     join_unaccepted,
     joining,
     replace_socket,
+    replacement_notice,
 )
 from migrated.wire.messages import BadMessage
 from omprotocol.reason import Reason
@@ -88,6 +89,8 @@ class ReturningUnix(ReturnSide):
         for link, data in self._unread.items():
             options = self.back.captured.section(SocketOptions).options.get(link, [])
             self._pairs[link] = replace_socket(self._relays[link], link, data, options, user, names)
+            if name := self._relays[link].name:
+                self.back.notices.append(replacement_notice(name))
         for process, file in ((one, file) for one in tree for file in one.files if file.link in self._pairs):
             if (end := self._pairs[file.link].end_of(file)) is None:
                 raise NotInPlace(self.home.pid, [WhyNotBack.SOCKETS_OVERFULL()])

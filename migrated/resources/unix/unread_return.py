@@ -71,6 +71,16 @@ def replace_socket(
     return RecreatedSockets(ends, user if kind == socket.SOCK_DGRAM else Credentials(*peer_of(relay.fd)), names)
 
 
+def replacement_notice(name: bytes) -> str:
+    """What `replace_socket` means for the user of a datagram socket with this name."""
+    shown = name.replace(b"\0", b"@").decode(errors="replace")
+    lost = "" if can_bind(name) else "has another name and "
+    return (
+        f"its datagram socket {shown} could not take back its unread input. The new one {lost}cannot answer clients"
+        " that are connected to the old one; restart the program if it has to"
+    )
+
+
 def copy_shutdown(relay: HomeRelay, pair: RecreatedSockets) -> None:
     """If the old connection can send no more, make the new one fail in the same way before the process runs."""
     with socket_of(relay.fd) as old, pair.copy_of(SHIM_END) as new:
@@ -106,7 +116,7 @@ def joining(
             return partial(feed_datagrams, old, address_of(given), unframed(unread), holders)
     if (new := made.copy_of(SHIM_END)).type != socket.SOCK_STREAM:
         enlarge_send_buffer(new)
-    return partial(join_while_held, old, new, user, holders)
+    return partial(join_while_held, old, new, made.copy_of(link), user, holders)
 
 
 async def join_unaccepted(old: socket.socket, listener: socket.socket, user: Credentials) -> None:

@@ -126,7 +126,9 @@ class NewConnections:
             real, output = socket_of(old.outer.fileno()), old.unforwarded_output()
             if old.kept is not None and old.kept.is_shared:
                 holders = Holders(near.fileno(), is_on_demand=True)
-                joins.append(partial(join_while_held, real, far.dup(), self._user, holders, output))
+                joins.append(
+                    partial(join_while_held, real, far.dup(), socket_of(near.fileno()), self._user, holders, output)
+                )
             else:
                 joins.append(partial(join, far.dup(), real, output))
         return joins

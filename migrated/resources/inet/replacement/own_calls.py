@@ -36,7 +36,7 @@ _SPARE_BYTES, _ANY_QUEUE_BYTES = 1 << 20, 1 << 29
 async def read_own_calls(
     pids: Collection[int], internal: Container[Direction], hand_back: Callable[[UnacceptedConnection], None]
 ) -> list[tuple[str, UnacceptedConnection]]:
-    """See `ConnectionEnds.own_calls`.  No client may be connecting.  Raises OSError.
+    """See `ConnectionEnds.own_calls`.  No connect to a listener may complete meanwhile.  Raises OSError.
 
     `internal`: the connections that the body has with itself.  The others are removed, and given to `hand_back`.
     """

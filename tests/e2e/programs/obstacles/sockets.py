@@ -285,6 +285,40 @@ def next_client() -> int:
     return OLD_SERVER.accept()[1][1]
 
 
+def full_listener() -> int:
+    """Add a listener whose backlog is full to CLIENTS, and return its port."""
+    server = socket.create_server(("127.0.0.1", 0), backlog=0)
+    CLIENTS[port := server.getsockname()[1]] = server
+    call(f"first of {port}", port), select.select([server], [], [])
+    return port
+
+
+def second_client(port: int) -> tuple[int, bytes]:
+    CLIENTS[port].accept()
+    sock, (_, client_port) = CLIENTS[port].accept()
+    sock.send(b"hello")
+    return client_port, sock.recv(9)
+
+
+def connecting() -> None:
+    """It connects to full listeners: one at home without blocking, one at home from a thread, and one of its own."""
+    without_local_guest()
+    ports = at_home("full_listener()"), at_home("full_listener()"), full_listener()
+    mapped, blocking, own = clients = socket.socket(socket.AF_INET6), socket.socket(), socket.socket()
+    for sock, address in ((mapped, ("::ffff:127.0.0.1", ports[0])), (own, ("127.0.0.1", ports[2]))):
+        sock.setblocking(False), say(os.strerror(sock.connect_ex(address)))
+    threading.Thread(target=lambda: say("connected", blocking.connect_ex(("127.0.0.1", ports[1])))).start()
+    while blocking.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) != b"\2":  # SYN_SENT
+        time.sleep(0.01)
+    names = [sock.getsockname() for sock in clients]
+    need_home()
+    say(select.select([], clients, [], 0)[1], [os.get_blocking(sock.fileno()) for sock in clients])
+    for sock, name, port in zip(clients, names, ports, strict=True):
+        threading.Thread(target=lambda s=sock: (select.select([s], [], []), s.send(s.recv(9).upper()))).start()
+        client_port, answer = second_client(port) if sock is own else at_home(f"second_client({port})")
+        say(client_port == name[1], sock.getsockname() == name, answer)
+
+
 def about_to_listen() -> None:
     without_local_guest()
     servers = {name: socket.socket(socket.AF_UNIX) for name in (tempfile.mktemp(), f"\0obstacle{os.getpid()}")}
@@ -321,6 +355,22 @@ def about_to_listen_as_local_guest() -> None:
     say(socket.socket(socket.AF_UNIX).connect(name), server.accept()[1])
 
 
+def datagrams_as_local_guest() -> None:
+    """It connects two named sockets to one at home: the first has moved with it, and it has bound the second itself."""
+    barred = bar_restore_in_place()
+    os.close(libc.inotify_init())
+    (second := socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)).bind(f"{NAME}.second")
+    names = {NAMED: NAME, second: f"{NAME}.second"}
+    for sock in names:
+        sock.connect(f"{NAME}.from")
+    os.chmod(barred, 0o700)
+    os.getpriority(os.PRIO_USER, 0)  # a local guest could not make this call
+    need_home()
+    for sock, name in names.items():
+        say(sock.send(b"out"), sock.getsockname() == name, at_home("SENDER.recvfrom(9)") == (b"out", name))
+        say(at_home(f"SENDER.sendto(b'back', {name!r})"), sock.recv(9))
+
+
 def shared_sockets() -> None:
     """It has peeked at connections that a process at home reads too, and goes on using after they are closed here."""
     without_local_guest()
@@ -342,12 +392,30 @@ def shared_sockets_closed() -> None:
     say(at_home("[(near.send(b'on'), far.recv(2)) for near, far in PAIRS]"))
 
 
+def shut_and_close() -> None:
+    """The shutdown waits behind unread data, so no shim sees it before the close."""
+    for at, (sock, _) in enumerate(PAIRS[1:], 1):
+        sent = flood(sock)
+        sock.shutdown(socket.SHUT_WR), sock.close()
+        say(at, at_home(f"read_to_end(PAIRS[{at}][1]) == STREAM[:{sent}]"))
+
+
 def shared_sockets_shut() -> None:
-    """A shutdown ends a TCP connection for all, although it closes that at once."""
-    sock = PAIRS[-1][0]
-    sock.send(b"out"), sock.shutdown(socket.SHUT_WR), sock.close()
-    say(at_home("read_to_end(PAIRS[-1][1])"))
+    """A shutdown ends a connection for all, although it closes that at once."""
+    shut_and_close()
     need_home()
+
+
+def shared_sockets_shut_at_home() -> None:
+    """The same for connections that were replaced at its return."""
+    os.register_at_fork(after_in_child=lambda: [sock.close() for sock, _ in PAIRS])
+    without_local_guest()
+    at_home("[far.send(b'in') for _, far in PAIRS[1:]]")
+    for sock, _ in PAIRS[1:]:
+        sock.recv(2, socket.MSG_PEEK)
+    need_home()
+    say([sock.recv(2) for sock, _ in PAIRS[1:]])
+    shut_and_close()
 
 
 def shared_sockets_left() -> None:
@@ -407,12 +475,12 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
         return socket.create_connection(listener.getsockname()), listener.accept()[0]
 
 
-if sys.argv[1].startswith("tcp_"):
+if sys.argv[1].startswith(("tcp_", "shared_sockets_shut")):
     STREAM = hashlib.shake_128().digest(24 << 20)
 if sys.argv[1] == "tcp_to_itself":
     EARLY_ENDS = tcp_pair()
 CLIENTS = {}
-if sys.argv[1] == "name_in_use":
+if sys.argv[1] in ("name_in_use", "connecting"):
     NEIGHBOUR = start_neighbour()
 if sys.argv[1] == "tcp_clients":
     NEIGHBOUR = start_neighbour()
@@ -421,12 +489,12 @@ if sys.argv[1] == "tcp_clients":
 if sys.argv[1] == "tcp_shared_listener":
     (OLD_SERVER := socket.create_server(("127.0.0.1", 0))).setblocking(False)
     NEIGHBOUR = start_neighbour()
-if sys.argv[1] in ("overfull_datagrams", "shared_datagrams"):
+if sys.argv[1] in ("overfull_datagrams", "shared_datagrams", "datagrams_as_local_guest"):
     NAMED, SENDER = (socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) for _ in range(2))
     NAMED.bind(NAME := tempfile.mktemp()), SENDER.bind(f"{NAME}.from")
     NEIGHBOUR = start_neighbour()
     SENDER.close()
-    if sys.argv[1] == "overfull_datagrams":
+    if sys.argv[1] != "shared_datagrams":
         at_home("NAMED.close()")
 if sys.argv[1].startswith(("shared_sockets", "connected_datagrams")):
     PAIRS = [socket.socketpair(type=socket.SOCK_DGRAM)]
