@@ -60,8 +60,8 @@ class Fault:
                 self._left -= 1
                 if self._left == -1 and self._kind == "full":
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-                if self._left == -1:
-                    os.kill(os.getpid(), signal.SIGKILL if self._kind == "dies" else signal.SIGSTOP)
+                if self._left == -1:  # after kill(2), this thread would run on until another has taken the signal
+                    signal.raise_signal(signal.SIGKILL if self._kind == "dies" else signal.SIGSTOP)
             return call(*arguments, **keywords)
 
         return struck
