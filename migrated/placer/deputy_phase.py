@@ -62,9 +62,13 @@ class DeputyPhase:
             # In a thread, since each injected call waits for a processor.
             record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, None))
         home.remote_children.exist = True
+        if witness := None if home.is_root_killed else held.witness:
+            _replace_witness(home, witness)
         begin_serving(home)
-        if held.witness is not None and not home.is_root_killed:
-            await _end_witness(home, held.witness)
+        if witness is not None and witness.pid:
+            assert home.deputy is not None
+            await witness.end()
+            reap_child(home.pid, home.deputy, witness.pid)
         self._moves.adopt(dispatcher)
 
     async def until_over(self) -> None:
@@ -168,15 +172,15 @@ class DeputyPhase:
             home.channel.close()
 
 
-async def _end_witness(home: JobState, witness: GroupWitness) -> None:
-    """The proxy child has taken over.  Pass on what the group has got since the held process was detached."""
+def _replace_witness(home: JobState, witness: GroupWitness) -> None:
+    """Start the proxy child, and pass on what the group has got since the held process was detached.
+
+    This must precede the signals that the job sends to its own group, since its children get those on the host.
+    """
     assert home.session is not None
-    assert home.deputy is not None
+    home.remote_children.ensure_proxy()
     for signo in witness.take_all():
         home.session.link.post(Signal(signo, b"", pid=REMOTE_CHILDREN))
-    if witness.pid:
-        await witness.end()
-        reap_child(home.pid, home.deputy, witness.pid)
 
 
 async def _no_progress(_: MoveProgress) -> None:

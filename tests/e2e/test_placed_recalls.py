@@ -17,6 +17,19 @@ from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, lab, placed_shel
 from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
 from tests.support.placed_lab import processes_named
 
+SIGNALS_ITS_GROUP = """
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGRTMIN})
+wait, go = os.pipe()
+if os.fork():
+    print("Seccomp:\\t2" in open("/proc/self/status").read(), flush=True)
+    os.kill(0, signal.SIGRTMIN)
+    os.getpriority(os.PRIO_USER, 0)  # a recall, after which no signal is on its way
+    os.write(go, b"x"), os.wait()
+else:
+    os.read(wait, 1)
+print(len(list(iter(lambda: signal.sigtimedwait({signal.SIGRTMIN}, 0), None))))
+"""
 BUSY = """
 import hashlib, os, select, sys
 memory = bytearray(os.urandom(int(sys.argv[1]) << 20))
@@ -120,6 +133,11 @@ def test_only_a_signal_to_the_group_reaches_the_children(home: Node, target: str
         home.run(["bash", "-c", f"kill {target}{job}"], user=USER)
         assert [read_line(process), read_line(process)] == ["trapped", status]
     home.wait_for(lambda: not processes_named(home, "om-children"), "the end of the witness")
+
+
+def test_a_signal_of_a_young_job_to_its_own_group_arrives_once(home: Node) -> None:
+    command = ["setsid", "--wait", "mosrun", "-2", PYTHON, "-ISc", SIGNALS_ITS_GROUP]
+    assert home.run(command, user=USER).stdout.split() == ["True", "1", "1"]
 
 
 def test_a_client_of_a_fifo_jobserver_stays_away(home: Node) -> None:
