@@ -79,6 +79,7 @@ CASES += [slow(state, "moved") for state in ("record_lock_as_local_guest", "lock
 CASES += [slow("terminal_by_open", "moved"), slow("terminal_of_root", "moved")]
 CASES += [slow(state, "moved") for state in ("pipe_of_an_ended_child", "new_lock_in_flight", "old_lock_in_flight")]
 CASES += [slow("both_kinds_renumbered", "moved"), slow("guarded_segment", "moved")]
+CASES += [slow("lock_of_an_ended_child", "moved"), slow("flock_of_an_ended_child", "moved")]
 CHANGES = {
     "replaced": "for f in sh lib/libm.so data; do cp $f new; mv new $f; done",
     "removed": "rm -r $PWD",

@@ -70,6 +70,8 @@ class Arrival:
     """The background work, in order.  The first task ends when the jail is built."""
     needs: JailNeeds = field(default_factory=JailNeeds)
     """For the kinds' constructors to fill in.  `adjust` may not be called unless `needs.adjusting` is set."""
+    locked_inodes: set[int] = field(default_factory=set)
+    """After the kinds' constructors: the inode numbers of the files on which a deputy holds a lock."""
     images_dir: str | None = None
     """From `before_body` on: CRIU's images, or None if the body is made in another way."""
     is_confined: bool = False

@@ -27,7 +27,7 @@ from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.locks.flock_holders import add_unlocked
-from migrated.resources.locks.messages import LocksAtHome, RecordLocked
+from migrated.resources.locks.messages import LockedInodes, LocksAtHome
 
 
 class GuestLocks(GuestSide):
@@ -35,7 +35,9 @@ class GuestLocks(GuestSide):
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
-        self._record_locked = arrival.prepare.section(RecordLocked).record_locked
+        inodes = arrival.prepare.section(LockedInodes)
+        self._record_locked = inodes.record_locked
+        arrival.locked_inodes.update(inodes.any_locked)
         arrival.needs.intercepts_flocks = bool(self._record_locked) or self.guest.spec.root == "local"
         if arrival.prepare.section(LocksAtHome).record_locks:
             if self.guest.spec.root != "local":  # only then is the sender a shim of this node

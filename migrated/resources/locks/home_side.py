@@ -28,7 +28,7 @@ from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
-from migrated.resources.locks.messages import LocksAtHome, RecordLocked
+from migrated.resources.locks.messages import LockedInodes, LocksAtHome
 from migrated.resources.locks.return_side import ReturningLocks, captured_files
 from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded, Message, Prepare
@@ -73,11 +73,11 @@ class HomeFileLocks(HomeSide):
         self._end_handover()
 
     def describe(self, prepare: Prepare, move: Move) -> None:
-        inodes = []
-        for lock in (lock for pid in self.home.pids for lock in read_file_locks(pid) if lock.kind == POSIX):
+        locks = []
+        for lock in (lock for pid in self.home.pids for lock in read_file_locks(pid)):
             with contextlib.suppress(FileNotFoundError):  # closed meanwhile
-                inodes.append(stat_cached(f"/proc/{lock.pid}/fd/{lock.fd}").st_ino)
-        prepare.add(RecordLocked(inodes))
+                locks.append((lock.kind, stat_cached(f"/proc/{lock.pid}/fd/{lock.fd}").st_ino))
+        prepare.add(LockedInodes([inode for kind, inode in locks if kind == POSIX], [inode for _, inode in locks]))
 
     @contextlib.contextmanager
     def restoring(self, prepare: Prepare, move: Move) -> Iterator[None]:

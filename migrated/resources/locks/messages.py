@@ -26,11 +26,12 @@ class InheritedInodes(Section):
     inherited_inodes: list[int] = []
 
 
-class RecordLocked(Section):
-    """The inode numbers of the files on which a deputy holds a record lock."""
+class LockedInodes(Section):
+    """The inode numbers of the files on which a deputy holds a record lock, and a lock of any kind."""
 
     carriers = (Prepare,)
     record_locked: list[int] = []
+    any_locked: list[int] = []
 
 
 class Lockers(Section):

@@ -152,6 +152,7 @@ class GuestUnix(GuestSide):
         self._channel: DescriptorChannel | None = None
         self._passed: PassedFiles | None = None
         self._has_tried_in_place = False
+        self._locked_inodes = arrival.locked_inodes
         self._passing: dict[str, PassingQueue] = {}
         self._copies = guest.cleanup.enter_context(contextlib.ExitStack())
         self._peers = PeerEmulation(guest.link.post)
@@ -288,7 +289,8 @@ class GuestUnix(GuestSide):
     def _holds_internal_send(self, listener: int, call: InterceptedCall, fds: list[int]) -> bool:
         has_file_server = self.guest.spec.root == "mfs"
         pipes = {relay.identity for relay in self.guest.relays if relay.spec.kind == "pipe"}
-        if all(can_return_in_flight(call.tid, fd, pipes, has_file_server=has_file_server) for fd in fds):
+        locked = self._locked_inodes
+        if all(can_return_in_flight(call.tid, fd, pipes, locked, has_file_server=has_file_server) for fd in fds):
             return False
         self.guest.recall(listener, call, Cause.PRECAUTION, "pass a descriptor that could not return in flight")
         return True

@@ -71,15 +71,17 @@ def read_passing_queues(
     return queues
 
 
-def can_return_in_flight(tid: int, fd: int, relayed_pipes: Container[str], *, has_file_server: bool) -> bool:
+def can_return_in_flight(
+    tid: int, fd: int, relayed_pipes: Container[str], locked_inodes: Container[int], *, has_file_server: bool
+) -> bool:
     """Whether home could restore this descriptor of a thread, should it be open only in flight.  Does not block.
 
-    A relayed pipe is restored from a deputy that has it, and the last of those may exit.
+    A relayed pipe, or a lock from before the move, is restored from a deputy that has it.  The last of those may exit.
     """
     path = f"/proc/{tid}/fd/{fd}"
     try:
         link, status, root = os.readlink(path), stat_cached(path), stat_cached(f"/proc/{tid}/root")
-        if open_flags(tid, fd) & os.O_PATH or link in relayed_pipes:
+        if open_flags(tid, fd) & os.O_PATH or link in relayed_pipes or status.st_ino in locked_inodes:
             return False
     except OSError:
         return True  # it is not open, so the call fails

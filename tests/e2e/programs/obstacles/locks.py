@@ -174,6 +174,28 @@ def receive_lock_at_home(receiver: socket.socket, fd: int, name: str) -> None:
     say(os.lseek(fd, 0, os.SEEK_CUR), os.get_blocking(fd), fcntl.flock(fd, fcntl.LOCK_UN), is_free(fcntl.flock, name))
 
 
+def lock_of_an_ended_child() -> None:
+    """A child from before the move passes its flock(2) and exits.  This process has a record lock on the file."""
+    without_local_guest()
+    PAIR[0].send(b"x")
+    (fd,) = socket.recv_fds(PAIR[0], 1, 1)[1]
+    os.waitpid(GIVER, 0)
+    need_home()
+    say(is_free(fcntl.flock, EARLY.name), fcntl.flock(fd, fcntl.LOCK_UN), is_free(fcntl.flock, EARLY.name))
+    say(is_free(fcntl.lockf, EARLY.name))
+
+
+def flock_of_an_ended_child() -> None:
+    """The same without the record lock."""
+    lock_of_an_ended_child()
+
+
+def pass_lock() -> None:
+    fcntl.flock(fd := os.open(EARLY.name, os.O_RDWR), fcntl.LOCK_EX)
+    PAIR[1].send(b"x"), PAIR[1].recv(1)
+    socket.send_fds(PAIR[1], [b"x"], [fd])
+
+
 def locked_through_mapping() -> None:
     without_local_guest()
     fd, name = tempfile.mkstemp()
@@ -192,3 +214,9 @@ if sys.argv[1] in ("locks_renumbered", "lock_among_twins", "both_kinds_of_lock",
 if sys.argv[1] == "both_kinds_renumbered":
     LOCKED = lock_early()
     fcntl.flock(24, fcntl.LOCK_EX)
+if sys.argv[1].endswith("lock_of_an_ended_child"):
+    EARLY, PAIR = tempfile.NamedTemporaryFile(), socket.socketpair()
+    GIVER = fork("giver", pass_lock)
+    PAIR[0].recv(1)
+    if sys.argv[1] == "lock_of_an_ended_child":
+        fcntl.lockf(EARLY, fcntl.LOCK_EX)
