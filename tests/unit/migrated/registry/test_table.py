@@ -72,7 +72,16 @@ def test_a_message_for_home_is_an_effect_unless_it_is_known_to_be_none():
     harmless = {
         message.__struct_config__.tag for kind in RESOURCES for message in kind.home.handles if not message.is_effect
     }
-    assert harmless == {"Named", "Found", "FreezePending", "InputAsked", "NotAccepted", "PortAsked", "PortTried"}
+    of_local_guests = {"Found", "LocalPeerFound"}
+    assert harmless == {
+        "Named",
+        "FreezePending",
+        "InputAsked",
+        "NotAccepted",
+        "PortAsked",
+        "PortTried",
+        *of_local_guests,
+    }
 
 
 def test_tags_are_unique():
