@@ -65,6 +65,8 @@ def seize_tree(
             if tid not in held[pid] and tid not in skipped
         ]:
             for pid, tid in new:
+                if pid not in held:  # its main thread has exited
+                    continue
                 with _unless_gone(held, pid, tid, pids[0]):
                     # A frozen process must not resume if the tracer dies: its body may be running.
                     held[pid][tid] = seize_thread(tid, die_with_us=freezer is not None)
