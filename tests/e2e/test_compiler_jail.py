@@ -192,7 +192,9 @@ def test_a_job_that_fills_the_room_for_temporary_files_is_recalled(lab: PlacedLa
 
 
 def test_a_job_whose_late_write_has_failed_runs_again_at_home(project: Project) -> None:
-    project.before_assembling(f"echo | dd of=large bs=1 seek={SERVERS_LIMIT} conv=notrunc status=none; {WHERE}")
+    """Its body makes requests until it is killed, and none of them may cost it its point."""
+    fails = f"echo | dd of=large bs=1 seek={SERVERS_LIMIT} conv=notrunc status=none"
+    project.before_assembling(f"{fails}; {WHERE}; for n in $(seq 1000); do echo > busy; done")
     with project.start() as job:
         assert project.finish(job) == b"home\n"
     assert (project.directory / "large").stat().st_size == SERVERS_LIMIT + 1

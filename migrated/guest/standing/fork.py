@@ -86,11 +86,11 @@ class ForkBodyMaker(BodyMaker):
                 needs.job_terminal.close()
 
     async def make(self, arrival: Arrival, calls: GuestCalls) -> None:
-        guest, job, number = self._guest, self._guest.jail, self._order.job
+        guest, job = self._guest, self._guest.jail
         assert isinstance(job, PlacedJob)
         await guest.expect(JailReady)
         arrival.host_pids = {guest.spec.pid: job.body}
-        guest.cleanup.callback(self._numbers.remove, number, self._numbers.add(number, job.body))
+        self._numbers.add(self._order.job, job.init_pid)
         if arrival.prepare.is_traced:
             guest.create_tracing(is_placed=True).attach()
 

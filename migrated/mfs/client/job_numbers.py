@@ -6,6 +6,7 @@ The proxy looks the namespace up while the thread waits for its reply, and puts 
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import mmap
 import os
@@ -43,16 +44,24 @@ class JobNumbers:
         """In the shim: `proc_fd` is a /proc that shows the standing jail, and stays open."""
         self._shims_proc_fd[0] = proc_fd
 
-    def add(self, job: int, pid: int) -> int:
-        """In the shim, before the job runs: `pid` is its process.  Returns its namespace.  Raises OSError."""
-        namespace = os.stat(f"/proc/{pid}/ns/pid").st_ino
-        self._entries[namespace % _SLOTS] = namespace << 32 | job
-        return namespace
+    def add(self, job: int, init_pid: int) -> None:
+        """In the shim's loop, before the job runs: `init_pid` is the init of its namespace.  Raises OSError.
 
-    def remove(self, job: int, namespace: int) -> None:
-        """In the shim: the job has been killed, and its namespace's number may be used again."""
-        if self._entries[namespace % _SLOTS] == namespace << 32 | job:
-            self._entries[namespace % _SLOTS] = 0
+        The entry stays until init has exited, since a killed job can still have requests on their way to the proxy.
+        Init's pidfd keeps the kernel from giving the namespace's number to another job meanwhile.
+        """
+        loop = asyncio.get_running_loop()
+        namespace = os.stat(f"/proc/{init_pid}/ns/pid").st_ino
+        slot, entry, pidfd = namespace % _SLOTS, namespace << 32 | job, os.pidfd_open(init_pid)
+
+        def remove() -> None:
+            if self._entries[slot] == entry:
+                self._entries[slot] = 0
+            loop.remove_reader(pidfd)
+            os.close(pidfd)
+
+        self._entries[slot] = entry
+        loop.add_reader(pidfd, remove)
 
     @contextlib.contextmanager
     def acting_for(self, job: int) -> Iterator[None]:

@@ -222,14 +222,15 @@ class Jobs:
         self.numbers.set_jail(os.open("/proc", os.O_PATH))
 
     def run(self, job: int, script: str, stdout: int | None = None) -> int:
+        async def run() -> None:
+            self.numbers.add(job, int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()))
+            await asyncio.to_thread(process.communicate, b"\n")
+
         command = ["unshare", "--pid", "--fork", "sh", "-ec", f"echo >&2; read go; cd {AWAY}; {script}"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=stdout, stderr=subprocess.PIPE) as process:
             assert process.stderr is not None
             process.stderr.read(1)
-            child = int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text())
-            namespace = self.numbers.add(job, child)
-            process.communicate(b"\n")
-        self.numbers.remove(job, namespace)
+            asyncio.run(run())
         return process.returncode
 
 
