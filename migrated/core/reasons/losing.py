@@ -36,5 +36,6 @@ class WhyLost(Catalog):
     RECOVERY_BEGUN = "its recovery has begun"
     RECOVERY_NO_MEMORY = "home has too little free memory for it"
     RECOVERY_SIGNALLED = "a signal has just arrived for it"
+    RECOVERY_STILL_WRITING = "it has just changed a file"
     RECOVERY_ENDED_BY_SIGNAL = "it has been sent signal {signo}, so its files stay as they are"
     RECOVERY_FAILED = "its recovery has failed: {why}"

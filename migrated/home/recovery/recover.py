@@ -10,6 +10,7 @@ import contextlib
 import logging
 import time
 from functools import partial
+from typing import Final
 
 from migrated.core.commit_states import State
 from migrated.core.lease import certain_after_s
@@ -31,6 +32,8 @@ from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 
 _log = logging.getLogger(__name__)
+_PASSING: Final = frozenset({WhyLost.RECOVERY_SIGNALLED.code, WhyLost.RECOVERY_STILL_WRITING.code})
+"""The refusals of a rollback that leave the point valid, so that the keeper tries again."""
 
 
 class NotRecovered(MosixError):
@@ -131,7 +134,7 @@ async def _roll_back(home: HomeState, session: HostSession, point: RecoveryPoint
             taken.close()
         raise _lost_after_rollback(home, session, _failure(error), error.undone) from error
     if isinstance(undone, Reason):
-        if undone.code != WhyLost.RECOVERY_SIGNALLED.code:
+        if undone.code not in _PASSING:
             home.points.void(undone)
         raise NotRecovered(home, undone, is_lost=False)
     if (taken := home.points.take()) is None:

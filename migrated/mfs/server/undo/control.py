@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from migrated.core.reasons.losing import WhyLost
 from migrated.core.reasons.undoing import NotUndone
 from migrated.core.recovery.terms import SET_ASIDE_BYTES_MAX
 from migrated.mfs.protocol.cluster_paths import cluster_paths
@@ -61,12 +62,14 @@ class UndoAnswer(msgspec.Struct):
     """From the server, which has `pid` and `uid`.  `error`: why a COMMIT has stopped halfway.
 
     CHECK lists the `changed` files, and among them the `replaced` ones.  COMMIT names some of the `common_logs`.
+    It does nothing, and answers `is_outdated`, if the job has changed a file since PREPARE.
     """
 
     serial: int
     pid: int
     uid: int
     error: str = ""
+    is_outdated: bool = False
     changed: list[Key] = []
     replaced: list[Key] = []
     common_logs: list[bytes] = []
@@ -190,7 +193,8 @@ class UndoControl:
         except UndoFailed as error:
             error.undone = Undone(directory)
             raise
-        if why := self.why_void(job):
+        is_outdated = answer is not None and answer.is_outdated
+        if why := self.why_void(job) or (WhyLost.RECOVERY_STILL_WRITING() if is_outdated else None):
             await refused.aclose()
             return why
         return Undone(directory, () if answer is None else tuple(map(os.fsdecode, answer.common_logs)))

@@ -389,7 +389,10 @@ class UndoRecorder:
 
     def _commit(self, job: int, line: bytes, answer: UndoAnswer) -> None:
         if self._verified(job) is not None:
-            self._attempt(job, lambda: self._begin_commit(job, line))
+            if job not in self._prepared:  # a change by the job has dropped it
+                answer.is_outdated = True
+                return
+            self._attempt(job, lambda: self._begin_commit(self._prepared[job], line))
         if not self._table.has(job):
             answer.error = "its changes were not logged"
         elif self._table.why_void(job) is None:
@@ -402,10 +405,8 @@ class UndoRecorder:
                 answer.error = failure.strerror or str(failure)
         self._drop(job)
 
-    def _begin_commit(self, job: int, line: bytes) -> None:
-        """The last steps after which the job can still go on.  A change by the job has dropped what was prepared."""
-        if (rollback := self._prepared.get(job)) is None:
-            raise CannotUndo(NotUndone.UNDO_INTERRUPTED)
+    def _begin_commit(self, rollback: Rollback, line: bytes) -> None:
+        """The last steps after which the job can still go on."""
         rollback.link()
         open_files = set(self._session.files.values())
         self._kept.poll()

@@ -349,6 +349,23 @@ def test_a_rollback_that_is_called_off_leaves_no_trace_and_can_be_repeated(tmp_p
     with_old_files(tmp_path, work)
 
 
+@pytest.mark.parametrize("first", ["true", "echo x > new; rm a"])
+def test_a_change_by_the_job_during_a_rollback_only_puts_it_off(tmp_path: Path, first: str) -> None:
+    async def twice(undo: UndoControl) -> None:
+        assert await undo.roll_back(why_not_now=lambda: sh("echo y > late")) == WhyLost.RECOVERY_STILL_WRITING()
+        assert (HOME / "late").exists()
+        assert isinstance(await undo.roll_back(), Undone)
+
+    def work() -> None:
+        before = state()
+        with logged() as (_, undo):
+            sh(first)
+            asyncio.run(twice(undo))
+        assert state() == before
+
+    with_old_files(tmp_path, work)
+
+
 @pytest.mark.parametrize("log", ["b", "new", "roots"])
 def test_lines_in_a_common_log_stay_and_are_announced(tmp_path: Path, log: str) -> None:
     def work() -> None:
