@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import json
 import os
 import socket
@@ -25,6 +26,8 @@ from migrated.jail.messages import (
 from migrated.jail.spec import JailSpec
 from migrated.linux import cgroup_limits
 from migrated.linux.cgroups import write_file
+from migrated.linux.procfs import read_path_argument
+from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.survey import retry
@@ -39,6 +42,16 @@ Sequel = Awaitable[dict[str, Any]]
 def install() -> None:
     """Install the import hook for the old names of `migrated`, as importing that package does."""
     AliasFinder("migrated").install()
+
+
+def read_path(call: InterceptedCall, address: int) -> bytes:
+    """The path at `address` in the caller's memory.  Raises OSError, or ValueError if it is too long."""
+    try:
+        return read_path_argument(call.tid, address)
+    except OSError as error:
+        if error.errno == errno.ENAMETOOLONG:
+            raise ValueError("no path") from error
+        raise
 
 
 class Chain(AncestorChain):

@@ -555,6 +555,7 @@ NAMES: dict[str, dict[str, str]] = {
     "probe.unix_diag": {"messages": "linux.netlink.messages"},
     "processes": {"LOOK_AGAIN": "RELOAD_SIGNAL"},
     "ptrace.syscall_trampoline": {"Part": "BufferPart"},
+    "relay.emulated_syscalls": {"read_path": "omcompat.adapters.read_path"},
     "shim_client": {"ShimOver": "ShimExited"},
     "survey.anonymous": {"acquired_kinds": "unsupported_descriptors"},
     "survey.common_pipes": {"with_parted_pipes": "with_split_pipes"},

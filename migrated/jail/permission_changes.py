@@ -15,7 +15,7 @@ from typing import Final
 
 from migrated.jail.path_walk import AT_FDCWD, Unresolved, open_descriptor, open_path
 from migrated.linux.cached_stat import FileStatus, stat_cached
-from migrated.linux.procfs import read_memory
+from migrated.linux.procfs import read_memory, read_path_argument
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.linux.syscalls import open_on_mount
 from migrated.probe.other_holders import identity
@@ -23,7 +23,6 @@ from migrated.probe.other_holders import identity
 _ACL: Final = b"system.posix_acl_access\0"
 _OWNER_AT: Final = 6
 """The offset of the owner's permissions in an ACL."""
-_PATH_BYTES: Final = 4096
 _FROM_DIRECTORY: Final = ("fchmodat", "fchmodat2", "setxattrat")
 """These take a directory before the path."""
 
@@ -61,7 +60,7 @@ def _target(call: InterceptedCall, name: str, address: int) -> FileStatus:
     """The file that the call changes.  A symbolic link is followed, though some variants fail on one."""
     if name in ("fchmod", "fsetxattr"):
         return stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}")
-    path = read_memory(call.tid, address, _PATH_BYTES).partition(b"\0")[0] if address else b""
+    path = read_path_argument(call.tid, address) if address else b""
     with contextlib.ExitStack() as opened:
         if path.startswith(b"/"):
             fd = os.open(f"/proc/{call.tid}/root", os.O_PATH | os.O_CLOEXEC)

@@ -6,6 +6,7 @@ Source: proc_pid_stat(5) and the related pages.
 
 from __future__ import annotations
 
+import errno
 import functools
 import os
 import re
@@ -13,11 +14,12 @@ from collections.abc import Iterable
 from typing import BinaryIO, NamedTuple
 
 from migrated.core.watched_threads import GROUP_STOPPED
+from migrated.core.x86 import PAGE_BYTES
 
 TaskPath = int | str
 """A directory below /proc: a process or thread id, "self", or "PID/task/TID"."""
 
-_STAT_BYTES = 4096
+_STAT_BYTES = _PATH_MAX = 4096
 _CHUNK_BYTES = 1 << 15
 _POSITION_BYTES = 64
 _OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")
@@ -57,6 +59,22 @@ def read_memory(task: TaskPath, address: int, size: int) -> bytes:
         return os.pread(fd, size, address)
     finally:
         os.close(fd)
+
+
+def read_path_argument(task: TaskPath, address: int) -> bytes:
+    """The path at `address` in the task's memory.  Like the kernel, it touches no page behind the path.
+
+    Also raises OverflowError.
+    """
+    path = b""
+    while len(path) < _PATH_MAX:
+        at = address + len(path)
+        if not (part := read_memory(task, at, min(PAGE_BYTES - at % PAGE_BYTES, _PATH_MAX - len(path)))):
+            raise ProcessLookupError(errno.ESRCH, f"task {task} has ended, or has started another program")
+        path += part
+        if b"\0" in part:
+            return path.partition(b"\0")[0]
+    raise OSError(errno.ENAMETOOLONG, os.strerror(errno.ENAMETOOLONG))
 
 
 def has_other_user_namespace(task: TaskPath) -> bool:

@@ -10,14 +10,11 @@ import asyncio
 import errno
 import os
 from abc import ABC, abstractmethod
-from typing import Final
 
 from migrated.linux import syscalls
 from migrated.linux.seccomp_notify import InterceptedCall, answer, still_waits
 from migrated.relay.pending_syscalls import PendingSyscalls
 
-_PAGE_BYTES: Final = 4096
-_PATH_MAX: Final = 4096
 AT_FDCWD = -100
 
 
@@ -42,22 +39,6 @@ class EmulatedSyscalls(PendingSyscalls, ABC):
 
         Returns None to let the kernel run the call.
         """
-
-
-def read_path(call: InterceptedCall, address: int) -> bytes:
-    """Read the path at `address` in the caller's memory.  Raises OSError, or ValueError if it is too long."""
-    memory = os.open(f"/proc/{call.tid}/mem", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        found = b""
-        while len(found) < _PATH_MAX:
-            at = address + len(found)
-            part = os.pread(memory, _PAGE_BYTES - at % _PAGE_BYTES, at)
-            if b"\0" in part:
-                return found + part[: part.index(b"\0")]
-            found += part
-    finally:
-        os.close(memory)
-    raise ValueError("no path")
 
 
 def _write_result(call: InterceptedCall, address: int, data: bytes) -> bool:

@@ -27,7 +27,7 @@ from migrated.jail.process_files import cover_process_files
 from migrated.jail.served_paths import PROCESS_FILES
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import acting_as
-from migrated.linux.procfs import has_other_user_namespace, read_memory
+from migrated.linux.procfs import has_other_user_namespace, read_path_argument
 from migrated.linux.seccomp_notify import NEWFSTATAT, InterceptedCall
 from migrated.linux.syscalls import open_on_mount
 from migrated.probe.maps import read_status
@@ -36,7 +36,7 @@ _NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
 _PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
 _NETWORK: Final = re.compile(r"/proc(/\d+(/task/\d+)?)?/net")
 _ALIASES: Final = f"/{KERNEL_DIRECTORY}/"
-_AT_SYMLINK_NOFOLLOW, _PATH_BYTES = 0x100, 4096
+_AT_SYMLINK_NOFOLLOW: Final = 0x100
 _AT_FLAGS: Final = {"newfstatat": 3, "statx": 2, "faccessat2": 3}
 """The argument of a call that may have AT_SYMLINK_NOFOLLOW."""
 
@@ -89,8 +89,7 @@ def _decode(call: InterceptedCall) -> _Lookup:
         directory, address = AT_FDCWD, call.words[0]
     elif name in _AT_FLAGS and not is_question(call) and call.integer(_AT_FLAGS[name]) & _AT_SYMLINK_NOFOLLOW:
         flags = os.O_NOFOLLOW
-    path = read_memory(call.tid, address, _PATH_BYTES).partition(b"\0")[0]
-    return _Lookup(call.tid, verb, directory, path, flags)
+    return _Lookup(call.tid, verb, directory, read_path_argument(call.tid, address), flags)
 
 
 def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:

@@ -20,8 +20,9 @@ from migrated.jail.path_walk import Unresolved, open_descriptor, open_path
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.libc import libc
+from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import FSTAT, LSTAT, NEWFSTATAT, STAT, STATX, InterceptedCall, answer, still_waits
-from migrated.relay.emulated_syscalls import AT_FDCWD, read_path
+from migrated.relay.emulated_syscalls import AT_FDCWD
 from migrated.relay.pending_syscalls import PendingSyscalls
 
 Translate = Callable[[int, int, int, int, int], tuple[int, int, int]]
@@ -133,8 +134,8 @@ def _decode_request(call: InterceptedCall) -> _StatRequest:
         return _StatRequest(call.integer(0), b"", _AT_EMPTY_PATH, words[1])
     if call.number in (STAT, LSTAT):
         flags = _AT_SYMLINK_NOFOLLOW if call.number == LSTAT else 0
-        return _StatRequest(AT_FDCWD, read_path(call, words[0]), flags, words[1])
-    path = read_path(call, words[1]) if words[1] and not _is_empty(call.tid, words[1]) else b""
+        return _StatRequest(AT_FDCWD, read_path_argument(call.tid, words[0]), flags, words[1])
+    path = read_path_argument(call.tid, words[1]) if words[1] and not _is_empty(call.tid, words[1]) else b""
     if call.number == NEWFSTATAT:
         return _StatRequest(call.integer(0), path, call.integer(3), words[2])
     return _StatRequest(call.integer(0), path, call.integer(2), words[4])

@@ -15,12 +15,11 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import OPEN, OPENAT
 from migrated.probe.fds import open_flags
 from migrated.probe.status import syscalls_of_threads
 from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
-
-_PATH_BYTES = 4096
 
 
 class FifoOpening(NamedTuple):
@@ -129,9 +128,7 @@ def opening_in(pid: int, call: int, words: Sequence[int], *, is_waiting: bool) -
 def any_opening_in(pid: int, call: int, words: Sequence[int]) -> FifoOpening | None:
     """Like `opening_in`, whatever the flags are."""
     directory, address, flags = words[:3] if call == OPENAT else (AT_FDCWD, *words[:2])
-    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        memory.seek(address)
-        path = os.fsdecode(memory.read(_PATH_BYTES).partition(b"\0")[0])
+    path = os.fsdecode(read_path_argument(pid, address))
     fd = open_as_seen_by(pid, ctypes.c_int(directory & 0xFFFFFFFF).value, path)
     try:
         status = stat_cached(link := f"/proc/self/fd/{fd}")
