@@ -21,6 +21,7 @@ from migrated.probe.socket_state import polled, tcp_state
 from migrated.relay.descriptor_channel import Ancillary
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import peer_of
+from migrated.relay.socket_ends import shut_down
 
 NOBODY: Final = Credentials(65534, 65534)
 _CAN_SEND: Final = (1, 8)  # ESTABLISHED, CLOSE_WAIT
@@ -45,16 +46,16 @@ async def join_while_held(
 
     async def inward() -> None:
         await forward(old, new, peer_user(old), holders if holders.is_on_demand else None)
-        _shut(new, socket.SHUT_WR)
+        shut_down(new, socket.SHUT_WR)
 
     async def outward() -> None:
         with contextlib.suppress(ConnectionError, TimeoutError):
             if output:
                 await _send(old, output, b"", user)
         await forward(new, old, user)
-        _shut(new, socket.SHUT_RD)
+        shut_down(new, socket.SHUT_RD)
         if not is_only_closed:
-            _shut(old, socket.SHUT_WR)
+            shut_down(old, socket.SHUT_WR)
 
     with old, new, given:
         async with asyncio.TaskGroup() as tasks:
@@ -68,7 +69,7 @@ async def join_while_held(
                 is_only_closed = tcp_state(given) in _CAN_SEND
             given.close()
             if new.type == socket.SOCK_DGRAM:  # it has no end of file otherwise
-                _shut(new, socket.SHUT_RD)
+                shut_down(new, socket.SHUT_RD)
 
 
 async def forward(
@@ -121,8 +122,3 @@ async def _send(sink: socket.socket, data: bytes, fds: bytes, sender: Credential
     finally:
         for (fd,) in struct.iter_unpack("i", fds):
             os.close(fd)
-
-
-def _shut(sock: socket.socket, how: int) -> None:
-    with contextlib.suppress(OSError):  # a TCP connection that has been reset
-        sock.shutdown(how)

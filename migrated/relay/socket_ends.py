@@ -82,7 +82,7 @@ class SocketSource(Source):
     def hang_up(self) -> None:
         """The destination has no reader left: shut the socket down for reading, so that writers get an error."""
         if self.fd >= 0:
-            _shut(self._sock, socket.SHUT_RD)
+            shut_down(self._sock, socket.SHUT_RD)
         self.close()
 
     def close(self) -> None:
@@ -116,7 +116,7 @@ class SocketSource(Source):
                 raise BlockingIOError
             return read_socket(self._sock, most_bytes=count, with_sender=self._with_sender)
         except DescriptorsPassed:
-            _shut(self._sock, socket.SHUT_RDWR)
+            shut_down(self._sock, socket.SHUT_RDWR)
             return b""
 
     def _read_descriptors(self, channel: DescriptorChannel, count: int) -> bytes:
@@ -223,7 +223,7 @@ class SocketSink(Sink):
     def _finish_if_done(self) -> None:
         if self._end_wanted and not self._buffer:
             if self.fd >= 0 and not self._skips_shutdown:
-                _shut(self._sock, socket.SHUT_WR)
+                shut_down(self._sock, socket.SHUT_WR)
             self.close()
 
 
@@ -364,8 +364,7 @@ def _receive(sock: socket.socket, count: int, flags: int, fds: list[int] | None)
     return data, os.fsencode(sender or b"")
 
 
-def _shut(sock: socket.socket, how: int) -> None:
-    try:
+def shut_down(sock: socket.socket, how: int) -> None:
+    """Like shutdown(2), but no error if the peer is gone."""
+    with contextlib.suppress(OSError):
         sock.shutdown(how)
-    except OSError:
-        pass  # its peer is gone
