@@ -8,9 +8,11 @@ for the whole process group ends that too, and then the children.
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import signal
 
+from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy, make_deputies
 from migrated.deputy.inject_fd import inject_descriptor_at
@@ -20,6 +22,7 @@ from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.ptrace.tracee import Tracee
 from omprotocol.errors import MosixError
 
+_log = logging.getLogger(__name__)
 _PR_SET_PDEATHSIG = 1
 
 
@@ -34,7 +37,8 @@ def promote_witness(home: HomeState, pid: int) -> None:
             witness.call(Call.PRCTL, _PR_SET_PDEATHSIG, 0)
             witness.put_back()
         adopt_successor(home, make_deputies([pid], None)[pid])
-    except (OSError, MosixError):
+    except (OSError, MosixError) as error:
+        _log_failure(home, error)
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     else:
@@ -54,7 +58,8 @@ def promote_proxy_child(home: HomeState) -> bool:
     try:
         adopt_successor(home, successor)
         run_in_deputy(successor.pid, successor, give_descriptors)
-    except (OSError, MosixError):
+    except (OSError, MosixError) as error:
+        _log_failure(home, error)
         return False
     home.remote_children.ensure_proxy()
     return True
@@ -66,6 +71,12 @@ def adopt_successor(home: HomeState, successor: Deputy) -> None:
     home.deputy = successor
     home.successor.callback(os.close, pidfd)
     home.successor.callback(_kill, pidfd)
+
+
+def _log_failure(home: HomeState, error: Exception) -> None:
+    """The root's children end with it.  That is right if the signal was for the whole group."""
+    level = logging.DEBUG if isinstance(error, ProcessGone | ProcessLookupError) else logging.WARNING
+    _log.log(level, "home.no_successor", extra={"pid": home.pid, "why": str(error)})
 
 
 def _kill(pidfd: int) -> None:
