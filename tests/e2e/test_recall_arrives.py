@@ -337,10 +337,15 @@ def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: st
 
 
 @pytest.mark.slow
+def in_flight(path: str) -> str:
+    """The expression that opens a new file as `fd`, and sends it to `pair[1]`."""
+    send = f"socket.send_fds(pair[0], [b'x'], [fd := os.open({path!r}, os.O_RDWR | os.O_CREAT)])"
+    return f"(pair := (socket := __import__('socket')).socketpair()), {send}"
+
+
 def test_a_local_guest_comes_home_with_a_file_that_was_deleted_in_flight(home: Node) -> None:
-    send = "socket.send_fds(pair[0], [b'x'], [fd := os.open('/tmp/sent', os.O_RDWR | os.O_CREAT)])"
     with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
-        ask(job, f"(pair := (socket := __import__('socket')).socketpair()), {send}, os.write(fd, b'ab'), os.close(fd)")
+        ask(job, f"{in_flight('/tmp/sent')}, os.write(fd, b'ab'), os.close(fd)")
         migrate(home, job, 2)
         ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
         migrate(home, job, "home")
@@ -352,9 +357,8 @@ def test_a_local_guest_comes_home_with_a_file_that_was_deleted_in_flight(home: N
 
 @pytest.mark.slow
 def test_a_lock_in_flight_at_home_is_kept(home: Node) -> None:
-    send = "socket.send_fds(pair[0], [b'x'], [fd := os.open('/tmp/locked', os.O_RDWR | os.O_CREAT)])"
     with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
-        ask(job, f"(pair := (socket := __import__('socket')).socketpair()), {send}, libc.flock(fd, 2), os.close(fd)")
+        ask(job, f"{in_flight('/tmp/locked')}, libc.flock(fd, 2), os.close(fd)")
         moved = home.run(["migrate", str(job.pid), "2"], check=False)
         assert ask(job, "libc.inotify_init() > 0") == "True"
         assert home.run(["flock", "-n", "/tmp/locked", "true"], check=False).returncode == 1
@@ -363,9 +367,8 @@ def test_a_lock_in_flight_at_home_is_kept(home: Node) -> None:
 
 @pytest.mark.slow
 def test_a_local_guest_keeps_a_lock_that_it_leaves_in_flight(home: Node) -> None:
-    send = "socket.send_fds(pair[0], [b'x'], [fd := os.open('/tmp/left', os.O_RDWR | os.O_CREAT)])"
     with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
-        ask(job, f"(pair := (socket := __import__('socket')).socketpair()), {send}")
+        ask(job, in_flight("/tmp/left"))
         migrate(home, job, 2)
         ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
         migrate(home, job, "home")
