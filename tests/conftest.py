@@ -8,12 +8,14 @@ the end the run is searched for leaks. Each worker of pytest-xdist has its own l
 import os
 import shutil
 import signal
+from collections.abc import Generator
 from typing import Any
 
 import hypothesis
 import pytest
 
 from omlab.kernel import reset_ignored_internal_signals
+from tests.support import failure_logs
 from tests.support.capabilities import MARKERS, MAY_BE_MISSING
 from tests.support.leaks import RunLabel
 
@@ -45,11 +47,20 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    failure_logs.begin_test()
     for name, missing in MARKERS.items():
         if item.get_closest_marker(name) and (reason := missing()):
             if name in MAY_BE_MISSING:
                 item.user_properties.append(_EXCUSED)
             pytest.skip(reason)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.failed and (logs := failure_logs.recent_logs()):
+        report.sections.append(("logs of the nodes", logs))
+    return report
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

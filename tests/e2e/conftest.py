@@ -14,6 +14,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.support.clusters import ask as request
 from tests.support.clusters import start_daemons, stay, wait_for_map
+from tests.support.failure_logs import shown_on_failure
 from tests.support.shell_screen import Screen
 
 PROGRAMS = Path(__file__).parent / "programs"
@@ -25,7 +26,7 @@ FIRST_POINTS_ONLY = "[migration]\npoint_share = 0.001\nhold_output_s = 0.05\n"
 
 @pytest.fixture(scope="session")
 def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
-    with Cluster(3, name=f"{run_label}-e2e", start_daemon=False) as made:
+    with Cluster(3, name=f"{run_label}-e2e", start_daemon=False) as made, shown_on_failure(made):
         for node in made.nodes.values():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as config:
                 config.write(FIRST_POINTS_ONLY)

@@ -10,6 +10,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omprotocol import control
 from omprotocol.paths import Paths
+from tests.support.failure_logs import shown_on_failure
 from tests.support.speed import store_speed
 
 _CONFIG = "/etc/openmosix/openmosix.toml"
@@ -21,7 +22,7 @@ def own_cluster(count: int, name: str, *, start_daemon: bool = True, **options: 
 
     Each node has a stored speed, so its daemon does not measure at its start.
     """
-    with Cluster(count, name=name, start_daemon=False, **options) as cluster:
+    with Cluster(count, name=name, start_daemon=False, **options) as cluster, shown_on_failure(cluster):
         for node in cluster.nodes.values():
             configure(node)
             store_speed(node.path_of(str(Paths.state_dir)))
