@@ -68,6 +68,8 @@ class PlacedCase:
         """Whether the fault has its effect before home commits.  Not every fault keeps Ready from arriving."""
         if self.step == "placed-ready":
             return not self.fault.endswith(("file server", "proxy", "spawner", "reset"))
+        if self.name == f"{BEFORE_EXEC} stop proxy":
+            return False  # a warm start needs no request before Ready, so the job waits for the proxy as any guest does
         return self.step == BEFORE_EXEC or (self.step == "placer-ready" and self.fault.endswith(("placer", "catcher")))
 
     @property
