@@ -18,8 +18,18 @@ import pytest
 
 from omlab.process import PIPE, TERMINAL, NodeProcess
 from tests.support.clusters import ask
-from tests.support.fault_lab import PYTHON, FaultLab, held
-from tests.support.recovery_lab import FREQUENT, Chain, crash_guests, losses, outlook, recovery_lab, reported_losses
+from tests.support.fault_lab import PYTHON, FaultLab, Mover, held
+from tests.support.recovery_lab import (
+    FREQUENT,
+    Chain,
+    crash,
+    crash_guests,
+    guest_shims,
+    losses,
+    outlook,
+    recovery_lab,
+    reported_losses,
+)
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -320,6 +330,24 @@ def test_a_job_is_recovered_after_its_deputy_has_closed_a_file(rare: FaultLab) -
         rare.home.path_of(f"{where}/go").touch()
         assert process.wait() == 0
         rare.home.run(["cmp", "/bin/true", f"{where}/program"])
+
+
+def test_a_job_is_recovered_if_its_body_dies_and_closes_its_file_during_a_return(rare: FaultLab) -> None:
+    with Chain(rare.home, "returning", "silent") as chain:
+        chain.move()
+        chain.goes_on()
+        shims = guest_shims(rare.host)
+        with held(rare.home, "home-captured") as reached:
+            mover = Mover(rare.home, chain.process, "home")
+            served = rare.home.path_of(f"/proc/{rare.file_server(reached())}/fdinfo")
+            count = len(os.listdir(served))
+            crash(rare.host, shims, signal.SIGSTOP)
+            crash(rare.host, [rare.body()])
+            rare.home.wait_for(lambda: len(os.listdir(served)) < count, "the close")
+            crash(rare.host, shims)
+        mover.join()
+        chain.until_home()
+        chain.ends()
 
 
 def test_a_job_whose_directory_is_gone_keeps_its_results(rare: FaultLab) -> None:

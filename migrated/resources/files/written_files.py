@@ -82,8 +82,8 @@ class WrittenFiles:
         return [(pid, entry) for key, pid, entry, _ in present if key in kept]
 
     def close_late(self) -> None:
-        """The body runs again after a move."""
-        while self._late:
+        """A move is over.  If the host is lost, the files stay open: closing them would void the recovery point."""
+        while self._late and self.session is not None and not self.session.link.is_closed:
             for fd in self._close(self._late.pop()):
                 os.close(fd)
 
