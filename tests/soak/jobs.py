@@ -17,6 +17,13 @@ from tests.soak.workloads import FILES, Workload
 from tests.support.recovery_lab import reported_losses
 
 HUNG_S = 420.0
+_DESCRIBE_HANG = """
+mps -e -o pid,ppid,stat,wchan:20,args
+for pid in $(pgrep --session $1); do timeout 60 migrate $pid home; done
+for pid in $(pgrep --session $1); do echo $pid: $(cat /proc/$pid/wchan /proc/$pid/syscall); ls -l /proc/$pid/fd; done
+ss --unix --processes
+"""
+"""Brings the job home, since a deputy does not show what its body waits for."""
 """A job takes seconds, and an outage at most half a minute."""
 _REPEATED = b"repeats its last lines here"
 """How a recovery announces in a common log that some lines come twice."""
@@ -87,7 +94,7 @@ class Jobs:
             try:
                 output, errors = process.communicate(timeout_s=HUNG_S)
             except TimeoutExpired:
-                listing = self.home.run(["mps", "-e", "-o", "pid,ppid,stat,wchan:20,args"], check=False).stdout
+                listing = self.home.run(["sh", "-c", _DESCRIBE_HANG, "sh", str(process.pid)], check=False).stdout
                 self.home.run(["pkill", "-KILL", "--session", str(process.pid)], check=False)
                 return Result(None, b"", listing.encode(), self._is_struck(process.pid))
             finally:
