@@ -2,7 +2,8 @@
 
 They are in no descriptor table, so the survey does not see them.  CRIU restores a pipe in flight disconnected from its
 other end, and hangs on a socket in flight.  It also drops a lock.  So only regular files that have a name and no lock
-can move, and only if they are in the socket's first message.
+can move, and only if they are in the socket's first message.  Such a message is lost if the socket's ends belong to
+different processes, so no other process of the tree may have a socket.
 For shims, not for the daemon: closing our copy of a file may wait for its server.
 """
 
@@ -31,10 +32,11 @@ _DESCRIPTORS_MAX: Final = 253
 
 def in_flight_reason(pids: Iterable[int]) -> Reason:
     """A refusal reason if these processes have a descriptor in flight that cannot move; otherwise ""."""
-    for pid in pids:
+    with_sockets = list(filter(_has_socket, pids))
+    for pid in with_sockets:
         for fd, count in sockets_with_descriptors(pid).items():
             with contextlib.suppress(ProcessLookupError), peeked(pid, fd) as links:
-                if len(links) != count or not all(map(_can_move, links)):
+                if len(with_sockets) > 1 or len(links) != count or not all(map(_can_move, links)):
                     return IN_FLIGHT
     return NO_REASON
 
@@ -68,6 +70,10 @@ def peeked(pid: int, fd: int) -> Iterator[list[str]]:
     finally:
         for copy in copies:
             os.close(copy)
+
+
+def _has_socket(pid: int) -> bool:
+    return bool(socket_links(pid))
 
 
 def _can_move(link: str) -> bool:

@@ -44,6 +44,7 @@ _FAULTS = sum(
 
 def transient_reason(pids: Iterable[int]) -> Reason:
     """The transient state that prevents a dump now; empty if there is none.  `pids` includes the zombies."""
+    living = []
     for pid in pids:
         with contextlib.suppress(ProcessVanished, IndexError):
             fields = stat_fields(pid)
@@ -53,9 +54,8 @@ def transient_reason(pids: Iterable[int]) -> Reason:
                 return reason
             if is_refused(pid):
                 return CONNECT_IN_PROGRESS
-            if reason := in_flight_reason([pid]):
-                return reason
-    return NO_REASON
+            living.append(pid)
+    return in_flight_reason(living)
 
 
 def is_unsettled(pids: Iterable[int]) -> bool:

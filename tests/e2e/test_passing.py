@@ -80,6 +80,39 @@ def test_a_local_guest_stays_while_a_descriptor_is_in_flight_to_its_own_listener
         _end(job)
 
 
+SENDS_A_FILE_TO_ITS_PARENT = """
+import os, select, socket, tempfile
+near, far = socket.socketpair()
+if not os.fork():
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        os.pwrite(file.fileno(), b"through", 0)
+        socket.send_fds(far, [b"."], [fd := os.open(file.name, os.O_RDONLY)])
+        os.close(fd)
+        far.recv(1)
+    os._exit(0)
+far.close()
+select.select([near], [], [])
+print("ready", flush=True)
+input()
+near.setblocking(False)
+print(os.read(socket.recv_fds(near, 1, 1)[1][0], 9).decode(), flush=True)
+input()
+near.send(b".")
+os.wait()
+print("done", flush=True)
+"""
+
+
+def test_a_tree_stays_while_a_file_is_in_flight_between_its_processes(home: Node) -> None:
+    with start(home, PYTHON, "-c", SENDS_A_FILE_TO_ITS_PARENT, user="om") as job:
+        refused = home.run(["migrate", str(job.pid), "2"], user="om", check=False)
+        assert ask(job, "receive") == "through"
+        assert "is not received yet" in refused.stderr
+        _move(home, str(job.pid), 2)
+        assert ask(job, "end") == "done"
+        _end(job)
+
+
 def test_moves_keep_flags_options_and_names(home: Node) -> None:
     with start(home, PYTHON, "/tmp/settings.py", user="om") as parent:
         child = read_line(parent)
