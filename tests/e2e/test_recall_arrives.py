@@ -336,13 +336,13 @@ def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: st
         assert ask(job, "os.readlink('/proc/self/ns/pid')") == namespace
 
 
-@pytest.mark.slow
 def in_flight(path: str) -> str:
     """The expression that opens a new file as `fd`, and sends it to `pair[1]`."""
     send = f"socket.send_fds(pair[0], [b'x'], [fd := os.open({path!r}, os.O_RDWR | os.O_CREAT)])"
     return f"(pair := (socket := __import__('socket')).socketpair()), {send}"
 
 
+@pytest.mark.slow
 def test_a_local_guest_comes_home_with_a_file_that_was_deleted_in_flight(home: Node) -> None:
     with start(home, PYTHON, "-ISc", EVALUATES, user=USER) as job:
         ask(job, f"{in_flight('/tmp/sent')}, os.write(fd, b'ab'), os.close(fd)")

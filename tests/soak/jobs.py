@@ -17,6 +17,7 @@ from tests.soak.workloads import FILES, Workload
 from tests.support.recovery_lab import reported_losses
 
 HUNG_S = 420.0
+"""A job takes seconds, and an outage at most half a minute."""
 _DESCRIBE_HANG = """
 mps -e -o pid,ppid,stat,wchan:20,args
 for pid in $(pgrep --session $1); do timeout 60 migrate $pid home; done
@@ -24,7 +25,6 @@ for pid in $(pgrep --session $1); do echo $pid: $(cat /proc/$pid/wchan /proc/$pi
 ss --unix --processes
 """
 """Brings the job home, since a deputy does not show what its body waits for."""
-"""A job takes seconds, and an outage at most half a minute."""
 _REPEATED = b"repeats its last lines here"
 """How a recovery announces in a common log that some lines come twice."""
 _BASH = "bash", "-e", "-o", "pipefail", "-c"
