@@ -29,6 +29,7 @@ class Invocation:
     node: int
     as_json: bool
     with_origin: bool
+    is_inexact: bool = False
 
 
 @dataclass(frozen=True)
@@ -120,7 +121,7 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     ),
     "recover": Subcommand(
         "PID", 1, 1, "bring a process home from its recovery point, without waiting longer for its silent host",
-        lambda i: recover(i.words[0], i.as_json),
+        lambda i: recover(i.words[0], i.as_json, is_inexact=i.is_inexact),
     ),
     "decisions": Subcommand(
         "", 0, 0, "the balancer's last decisions (--json: with all they were based on, for omsim replay)",
@@ -190,6 +191,9 @@ def parser() -> CommandParser:
     arg_parser.add_argument("arguments", nargs="*", help="its arguments")
     arg_parser.add_argument("--node", metavar="NODE", help=f"act on another node, given by {FORMS}")
     arg_parser.add_argument("--origin", action="store_true", help="with config show: where each value comes from")
+    arg_parser.add_argument(
+        "--inexact", action="store_true", help="with recover: even if others have used what it has written"
+    )
     return arg_parser
 
 
@@ -207,7 +211,7 @@ def _mosctl(arguments: Sequence[str]) -> int:
         usage = " ".join(filter(None, ("mosctl", name, subcommand.arguments)))
         raise MosixError("usage", f"Usage: {usage}", EXIT_USAGE)
     node = node_number(options.node) if options.node is not None else 0
-    return subcommand.act(Invocation(words, node, options.json, options.origin))
+    return subcommand.act(Invocation(words, node, options.json, options.origin, options.inexact))
 
 
 def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:

@@ -5,12 +5,14 @@ This module only formats the daemon's answers.
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl_request import QUERY_S, node_number, whole_number
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
+from omprotocol.recovery_notices import NEEDS_CONSENT
 from omprotocol.timeouts import scaled
 
 RECOVERY_S = scaled(3600.0)
@@ -33,9 +35,20 @@ def explain(words: list[str], as_json: bool) -> int:
     return EXIT_OK
 
 
-def recover(pid: str, as_json: bool) -> int:
-    """Have a process recovered, and wait for that. Raises MosixError."""
-    report = request("recover", {"pid": whole_number(pid, "the PID")}, timeout_s=RECOVERY_S)
+def recover(pid: str, as_json: bool, *, is_inexact: bool = False) -> int:
+    """Have a process recovered, and wait for that. `is_inexact`: name the differences, and accept them.
+
+    Raises MosixError.
+    """
+    order = {"pid": whole_number(pid, "the PID")}
+    try:
+        report = request("recover", order, timeout_s=RECOVERY_S)
+    except MosixError as error:
+        if not (is_inexact and any(cause.code == NEEDS_CONSENT for cause in error.causes)):
+            raise
+        lines = [f"The recovery of process {pid} will not be exact:", *(f"  {one}" for one in error.causes[1:])]
+        print(*map(printable, lines), sep="\n", file=sys.stderr if as_json else sys.stdout, flush=True)
+        report = request("recover", order | {"inexact": True}, timeout_s=RECOVERY_S)
     if as_json:
         print_json("recover", report)
     elif (repeated_s := report.get("repeated_s")) is None:

@@ -17,6 +17,7 @@ from moscmd.process_places import Places, ProcessPlace, ask_places
 from moscmd.process_use import use_of, with_true_use
 from omprotocol.at_home import require_home
 from omprotocol.errors import EXIT_USAGE, MosixError
+from omprotocol.recovery_notices import kept_files_notice
 
 EXIT_NO_PS = 127
 COLUMN = "N#"
@@ -70,10 +71,18 @@ def _mps(arguments: Sequence[str]) -> int:
     listed = _ps(rest)
     places = ask_places(with_cantmove="cant" in order)
     print(with_column(listed.stdout, places, order), end="", flush=True)
-    for pid, place in places.by_pid.items():
-        if place.is_waiting:
-            print(f"mps: process {pid} is waiting: its host, node {place.where}, cannot be reached", file=sys.stderr)
+    _tell_of_lost_hosts(places, with_ended=False)
     return listed.returncode
+
+
+def _tell_of_lost_hosts(places: Places, *, with_ended: bool) -> None:
+    """Name the jobs that wait, and the files that rollbacks have taken away.  `with_ended`: from ended jobs too."""
+    notices = list(filter(None, map(places.waiting_notice, places.by_pid)))
+    for path, pid in places.kept_files.items():
+        if with_ended or places.of(pid).kept_in == path:
+            notices.append(kept_files_notice(pid, path))
+    for notice in notices:
+        print(f"mps: {printable(notice)}", file=sys.stderr)
 
 
 def with_column(text: str, places: Places, order: str = "") -> str:
@@ -157,7 +166,8 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery
     if as_json:
         print_json("processes", rows)
     else:
-        print(_table(rows, names, with_recovery=with_recovery))
+        print(_table(rows, names, with_recovery=with_recovery), flush=True)
+        _tell_of_lost_hosts(places, with_ended=with_recovery)
     return listed.returncode
 
 
@@ -204,6 +214,8 @@ def _row(line: str, names: tuple[str, ...], places: Places) -> dict[str, Any]:
         "waiting": place.is_waiting,
         "repeat_s": place.repeat_s,
         "why_lost": place.why_lost,
+        "why_lost_code": place.why_lost_code,
+        "kept_in": place.kept_in,
         "cantmove": "unknown" if places.failure else place.movability,
     }
 

@@ -5,11 +5,13 @@ Uses one `process.list` request and never reads the hpc tree. Without a daemon, 
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
 
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 from omprotocol.process_rows import local_pids
+from omprotocol.recovery_notices import why_waiting
 from omprotocol.timeouts import scaled
 
 ANSWER_S = scaled(30.0)
@@ -24,7 +26,7 @@ class ProcessPlace:
 
     For a migrated process, `cpu_s` and `rss_bytes` are its usage on the host, if known. `is_waiting` means that its
     host is unreachable. `repeat_s` is the work that the loss of its host would repeat, or else `why_lost` says why it
-    would be lost.
+    would be lost. `kept_in` is the directory of the files that a rollback has taken from it.
     """
 
     where: int = 0
@@ -36,6 +38,8 @@ class ProcessPlace:
     is_waiting: bool = False
     repeat_s: float | None = None
     why_lost: str = ""
+    why_lost_code: str = ""
+    kept_in: str = ""
 
     @property
     def movability(self) -> str:
@@ -53,6 +57,7 @@ class Places:
 
     `guests` are the local PIDs of processes whose home is another node, `helpers` those of the children that serve a
     deputy and have its command line. `earlier`: the processes that existed before the daemon was asked.
+    `kept_files`: by path, the PID of each of this user's jobs from which a rollback has taken files.
     """
 
     by_pid: dict[int, ProcessPlace] = field(default_factory=dict)
@@ -60,6 +65,7 @@ class Places:
     guests: frozenset[int] = frozenset()
     helpers: frozenset[int] = frozenset()
     earlier: frozenset[int] | None = None
+    kept_files: dict[str, int] = field(default_factory=dict)
 
     def hides(self, pid: int) -> bool:
         """Whether lists leave the process out, because another row or another node stands for it."""
@@ -68,6 +74,13 @@ class Places:
     def of(self, pid: int) -> ProcessPlace:
         """Return the state of a process. One that the daemon did not list counts as local."""
         return self.by_pid.get(pid, ProcessPlace())
+
+    def waiting_notice(self, pid: int) -> str:
+        """That the process waits for its host, why it is not recovered, and what to do; empty if it does not wait."""
+        if not (place := self.of(pid)).is_waiting:
+            return ""
+        notice = f"process {pid} is waiting: its host, node {place.where}, cannot be reached"
+        return ". ".join(filter(None, (notice, why_waiting(pid, place.why_lost, place.why_lost_code))))
 
     def node(self, pid: int) -> int:
         """Return the node of a process: 0 for this node, NOT_CONFIGURED without a daemon."""
@@ -94,10 +107,13 @@ def ask_places(with_cantmove: bool = False) -> Places:
                 row.get("waiting", False),
                 row.get("repeat_s"),
                 row.get("why_lost", ""),
+                row.get("why_lost_code", ""),
+                row.get("kept_in", ""),
             )
             for row in rows
         },
         guests=frozenset(row["pid"] for row in rows if row.get("jail_of", row.get("guest")) not in local),
         helpers=frozenset(row["pid"] for row in rows if "part_of" in row),
         earlier=earlier,
+        kept_files={one["path"]: one["pid"] for one in answer.get("kept_files", ()) if os.geteuid() in (0, one["uid"])},
     )

@@ -104,11 +104,13 @@ class Placers:
             raise MosixError("busy", f"{text}; it opens no link until it has been idle.", 255)
         await self._ask(directory, LinkRequest(owner, destination, for_compilers), NoResult, _LINK_TIMEOUT_S)
 
-    async def bring_home(self, pid: int, progress: ReportProgress) -> MoveReport | None:
+    async def bring_home(
+        self, pid: int, progress: ReportProgress, *, may_be_inexact: bool = False
+    ) -> MoveReport | None:
         """Have the process restored in place.  Returns None if it is not placed any more.  Raises MosixError."""
         if (directory := self._directory_of(pid)) is None:
             return None
-        answer = await send_request(directory, JobHomeRequest(pid), MoveReport, progress)
+        answer = await send_request(directory, JobHomeRequest(pid, may_be_inexact), MoveReport, progress)
         if answer is None:
             raise MosixError("shim-lost", f"Process {pid} was lost on its way home: its placer was killed.", 255)
         return None if answer.is_late else answer.value()

@@ -148,7 +148,9 @@ class MigrationService:
             return {"pid": self.root_of(pid), "origin": to, "target": to, "already": True}
         return as_json(report)
 
-    async def recover(self, pid: int, progress: Callable[[dict[str, Any]], Awaitable[None]]) -> dict[str, Any]:
+    async def recover(
+        self, pid: int, progress: Callable[[dict[str, Any]], Awaitable[None]], *, may_be_inexact: bool = False
+    ) -> dict[str, Any]:
         """Bring a process home now, from its recovery point if its host does not answer.  Otherwise like `move`."""
 
         async def pass_on(step: MoveProgress) -> None:
@@ -156,11 +158,11 @@ class MigrationService:
 
         root, report = self.root_of(pid), None
         if self._placers.entry(root) is not None:
-            report = await self._bring_placed_home(root, pass_on)
+            report = await self._bring_placed_home(root, pass_on, may_be_inexact=may_be_inexact)
         elif self._homes.entry(root) is not None:
             if (outlook := (await self._homes.status(root)).outlook) == LossOutlook():
                 raise MosixError("not-recovered", f"Process {pid} cannot be recovered: {outlook.why_lost}.", 255)
-            report = await self._ask_shim(read_facts(root), RecoverRequest(), pass_on)
+            report = await self._ask_shim(read_facts(root), RecoverRequest(may_be_inexact), pass_on)
         if report is None:
             raise MosixError("not-away", f"Process {pid} runs at home; there is nothing to recover.", 255)
         return as_json(report)
@@ -189,9 +191,11 @@ class MigrationService:
         out.frozen_ms, out.total_ms = back.frozen_ms + out.frozen_ms, back.total_ms + out.total_ms
         return out
 
-    async def _bring_placed_home(self, pid: int, progress: ReportProgress) -> MoveReport | None:
+    async def _bring_placed_home(
+        self, pid: int, progress: ReportProgress, *, may_be_inexact: bool = False
+    ) -> MoveReport | None:
         facts = read_facts(pid)
-        if (report := await self._placers.bring_home(pid, progress)) is not None:
+        if (report := await self._placers.bring_home(pid, progress, may_be_inexact=may_be_inexact)) is not None:
             self._homes.add_moves(facts, 2)  # its start, and this return
             self._came_home(report)
         return report

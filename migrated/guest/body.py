@@ -21,6 +21,9 @@ class BodyMaker(abc.ABC):
     Up to `check` they may raise MosixError, OSError, ValueError, KeyError and TimeoutError, which fail the arrival.
     """
 
+    job = 0
+    """The number by which the FUSE proxy knows a placed job."""
+
     @abc.abstractmethod
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         """The sides of the resource kinds that serve such a body."""
@@ -72,6 +75,8 @@ async def complete_body(guest: GuestState, calls: GuestCalls, maker: BodyMaker, 
     await maker.make(arrival, calls)
     maker.check(arrival)
     guest.body = arrival.host_pids[guest.spec.pid]
+    if guest.root.roots is not None:
+        guest.root.roots.add(guest.body, maker.job)
     guest.descendants.take(guest.jail, arrival.prepare.members, arrival.host_pids)
     for kind in guest.kinds:
         kind.at_barrier(arrival)

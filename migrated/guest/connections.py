@@ -33,6 +33,7 @@ from migrated.mfs.client.connection import ProxyEndReason
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.proxy import run_proxy
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -85,10 +86,12 @@ def fork_fuse_proxy(
     order = RequestOrder()
     held = None if jobs is None else HeldRequests()
     keep = {listener.fileno(), device, mounted, *order.for_proxy, *([held.proxys_end.fileno()] if held else [])}
-    proxy = fork_child("files", keep, partial(_run_fuse_proxy, spec, listener, device, mounted, order, jobs, held))
+    roots = JobRoots()
+    run = partial(_run_fuse_proxy, spec, listener, device, mounted, order, jobs, held, roots)
+    proxy = fork_child("files", keep, run)
     os.close(mounted)
     os.close(order.tell)
-    return GuestRoot(device, proxy, tell_mounted, jobs=jobs, held=held), order
+    return GuestRoot(device, proxy, tell_mounted, jobs=jobs, held=held, roots=roots), order
 
 
 @contextlib.asynccontextmanager
@@ -181,6 +184,7 @@ def _run_fuse_proxy(
     order: Order,
     jobs: JobNumbers | None,
     held: HeldRequests | None,
+    roots: JobRoots,
 ) -> int:
     hello = hello_of(spec)
     connection = answer(listener, spec.identity, spec.home, hello, CONNECT_TIMEOUT_S)
@@ -194,7 +198,9 @@ def _run_fuse_proxy(
     set_parent_death_signal(signal.SIGCONT)  # not SIGKILL: on EOF of the pipe it frees blocked callers and exits
     listener.admit_in_background()
     copies = HostCopies(DigestTable(Path(spec.run_dir)))
-    end = run_proxy(fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies, jobs=jobs, held=held)
+    end = run_proxy(
+        fuse_fd, stream, mounted, stall_s=spec.silence_s, order=order, copies=copies, jobs=jobs, held=held, roots=roots
+    )
     is_usual = end.reason not in (
         ProxyEndReason.STALLED,
         ProxyEndReason.BROKEN,

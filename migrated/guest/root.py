@@ -19,6 +19,7 @@ from migrated.linux.fork_child import Child
 from migrated.linux.procfs import status_fields
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.client.job_roots import JobRoots
 from omprotocol.timeouts import scaled
 
 KILL_TIMEOUT_S = scaled(1.0)
@@ -33,6 +34,7 @@ class GuestRoot:
     `device`: /dev/fuse, to be mounted in the jail; None for a local guest.  `tell_mounted`: a pipe to the FUSE proxy,
     which starts on the first byte and stops on EOF.  `init`: the process that is to mount it, if forked in advance.
     `jobs`, `held`: what the proxy of a standing jail knows of its jobs, and the requests that it leaves to the shim.
+    `roots`: where the proxy learns which process is the root of a job.
     """
 
     device: int | None
@@ -43,6 +45,7 @@ class GuestRoot:
     init: InitProcess | None = None
     jobs: JobNumbers | None = None
     held: HeldRequests | None = None
+    roots: JobRoots | None = None
 
     def mounted(self, init_pid: int) -> None:
         """Have the FUSE proxy start serving: the file system is mounted in the jail of `init_pid`.  Idempotent."""

@@ -17,7 +17,6 @@ from migrated.deputy.renice import SettingsWatch
 from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
-from migrated.resources.interface.home import Session
 from migrated.wire.framing import add_part
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import (
@@ -58,10 +57,10 @@ class HomeDispatcher:
     `screen` sees each message first, and returns True if it has dealt with it.
     """
 
-    def __init__(self, home: HomeState, session: Session, screen: Callable[[Message], bool] | None = None) -> None:
+    def __init__(self, home: HomeState, session: HostSession, screen: Callable[[Message], bool] | None = None) -> None:
         self._screen = screen
         self._home = home
-        self._link = session.link
+        self._link, self._fence = session.link, session.fence
         self._handlers: dict[type[Message], list[Callable[[Any], None]]] = defaultdict(list)
         self._answers: asyncio.Queue[Message | None] = asyncio.Queue(_QUEUE_LENGTH)
         self.lost = asyncio.Event()
@@ -200,9 +199,14 @@ class HomeDispatcher:
             return False
         if message.is_effect:  # before any handler, so that a process can never run twice
             self._home.lock.effect()
+            if self._fence.intercepts(message, self._admit, self._home.pidfd):
+                return True
+        self._admit(message)
+        return True
+
+    def _admit(self, message: Message) -> None:
         if not self._home.points.intercepts(message, self._deliver):
             self._deliver(message)
-        return True
 
     def _deliver(self, message: Message) -> None:
         for handler in self._handlers[type(message)]:

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from migrated.core.deleted_suffix import DELETED
-from migrated.core.recovery.terms import has_opted_out
+from migrated.core.reasons.losing import WhyLost
+from migrated.home.fence import JobFence
 from migrated.home.reconnect import dial_again, dial_files
+from migrated.home.recovery.notices import announce_end_of_children
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
@@ -29,10 +31,12 @@ from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 from migrated.mfs.server.undo.control import UndoControl
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
+from migrated.probe.status import ProcessVanished, descendants, state_of
 from migrated.probe.tree import Survey
 from migrated.resources.interface.file_server import FileServerArguments, FileServerPart
 from migrated.wire.link import connect
+from migrated.wire.messages import Finish
 from migrated.wire.offer import Reservation
 from omprotocol.errors import MosixError
 
@@ -62,6 +66,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         control_port=ports.control,
         pages_port=ports.pages,
         files_port=ports.files,
+        fence=JobFence(files := FileFence(), SOLE_JOB, home.pid),
         streamed=reservation.streamed,
     )
     session.mapped = invalidations.mapped
@@ -71,7 +76,7 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
         if (undo := _begin_undo_log(home)) is not None:
             session.undo, keep = undo, keep | undo.for_server
-        session.file_server = server = fork_child("files", keep, partial(_serve_files, home, session, parts))
+        session.file_server = server = fork_child("files", keep, partial(_serve_files, home, session, parts, files))
         session.release_files = lambda wait=True: server.kill()
         if undo is not None:
             undo.forked()
@@ -85,8 +90,8 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
 
 def _begin_undo_log(home: HomeState) -> UndoControl | None:
     """None if the job gets no recovery points."""
-    if home.points.terms.is_on and not home.deputies and any(map(_has_opted_out, home.tree.all_processes)):
-        home.points.switch_off()
+    if home.points.terms.is_on and not home.deputies:
+        home.points.choose_terms(list(filter(None, map(_environment_of, home.tree.all_processes))))
     if not home.points.terms.is_on:
         return None
     undo = UndoControl(Path(home.spec.state_dir), recorded_mount_point(home.run_dir))
@@ -94,10 +99,10 @@ def _begin_undo_log(home: HomeState) -> UndoControl | None:
     return undo
 
 
-def _has_opted_out(process: Survey) -> bool:
+def _environment_of(process: Survey) -> list[bytes]:
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the freeze finds that it has ended
-        return has_opted_out(Path(f"/proc/{process.facts.pid}/environ").read_bytes().split(b"\0"))
-    return False
+        return Path(f"/proc/{process.facts.pid}/environ").read_bytes().split(b"\0")
+    return []
 
 
 async def while_served(session: HostSession, waiting: Coroutine[Any, Any, _Answer]) -> _Answer:
@@ -124,6 +129,7 @@ def close_session(home: HomeState, session: HostSession) -> None:
 
     A standing link and its file server go on for the other jobs.
     """
+    session.fence.close()
     if session.is_standing:
         session.link.close()
         session.release_files()
@@ -137,6 +143,18 @@ def close_session(home: HomeState, session: HostSession) -> None:
     session.invalidations.close()
 
 
+def end_killed_job(home: HomeState, session: HostSession) -> None:
+    """The root's deputy has been killed, and no process of the job goes on: fence it, and have the host end it."""
+    home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
+    session.fence.close()
+    session.link.post(Finish())
+    if session.is_standing:  # its server goes on, and its locks must not wait for a silent host
+        session.release_files(wait=False)
+    has_deputies = any(state_of(pid) not in "ZX" for pid in home.descendants.members)
+    if has_deputies or (home.is_root_killed and session.fence.may_have_orphans(home.usage)):
+        announce_end_of_children(home)
+
+
 def clear_directory(directory: Path) -> None:
     """Remove `directory` and the files in it, if it exists."""
     with contextlib.suppress(FileNotFoundError):
@@ -145,7 +163,7 @@ def clear_directory(directory: Path) -> None:
         os.rmdir(directory)
 
 
-def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPart]) -> int:
+def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPart], fence: FileFence) -> int:
     facts, where = home.tree.facts, (session.destination, session.files_port, home.identity, session.own_link)
     stream = ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True)
     credentials = Credentials(*facts.file_ids, facts.groups)
@@ -174,6 +192,7 @@ def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPa
         news=session.invalidations,
         digests=DigestTable(Path(home.spec.run_dir)),
         undo=session.undo,
+        fence=fence,
         **arguments,
     )
     return 0

@@ -209,6 +209,7 @@ class HomeShim:
         """A recovery needs the file server for its undo, and then ends it."""
         for session in self._home.sessions:
             if request.covers(session.node, session.destination.node_id):
+                session.fence.close()
                 session.link.close()
                 if session.file_server is not None:
                     asyncio.get_running_loop().call_later(_UNDO_S, session.file_server.kill)
@@ -231,7 +232,7 @@ class HomeShim:
             member_uses=home.usage.members,
             shim_pid=os.getpid(),
             protocol=PROTOCOL,
-            waiting=home.is_waiting,
+            waiting=home.is_listed_as_waiting,
             outlook=home.outlook,
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[session.migration_id for session in home.sessions if session.is_open],

@@ -34,6 +34,7 @@ from migrated.deputy.process_lock import JobLock
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.home.cancellation import Cancellation
 from migrated.home.descendants import Descendants
+from migrated.home.fence import JobFence
 from migrated.home.journal import JobJournal, Record
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.ledger import PointLedger
@@ -46,8 +47,10 @@ from migrated.jail.guest_records import known_guests, read_guests
 from migrated.linux.clock import now
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import Child
+from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server.undo.control import SOLE_JOB, UndoControl
+from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.fence import SOLE_JOB
 from migrated.probe.status import ProcessVanished, descendants, parent_of
 from migrated.probe.tree import Survey
 from migrated.processors.at_home import HomeTracing
@@ -103,7 +106,7 @@ class HostSession(Session):
 
     `is_standing`: it is a placed job's, which shares the lease, the file server and the port for pages with others.
     `file_server` is None then, and `job` is its number there.  `pages_lock` is held while a return or a point uses that
-    port.  `undo` is None unless the job gets recovery points there.
+    port.  `undo` is None unless the job gets recovery points there.  `diagnostics`: for its undo log.
     """
 
     destination: Destination
@@ -113,6 +116,7 @@ class HostSession(Session):
     control_port: int
     pages_port: int
     files_port: int
+    fence: JobFence
     streamed: bool = False
     is_standing: bool = False
     job: int = SOLE_JOB
@@ -120,6 +124,7 @@ class HostSession(Session):
     serving: KindContexts = field(default_factory=KindContexts)
     file_server: Child | None = field(default=None, init=False)
     undo: UndoControl | None = field(default=None, init=False)
+    diagnostics: Key | None = field(default=None, init=False)
 
     @property
     def own_link(self) -> Link:
@@ -196,9 +201,9 @@ class HomeState:
     is_undumpable: bool = False
     """Whether the current request has failed to make the body a local guest."""
     is_root_killed: bool = False
+    """Whether the root's deputy has been killed, while those of descendants live on."""
     successor: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     """Closing it ends the deputy that has succeeded that of a killed root; see `migrated.home.successor`."""
-    """Whether the root's deputy has been killed, while those of descendants live on."""
     is_given_up: bool = False
     """Whether the link has been closed, which kills the body, because a recall has failed."""
     precopies: int = 0
@@ -267,7 +272,19 @@ class HomeState:
     @property
     def outlook(self) -> LossOutlook:
         """What the loss of its host would mean for the tree now."""
-        return self.points.outlook(min(now(), self.lease.answered_at_s + self.spec.lease_s))
+        return self.points.outlook(self.worked_until_s)
+
+    @property
+    def worked_until_s(self) -> float:
+        """The last moment at which the body may have run."""
+        return min(now(), self.lease.answered_at_s + self.spec.lease_s)
+
+    @property
+    def is_listed_as_waiting(self) -> bool:
+        """Like `is_waiting`, and also while the body is gone and only its user can have it recovered."""
+        return self.is_waiting or (
+            self.session is not None and self.session.link.is_closed and self.points.needs_consent
+        )
 
     @property
     def work_dir(self) -> Path:
@@ -371,6 +388,8 @@ class HomeState:
     def close_resources(self) -> None:
         """Close all resources and relays, so that the body can have no more effects at home."""
         self.points.void(WhyLost.NO_POINT_YET())
+        if self.session is not None:
+            self.session.fence.close()
         self.holding.close()
         self.relays.close()
         self.remote_children.close()

@@ -13,6 +13,7 @@ import logging
 import os
 import signal
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 
 from migrated.core.commit_states import State
@@ -25,6 +26,7 @@ from migrated.home.dispatch import HomeDispatcher
 from migrated.home.journal import Ending
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.notices import announce_loss
+from migrated.home.remote_session import end_killed_job
 from migrated.home.state import HomeState, SupervisedEvent
 from migrated.home.successor import promote_proxy_child
 from migrated.linux.clock import now
@@ -37,7 +39,6 @@ from migrated.wire.messages import (
     BodyStopped,
     DescendantGone,
     DescendantStopped,
-    Finish,
     Orphaned,
     Signal,
 )
@@ -105,7 +106,7 @@ class Supervisor:
                 awaited = {killed, event} if lost.done() and self._is_recoverable else {lost, killed, event}
                 await asyncio.wait(awaited, timeout=_WATCH_S, return_when=asyncio.FIRST_COMPLETED)
                 if killed.done():
-                    return await self._original_killed(dispatcher)
+                    return self._original_killed()
                 if event.done():
                     is_over = await self._body_event(event.result(), dispatcher)
                     event = self._begun = None
@@ -113,8 +114,8 @@ class Supervisor:
                         return None
                 elif self._begun is None and self._is_gone(dispatcher) and not self._is_recoverable:
                     return await self._guest_lost(dispatcher.why_lost)
-                elif self._home.is_root_killed and self._home.is_waiting and not self._home.descendants.members:
-                    self._killed.set()  # the readers of its output must not wait for a silent host
+                elif self._begun is None and self._has_no_orphans_left:
+                    self._killed.set()
                 self._log_waiting()
                 await self._watch_original()
                 self._poll_resources()
@@ -122,6 +123,14 @@ class Supervisor:
             for task in (lost, killed, event):
                 if task is not None:
                     task.cancel()
+
+    @property
+    def _has_no_orphans_left(self) -> bool:
+        """Whether nothing is to outlive a killed root.  The readers of its output must not wait for a silent host."""
+        home = self._home
+        assert home.session is not None
+        is_abandoned = home.is_waiting and not home.descendants.members
+        return home.is_root_killed and (home.session.fence.is_closed or is_abandoned)
 
     def _is_gone(self, dispatcher: HomeDispatcher) -> bool:
         return dispatcher.lost.is_set() or self._home.lease.certainly_gone(now())
@@ -154,7 +163,7 @@ class Supervisor:
             if not home.is_root_killed:
                 home.is_root_killed = True
                 home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
-                home.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
+                home.defer(partial(home.session.fence.kill_root, home.session.link))
             return
         self._killed.set()
 
@@ -325,15 +334,11 @@ class Supervisor:
         await self._home.relays.written(_LAST_OUTPUT_S)
         self._home.descendants.kill()
 
-    async def _original_killed(self, dispatcher: HomeDispatcher) -> None:
+    def _original_killed(self) -> None:
+        assert self._home.session is not None
+        end_killed_job(self._home, self._home.session)
         self._home.settle(State.DEAD)
-        if self._home.descendants.members and self._home.session is not None:
-            # Kill only the root: its children live on, as they would at home.
-            self._home.session.link.post(Signal(signo=signal.SIGKILL, info=b""))
-            await self._serve_orphans(dispatcher)
-        elif self._home.session is not None:
-            self._home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
-            self._home.session.link.post(Finish())
+        self._home.descendants.kill()
         self.ended.set()
 
     async def _guest_lost(self, why: str) -> None:

@@ -81,7 +81,7 @@ class DeputyPhase:
         finally:
             recalling.cancel()
 
-    async def bring_home(self, progress: ReportProgress) -> MoveReport:
+    async def bring_home(self, progress: ReportProgress, *, may_be_inexact: bool = False) -> MoveReport:
         """Restore the job in place, or recover it if its host is lost.  Raises a MosixError that says where it is."""
         async with self._one_move():
             try:
@@ -92,7 +92,7 @@ class DeputyPhase:
                     await asyncio.sleep(_POLL_S)
                 if not (self._can_recover and (needs_new_start or self._is_host_lost)):
                     raise
-            return await self._recover_now(progress)
+            return await self._recover_now(progress, may_be_inexact=may_be_inexact)
 
     async def _rejoin(self, progress: ReportProgress) -> MoveReport:
         """Gives up as soon as the job can be recovered instead."""
@@ -131,10 +131,10 @@ class DeputyPhase:
             except MosixError as error:
                 _log.info("placer.not_recovered", extra={"pid": self._home.pid, "why": error.message})
 
-    async def _recover_now(self, progress: ReportProgress) -> MoveReport:
+    async def _recover_now(self, progress: ReportProgress, *, may_be_inexact: bool = False) -> MoveReport:
         self.is_recovering_from_loss = self._is_host_lost
         try:
-            return await self._moves.recover(progress)
+            return await self._moves.recover(progress, may_be_inexact=may_be_inexact)
         except BaseException:
             self.is_recovering_from_loss = False
             raise

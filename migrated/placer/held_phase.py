@@ -11,7 +11,8 @@ closing a pipe, or is to come home.  It is also needed when its process group ge
 started another program and is 2 s old.  Any job gets it after 1 s of CPU time or at the age of 10 s, but one in a
 compiler jail only when its second recovery point is due.
 
-If SIGKILL ends the held process, only the root is killed on the host.  Its orphans then come home.
+If SIGKILL ends the held process, only the root is killed on the host.  Its orphans then come home, unless
+the fence closes (`migrated.home.fence`).
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import asyncio
 import enum
 import signal
 import struct
+from functools import partial
 from typing import Final
 
 from migrated.catch.held import HeldProcess
@@ -30,6 +32,7 @@ from migrated.home.dispatch import HomeDispatcher
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.notices import announce_loss, announce_wait
 from migrated.home.recovery.obstacles import NoPoint
+from migrated.home.remote_session import end_killed_job
 from migrated.home.state import HostSession, SupervisedEvent
 from migrated.linux.clock import now
 from migrated.placer.job_state import JobState
@@ -41,7 +44,6 @@ from migrated.wire.messages import (
     BodyAsleep,
     BodyEnded,
     Failed,
-    Finish,
     Message,
     Orphaned,
     Running,
@@ -127,13 +129,13 @@ class HeldSupervisor:
             return
         self._home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
         if self._home.is_root_killed and self._writing is None and not self._home.is_waiting:
-            self._session.link.post(Signal(signal.SIGKILL, b""))
+            self._home.defer(partial(self._session.fence.kill_root, self._session.link))
         else:
             self._drop_job()
 
     def _drop_job(self) -> None:
         self._is_killed = True
-        self._session.link.post(Finish())
+        end_killed_job(self._home, self._session)
         self.wake()
         if self._writing is not None and not self._writing.expired():
             self._writing.reschedule(0)
@@ -192,6 +194,8 @@ class HeldSupervisor:
             else:
                 self._left.append(event)
                 return HeldOutcome.NEEDS_DEPUTY
+            if self._home.is_root_killed and self._session.fence.is_closed:
+                self.wake()
             if not events.empty():
                 continue
             is_lost, is_silent = dispatcher.lost.is_set(), self._home.lease.certainly_stopped(now())
@@ -210,7 +214,7 @@ class HeldSupervisor:
 
     def _leaves_nothing(self, event: SupervisedEvent, dispatcher: HomeDispatcher) -> bool:
         """For a job whose root is killed: whether it has no orphans, or none that could come home."""
-        is_unreachable = dispatcher.lost.is_set() or self._home.is_waiting
+        is_unreachable = dispatcher.lost.is_set() or self._home.is_waiting or self._session.fence.is_closed
         return is_unreachable or self._never_ran is not None or (isinstance(event, BodyEnded) and not event.orphans)
 
     def _can_restart(self) -> bool:

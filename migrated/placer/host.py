@@ -19,6 +19,7 @@ from migrated.core.compatibility import REVISION
 from migrated.core.lease import HomeLease
 from migrated.core.recall import Cause
 from migrated.home.dispatch import GuestFailed
+from migrated.home.fence import JobFence
 from migrated.home.reconnect import dial_again, dial_files, restore_link
 from migrated.home.state import HostSession
 from migrated.linux.clock import now, uptimes_ns
@@ -38,8 +39,7 @@ from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import CompilerOrder, StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
-from migrated.mfs.server.undo.job_table import SLOTS
-from migrated.mfs.server.undo.recorder import UNKNOWN_JOB
+from migrated.mfs.server.undo.fence import SLOTS, UNKNOWN_JOB, FileFence
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.mount_watch import MountWatch
 from migrated.registry.table import PLACER_SIDES
@@ -65,7 +65,7 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 IDLE_S: Final = 60.0
 _BUILD_TIMEOUT_S: Final = scaled(30.0)
-_RECOVERIES_TIMEOUT_S, _RECOVERIES_POLL_S = scaled(600.0), 0.05
+_RECOVERIES_TIMEOUT_S, _RECOVERIES_POLL_S = scaled(600.0), 0.25
 _DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
 
 
@@ -88,7 +88,7 @@ class StandingHost:
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
-        self._job_files = JobFiles()
+        self._job_files, self._fence = JobFiles(), FileFence()
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
@@ -189,7 +189,7 @@ class StandingHost:
 
     async def close(self) -> None:
         """After `run`: keep the file server until each job is recovered or has lost its point, and then end it."""
-        deadline_s = now() + _RECOVERIES_TIMEOUT_S
+        deadline_s = now() + self.lease.kept_for_s(now()) + _RECOVERIES_TIMEOUT_S  # one may wait for its user
         try:
             while self.undo.table.jobs() and not self._server.ended() and now() < deadline_s:
                 await asyncio.sleep(_RECOVERIES_POLL_S)
@@ -208,10 +208,12 @@ class StandingHost:
     def shut_out(self, request: ShutOutRequest) -> None:
         """End the link if the request names this host."""
         if request.covers(self.node, self._reservation.destination.node_id):
+            for job in self._links.by_job:
+                self._fence.close(job)
             self._end("it has been removed from the cluster")
 
-    def new_session(self) -> HostSession:
-        """The session of a new job.  The caller must call `end_session`."""
+    def new_session(self, pid: int) -> HostSession:
+        """The session of a new job, whose root is `pid`.  The caller must call `end_session`."""
         number, reservation = next(one for one in self._numbers if one % SLOTS not in self._jobs), self._reservation
         self._jobs.add(number % SLOTS)
         session = HostSession(
@@ -226,6 +228,7 @@ class StandingHost:
             control_port=reservation.ports.control,
             pages_port=reservation.ports.pages,
             files_port=reservation.ports.files,
+            fence=JobFence(self._fence, number, pid),
             is_standing=True,
             job=number,
             pages_lock=self._pages_lock,
@@ -236,6 +239,7 @@ class StandingHost:
 
     def end_session(self, session: HostSession) -> None:
         """The job is over there.  Its body is killed if it still exists."""
+        session.fence.close()
         session.link.close()
         self.undo.end(session.job)
         if self.for_compilers:  # its host may never close them
@@ -279,6 +283,7 @@ class StandingHost:
         for job in self._job_files.take_failed():
             for number, link in list(self._links.by_job.items()):
                 if job in (number, UNKNOWN_JOB):
+                    self._fence.close(number)
                     self._link.post(ForJob(number))
                     link.end("one of its writes has failed at home")
 
@@ -325,6 +330,7 @@ class StandingHost:
             job_files=self._job_files,
             undo=self.undo if spec.recovery.is_on else None,
             lookups=lookups,
+            fence=self._fence,
         )
         return 0
 

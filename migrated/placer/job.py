@@ -20,12 +20,13 @@ from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced, StaysHome
 from migrated.core.recall import Cause
-from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S, has_opted_out
+from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
 from migrated.home.successor import promote_witness
 from migrated.inplace.id_claims import STEP
 from migrated.linux.clock import now
+from migrated.mfs.protocol.inode import Key
 from migrated.placer.deputy_phase import DeputyPhase
 from migrated.placer.exec_point import ExecPoint
 from migrated.placer.held_phase import HeldOutcome, HeldSupervisor
@@ -44,6 +45,7 @@ from omprotocol.reason import NO_REASON
 
 _log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
+_STDERR: Final = 2
 
 
 class JobAtHome:
@@ -63,7 +65,7 @@ class JobAtHome:
 
     async def run(self) -> None:
         """Serve the job to its end.  Whatever this raises, the process is not left waiting."""
-        session = self._host.new_session()
+        session = self._host.new_session(self._held.pid)
         try:
             with contextlib.ExitStack() as cleanup:
                 cleanup.callback(self._has_deputy_or_ended.set)
@@ -101,11 +103,10 @@ class JobAtHome:
 
     async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:
         await take_resources(home, session, is_compiler=self._held.is_compiler)
-        if has_opted_out(home.placement.order.program.environment):
-            home.points.switch_off()
-        elif home.points.terms.is_on:
-            session.undo = self._host.undo
-            session.undo.begin(session.job)
+        home.points.choose_terms([home.placement.order.program.environment])
+        if home.points.terms.is_on:
+            session.undo, session.diagnostics = self._host.undo, _stderr_of(home) if self._held.is_compiler else None
+            session.undo.begin(session.job, session.diagnostics)
         await until_ready(home, session, self._host, self._held.time_left_s)
         await home.at("placer-ready")
         if not self._host.takes_jobs:
@@ -171,7 +172,7 @@ class JobAtHome:
         if self._supervisor is not None:
             self._supervisor.need_deputy()
 
-    async def bring_home(self, progress: ReportProgress) -> MoveReport:
+    async def bring_home(self, progress: ReportProgress, *, may_be_inexact: bool) -> MoveReport:
         """Restore the job in place, or recover it if its host is silent.
 
         Raises MosixError, which is "at-home" if it is not on its host any more.
@@ -185,7 +186,7 @@ class JobAtHome:
                     await self._has_deputy_or_ended.wait()
         if self._phase is None:
             raise at_home_error(self._held.pid)
-        report = await self._phase.bring_home(progress)
+        report = await self._phase.bring_home(progress, may_be_inexact=may_be_inexact)
         self._site.records.remove(self._held.pid)
         return report
 
@@ -216,11 +217,15 @@ class JobAtHome:
             run_delay_s=home.usage.run_delay_s,
             shim_pid=os.getpid(),
             protocol=PROTOCOL,
-            waiting=home.is_waiting,
+            waiting=home.is_listed_as_waiting,
             kept_for_s=home.lease.kept_for_s(now()),
             migrations=[home.record.migration_id],
             outlook=home.outlook,
         )
+
+
+def _stderr_of(home: JobState) -> Key | None:
+    return next(((one.device, one.inode) for one in home.tree.descriptors if one.fd == _STDERR), None)
 
 
 def _schedule_points(home: JobState) -> None:

@@ -110,7 +110,7 @@ class PlacerShim:
                 await self._hosts.link(destination, for_compilers=for_compilers)
                 return NoResult()
             case JobHomeRequest(pid=pid):
-                return await self._job(pid).bring_home(progress)
+                return await self._job(pid).bring_home(progress, may_be_inexact=request.may_be_inexact)
             case JobStatusRequest(pid=pid):
                 return self._job(pid).status()
             case SettingsRequest():

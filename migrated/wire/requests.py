@@ -59,7 +59,12 @@ class RejoinRequest(msgspec.Struct, frozen=True, tag_field="op", tag="rejoin"):
 
 
 class RecoverRequest(msgspec.Struct, frozen=True, tag_field="op", tag="recover"):
-    """Restore the tree from its recovery point or, if its host answers, in place.  The result is a MoveReport."""
+    """Restore the tree from its recovery point or, if its host answers, in place.  The result is a MoveReport.
+
+    `may_be_inexact`: its user accepts a recovery that affects other processes.
+    """
+
+    may_be_inexact: bool = False
 
 
 class StatusRequest(msgspec.Struct, frozen=True, tag_field="op", tag="status"):

@@ -43,10 +43,12 @@ class LinkRequest(msgspec.Struct, frozen=True, tag_field="op", tag="link"):
 class JobHomeRequest(msgspec.Struct, frozen=True, tag_field="op", tag="job-home"):
     """Restore the placed process `pid` in place.  The result is a MoveReport.
 
-    The error is "at-home" if the placer has no such job, or the job ends first.
+    The error is "at-home" if the placer has no such job, or the job ends first.  For `may_be_inexact`, see
+    RecoverRequest.
     """
 
     pid: int
+    may_be_inexact: bool = False
 
 
 class JobStatusRequest(msgspec.Struct, frozen=True, tag_field="op", tag="job-status"):

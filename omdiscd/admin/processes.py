@@ -15,7 +15,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from migrated.core.reasons.staying import Why
+from migrated.mfs.server.undo.set_aside_store import KeptDirectory, SetAsideStore
 from migrated.probe.relatives import PROXY_CHILD_NAME
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
@@ -167,10 +170,24 @@ class ProcessSettings:
                 row |= usage.outlook.as_fields()
             if row["pid"] in placed:
                 row["cpu_s"], row["rss_bytes"] = placed[row["pid"]]
+        self._add_kept_files(rows)
         if with_cantmove:
             async with self._survey_lock:
                 await asyncio.to_thread(self._add_reasons, rows)
         return rows
+
+    def kept_files(self) -> list[KeptDirectory]:
+        """The directories of what rollbacks have taken away.  Any user can list their names."""
+        return SetAsideStore(self._state_dir).kept()
+
+    def _add_kept_files(self, rows: list[dict[str, Any]]) -> None:
+        """A directory that is older than the process is that of an earlier one with its PID."""
+        newest = {one.pid: one for one in self.kept_files()}
+        for row in rows if newest else ():
+            if (kept := newest.get(row["pid"])) is not None:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    if psutil.Process(kept.pid).create_time() < kept.made_s + 1:
+                        row["kept_in"] = kept.path
 
     def _locked(self) -> frozenset[int]:
         """PIDs that are locked; a child younger than CARRY_ON_S may be missing."""

@@ -94,11 +94,20 @@ class ProcessListRow(TypedDict):
     repeat_s: NotRequired[Annotated[float | None, "if it is away: the work that a recovery would repeat"]]
     why_lost: NotRequired[Annotated[str, "if `repeat_s` is null: why it would be lost with its host"]]
     why_lost_code: NotRequired[Annotated[str, "the stable code of that reason"]]
+    kept_in: NotRequired[Annotated[str, "if it has been recovered: the directory of what the rollback took away"]]
     cantmove: NotRequired[Annotated[list[str], "if asked for"]]
+
+
+class KeptFilesRow(TypedDict):
+    path: str
+    pid: Annotated[int, "the job from which a rollback has taken them"]
+    uid: int
+    made_s: Annotated[float, "Unix time"]
 
 
 class ProcessListResult(TypedDict):
     processes: list[ProcessListRow]
+    kept_files: Annotated[list[KeptFilesRow], "all directories of what rollbacks have taken away, oldest first"]
     node: Annotated[int, "this node"]
 
 

@@ -173,7 +173,8 @@ class AdminVerbs:
 
     async def _process_list(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         rows = await self._service.processes.listing(args.get("cantmove") is True)
-        return {"processes": rows, "node": self._service.cluster.own_node}
+        kept = [one._asdict() for one in self._service.processes.kept_files()]
+        return {"processes": rows, "kept_files": kept, "node": self._service.cluster.own_node}
 
     async def _peer_facts(self, _peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
         return self._service.nodes.own_plain()

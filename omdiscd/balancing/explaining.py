@@ -21,6 +21,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omprotocol.durations import rough_duration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.recovery_notices import NEEDS_CONSENT, consent_advice
 from omprotocol.timeouts import scaled
 
 PEER_VERB = "explain-guest"
@@ -133,6 +134,7 @@ def _waiting(pid: int, host: int, usage: Usage) -> Explained:
         f"Process {pid} is waiting for node {host}, which cannot be reached.",
         f"It goes on by itself when node {host} answers again. Otherwise {otherwise}.",
         usage.outlook.as_sentence(host),
+        *([consent_advice(pid)] if usage.outlook.why_lost_code == NEEDS_CONSENT else []),
     ]
     return Explained(pid, text, [], f"it is waiting for node {host}")
 

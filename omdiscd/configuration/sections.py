@@ -72,6 +72,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     hold_output_s: Annotated[float, msgspec.Meta(ge=0, le=3600)] = _RECOVERY.hold_s
     unequal_processors: bool = True
     accept_other_accounts: bool = False
+    recover_inexact: bool = _RECOVERY.may_be_inexact
 
     @property
     def recovery(self) -> RecoveryTerms:
@@ -83,6 +84,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             hold_s=self.hold_output_s,
             max_bytes=self.point_max_mib << 20,
             is_incremental=self.incremental_points,
+            may_be_inexact=self.recover_inexact,
         )
 
 

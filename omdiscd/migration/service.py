@@ -338,7 +338,7 @@ class Migration:
     async def _recover(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = _own_process(caller, args).pid
         async with self._turns.turn(self.service.root_of(pid), Rank.HOME):
-            report = await self.service.recover(pid, caller.progress)
+            report = await self.service.recover(pid, caller.progress, may_be_inexact=args.get("inexact") is True)
         for listener in self._moved:
             listener(pid, report)
         return report

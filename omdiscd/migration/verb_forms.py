@@ -83,7 +83,7 @@ FORMS = {
     "recover": VerbForm(
         "Brings a process tree home at once: from its recovery point, unless its host answers.",
         MoveReport,
-        {"pid": PID},
+        {"pid": PID, "inexact": VerbArgument(bool, "do so even if other processes have used what it has written")},
     ),
     "where": VerbForm("Where a process runs.", WhereResult, {"pid": PID}),
     "cantmove": VerbForm("Why a process cannot move.", CantmoveResult, {"pid": PID}),

@@ -83,8 +83,12 @@ export function cpuTime(seconds) {
   return `${(seconds / 3600).toLocaleString("en", { maximumFractionDigits: seconds < 360000 ? 1 : 0 })} h`;
 }
 
+// Whether only its user can have the job recovered.
+export const needsConsent = (row) => row.why_lost_code === "recovery-inexact";
+
 // What the loss of its host would do to a job that is away; empty if its home does not say.
 export function lossOf(row) {
   if (row.repeat_s !== null) return `would repeat ${roughly(row.repeat_s)} of work`;
+  if (needsConsent(row)) return `would wait for "mosctl recover --inexact ${row.pid}": ${row.why_lost}`;
   return row.why_lost ? `would be lost: ${row.why_lost}` : "";
 }

@@ -155,6 +155,7 @@ export function openProcessWindow(row) {
         ["Memory", bytes(now.rss_bytes)],
         ["Locked", isLocked ? "yes" : "no"],
         ["Decay of statistics", more.decay ?? "…"],
+        ...(now.kept_in ? [["Files kept by a rollback", now.kept_in]] : []),
       ]),
     );
     text(lock, isLocked ? "Unlock" : "Lock");

@@ -2,7 +2,7 @@
 
 import { follow, get, hostName, known } from "./api.js";
 import { attribute, h, replace, text } from "./dom.js";
-import { bytes, duration, nodeTitle, roughly } from "./format.js";
+import { bytes, duration, needsConsent, nodeTitle, roughly } from "./format.js";
 import { openGuestsWindow } from "./guests_window.js";
 import { openProcessWindow } from "./process_window.js";
 import { startShell } from "./shell.js";
@@ -87,7 +87,7 @@ function makeRow(row) {
 
 const placeName = (number) => `${number} ${hostName(number)}`.trim();
 
-const recovery = (row) => (row.repeat_s !== null ? `recovery repeats ${roughly(row.repeat_s)}` : row.why_lost && "not recoverable");
+const recovery = (row) => (row.repeat_s !== null ? `recovery repeats ${roughly(row.repeat_s)}` : needsConsent(row) ? "recoverable on request" : row.why_lost && "not recoverable");
 
 function fill(made, row) {
   made.row = row;

@@ -169,11 +169,11 @@ def test_a_jobserver_gets_its_token_back(lab: PlacedLab) -> None:
         assert make.wait() == 0
 
 
-def test_a_host_that_was_cut_off_keeps_only_the_job_without_a_point(lab: PlacedLab) -> None:
+def test_a_host_that_was_cut_off_keeps_only_the_job_without_an_exact_point(lab: PlacedLab) -> None:
     script = f"echo 1 > log; {SLEEP}; echo 2 >> log"
     with placed(lab, script) as recovered, placed(lab, script) as waiting:
-        assert waiting.files() == {"log": "1\n"}  # which voids its point
-        waiting.until_explained("another process has used a file")
+        assert waiting.files() == {"log": "1\n"}  # which makes its point inexact
+        waiting.until_explained("would not be exact")
         with cut_off(lab):
             assert json.loads(lab.home.run(["mosctl", "recover", "--json", str(recovered.process.pid)]).stdout)
             assert not lab.is_placed(recovered.process.pid)
@@ -184,15 +184,43 @@ def test_a_host_that_was_cut_off_keeps_only_the_job_without_a_point(lab: PlacedL
     lab.host.wait_for(lambda: not processes_named(lab.host, Path(SHELL).name), "the end of the old body")
 
 
-def test_a_line_in_a_common_log_is_repeated_with_a_notice(lab: PlacedLab) -> None:
-    with placed(lab, f"echo start >> log; {SLEEP}") as job:
-        with (job.directory / "log").open("a") as log:
-            log.write("other\n")
+def test_a_job_whose_lines_would_come_twice_waits_for_its_user(lab: PlacedLab) -> None:
+    script = f"echo start >> log; echo done > result; {SLEEP}"
+    with placed(lab, script) as job, placed(lab, script, "export OPENMOSIX_INEXACT_RECOVERY=1") as consenting:
+        for one in (job, consenting):
+            with (one.directory / "log").open("a") as log:
+                log.write("other\n")
         end_standing_jail(lab)
-        job.until_recovered()
-        assert job.finish() == (0, b"")
-        notice = f"openMosix: node 2 is lost; process {job.process.pid} repeats its last lines here."
-        assert job.files() == {"log": f"start\nother\n{notice}\nstart\n"}
+        consenting.until_recovered()
+        pid, log = str(job.process.pid), f"/tmp/{job.directory.name}/log"
+        command = f"`mosctl recover --inexact {pid}`"
+        lab.home.wait_for(lambda: command in lab.home.run(["mps"], user="om").stderr, "the advice of mps")
+        refused = lab.home.run(["mosctl", "recover", pid], user="om", check=False)
+        assert (refused.returncode, log in refused.stderr, command in refused.stderr) == (255, True, True)
+        assert lab.is_placed(job.process.pid)
+        said = lab.home.run(["mosctl", "recover", "--inexact", pid], user="om").stdout.splitlines()
+        assert said[1].startswith(f"  {log}: its last lines come twice")
+        assert "goes on at home" in said[2]
+        assert said[3] in lab.home.run(["mps"], user="om").stderr  # where its result is kept
+        for one in (job, consenting):
+            assert one.finish() == (0, b"")
+            assert one.files() == {"log": "start\nother\nstart\n", "result": "done\n"}
+        assert said[3] in lab.home.run(["mps", "--recovery"], user="om").stderr
+
+
+@pytest.mark.parametrize("writer", [": > result", "(: > result)"], ids=["root", "child"])
+def test_a_job_that_was_killed_during_an_outage_changes_no_file_afterwards(lab: PlacedLab, writer: str) -> None:
+    busy = f"while :; do {writer}; done"
+    with placed(lab, SLEEP) as other, placed(lab, f": > waits; {busy}") as job:
+        with cut_off(lab):
+            job.process.kill()
+            assert job.process.wait() == -signal.SIGKILL
+            if writer.startswith("("):  # its children may go on for as long as the host has to confirm the kill
+                lab.home.wait_for(lambda: not lab.is_placed(job.process.pid), "the end of its children")
+            (job.directory / "result").write_text("of the next run\n")
+        assert other.finish() == (0, b"")
+        lab.host.wait_for(lambda: not processes_named(lab.host, Path(SHELL).name), "the end of the body")
+        assert job.files() == {"result": "of the next run\n"}
 
 
 def test_a_signal_ends_a_job_on_a_lost_host_and_its_files_stay(lab: PlacedLab) -> None:

@@ -297,7 +297,7 @@ WRITES_A_PROGRAM = """
 import os, time
 file = open('program', 'wb', opener=lambda path, flags: os.open(path, flags, 0o755))
 print(flush=True); input()
-file.write(open('/bin/true', 'rb').read()); file.close(); os.mkdir('closed')
+file.write(open('/bin/true', 'rb').read()); file.close(); os.mkdir('closed', 0o700)
 while not os.path.exists('go'): time.sleep(0.05)
 """
 

@@ -37,6 +37,7 @@ from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.fence import FileFence
 from tests.support.mfs_processes import fork_pump, fork_server
 
 HOME = Path("/mnt/home")
@@ -78,6 +79,7 @@ class Lab:
         jobs: JobNumbers | None = None,
         held: HeldRequests | None = None,
         lookups: LookupJournal | None = None,
+        fence: FileFence | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
@@ -88,7 +90,7 @@ class Lab:
         self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
         self.server_pid = fork_server(
-            at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo, lookups
+            at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo, lookups, fence
         )
         at_home.close()
         fuse_fd = open_device()

@@ -31,6 +31,7 @@ from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.fence import FileFence
 
 _STATUS: Final = {
     ProxyEndReason.UNMOUNTED: 0,
@@ -52,6 +53,7 @@ def fork_server(
     inherited: InheritedFiles | None = None,
     undo: UndoControl | None = None,
     lookups: LookupJournal | None = None,
+    fence: FileFence | None = None,
 ) -> int:
     """Run the file server in a child and return its PID.
 
@@ -72,6 +74,7 @@ def fork_server(
             inherited=inherited,
             undo=undo,
             lookups=lookups,
+            fence=fence,
         )
         return 0
 

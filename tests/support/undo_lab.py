@@ -8,12 +8,14 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from migrated.core.reasons.losing import WhyLost
 from migrated.mfs.server.locks import Locks
-from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.control import Inexact, UndoControl, Undone
 from omprotocol.reason import Reason
 from tests.support.mfs_lab import AWAY, USER, Lab, mounted
 
 STATE, SET_ASIDE = Path("/mnt/state"), Path("/mnt/state-undone")
+INEXACT = WhyLost.RECOVERY_INEXACT()
 _MAPPER = """
 import mmap, sys
 with open(sys.argv[1], "r+b") as file:
@@ -40,16 +42,16 @@ def logged(**arguments: object) -> Iterator[tuple[Lab, UndoControl]]:
             yield lab, undo
 
 
-def roll_back(undo: UndoControl, job: int = 1) -> Reason | None:
+def roll_back(undo: UndoControl, job: int = 1, *, may_be_inexact: bool = False) -> Reason | None:
     """The reason for which the rollback is refused, if it is."""
-    result = asyncio.run(undo.roll_back(job))
-    return result if isinstance(result, Reason) else None
+    result = asyncio.run(undo.roll_back(job, may_be_inexact=may_be_inexact))
+    return INEXACT if isinstance(result, Inexact) else result if isinstance(result, Reason) else None
 
 
-def undone(undo: UndoControl, job: int = 1, line: bytes = b""):
+def undone(undo: UndoControl, job: int = 1, *, may_be_inexact: bool = False) -> Undone:
     """The result of a rollback that must succeed."""
-    result = asyncio.run(undo.roll_back(job, line=line))
-    assert not isinstance(result, Reason), result
+    result = asyncio.run(undo.roll_back(job, may_be_inexact=may_be_inexact))
+    assert isinstance(result, Undone), result
     return result
 
 

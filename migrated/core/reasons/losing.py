@@ -34,6 +34,7 @@ class WhyLost(Catalog):
 
     # The recovery cannot begin, or has failed.
     RECOVERY_BEGUN = "its recovery has begun"
+    RECOVERY_INEXACT = "other processes may have used what it has written, so a recovery would not be exact"
     RECOVERY_NO_MEMORY = "home has too little free memory for it"
     RECOVERY_SIGNALLED = "a signal has just arrived for it"
     RECOVERY_STILL_WRITING = "it has just changed a file"

@@ -29,6 +29,16 @@ class NotUndone(Catalog):
     UNDO_SERVER_ENDED = "its file server has ended"
 
 
+@enum.unique
+class NotExact(Catalog):
+    """Why the files after a rollback could differ from those of an undisturbed run.  Only its user may decide on it."""
+
+    INEXACT_LINES = "{path}: its last lines come twice, since other processes write this file too"
+    INEXACT_READ = "{path}: another process has read text that is taken back"
+    INEXACT_DIRECTORY = "{path}: this new directory is removed, although other processes may rely on it"
+    INEXACT_MORE = "and {count} more"
+
+
 class CannotUndo(Exception):
     """The recovery point of a job is void."""
 

@@ -34,6 +34,8 @@ class LossOutlook(msgspec.Struct, frozen=True):
 
     def as_sentence(self, node: int) -> str:
         """For a job that runs on `node`."""
+        if self.why_lost_code == WhyLost.RECOVERY_INEXACT.code:
+            return f"It would wait for its user if node {node} were lost: {self.why_lost}."
         if self.repeat_s is None:
             return f"It would be lost with node {node}: {self.why_lost}."
         return f"It would repeat {self.repeat_s:.0f} s of work if node {node} were lost."

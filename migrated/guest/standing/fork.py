@@ -46,7 +46,7 @@ class ForkBodyMaker(BodyMaker):
         temporaries: JailTemporaries | None,
     ) -> None:
         self._guest, self._order, self._jail, self._kinds, self._numbers = guest, order, jail, kinds, numbers
-        self._shared = temporaries
+        self._shared, self.job = temporaries, order.job
         self.temporaries: JobTemporaries | None = None
 
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:

@@ -29,6 +29,7 @@ from migrated.jail.guest_records import GuestSpec
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import entries_of
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.client.job_roots import JobRoots
 from migrated.probe.maps import read_status, read_threads
 from migrated.resources.interface.guest_side import Arrival
 from migrated.resources.interface.standing_site import JobSides
@@ -53,6 +54,7 @@ class JobSite(NamedTuple):
     pages: socket.socket
     is_leased: Callable[[], bool]
     numbers: JobNumbers
+    roots: JobRoots | None
     temporaries: JailTemporaries | None
 
 
@@ -64,7 +66,7 @@ class StandingJob:
         self._order = order
         spec = msgspec.structs.replace(site.spec, pid=order.program.pid)
         entries = entries_of(may_fork=order.may_fork, for_compilers=site.jail.spec.for_compilers)
-        self.guest = GuestState(spec, link, site.records.directory, GuestRoot(None, None), entries)
+        self.guest = GuestState(spec, link, site.records.directory, GuestRoot(None, None, roots=site.roots), entries)
         self._calls = GuestCalls(self.guest)
         self._maker = ForkBodyMaker(self.guest, order, site.jail, site.kinds, site.numbers, site.temporaries)
         self._departures = GuestDepartures(self.guest, self._calls, site.pages)

@@ -149,7 +149,15 @@ class StandingShim:
             return not keeper.held and lease.standing(now()) is LeaseAction.RUN
 
         site = JobSite(
-            self._spec, jail, self._kinds, self._records, self._pages, is_leased, self._numbers, self._temporaries
+            self._spec,
+            jail,
+            self._kinds,
+            self._records,
+            self._pages,
+            is_leased,
+            self._numbers,
+            self._root.roots,
+            self._temporaries,
         )
 
         def handle(message: Message) -> bool:

@@ -76,7 +76,7 @@ class HostPoints:
             pages = unused.enter_context(contextlib.closing(await self._receive_pages()))
             await home.at("home-point-stored")
             try:
-                undo.begin(self._session.job)
+                undo.begin(self._session.job, self._session.diagnostics)
                 await undo.mark(self._session.job, files.keys)
                 if pending.why_spoiled:
                     raise NoPoint(pending.why_spoiled)

@@ -95,7 +95,9 @@ class PointKeeper:
         """Silence counts from when it is noticed: after home has been suspended, the host has yet to be heard."""
         home = self._home
         if not home.is_waiting:
-            self._waiting_since_s, self._has_checked, self._has_told = math.inf, False, False
+            self._waiting_since_s = math.inf
+            if not self._link.is_closed:
+                self._has_checked = self._has_told = False
         else:
             self._waiting_since_s = min(self._waiting_since_s, now())
         return now() - self._waiting_since_s + home.spec.lease_s
@@ -120,11 +122,18 @@ class PointKeeper:
         if not self._has_checked and home.points.point is not None and home.session and home.session.undo:
             self._has_checked = True
             await home.session.undo.why_no_rollback(home.session.job, home_pids(home))  # a lasting reason voids it
-        if why := home.points.why_none:
+        if why := self._why_waiting:
             self._tell(why)
 
+    @property
+    def _why_waiting(self) -> Reason:
+        points = self._home.points
+        return WhyLost.RECOVERY_INEXACT() if points.needs_consent else points.why_none
+
     def _tell(self, why: Reason) -> None:
-        if not (self._has_told or self._link.is_closed or self.dispatcher.lost.is_set()):
+        """A job without a point does not wait for a body that is gone."""
+        is_gone = self._link.is_closed or self.dispatcher.lost.is_set()
+        if not (self._has_told or (is_gone and self._home.points.point is None)):
             self._has_told = True
             announce_wait(self._home, why)
 
@@ -164,10 +173,19 @@ class PointKeeper:
             finally:
                 self._home.resume()
 
+    @property
+    def _can_wait_for_user(self) -> bool:
+        """A host that has been removed must not keep a file server for so long."""
+        home = self._home
+        assert home.session is not None
+        return not (home.lease.certainly_gone(now()) or home.session.fence.is_closed)
+
     async def _ask_for_recovery(self) -> None:
         """A request that is carried out cancels this task."""
         home = self._home
-        if why := home.points.why_none:
+        if home.points.needs_consent and not self._can_wait_for_user:
+            home.points.void(WhyLost.RECOVERY_INEXACT())
+        if why := self._why_waiting:
             self._tell(why)
         elif now() >= self._retry_s:
             self._retry_s = now() + _RETRY_S

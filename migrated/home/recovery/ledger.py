@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -18,7 +18,7 @@ from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.held_output import HeldOutput
 from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.schedule import PointSchedule, expected_cost_s
-from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
+from migrated.core.recovery.terms import RecoveryTerms, chosen_terms
 from migrated.core.recovery.treatment import Treatment
 from migrated.core.recovery.validity import PointValidity
 from migrated.home.recovery.point import RecoveryPoint
@@ -94,10 +94,11 @@ class PointLedger:
             self._stay.is_confirmed = True
             self._watch_sleep()
 
-    def switch_off(self) -> None:
-        """The job has asked to run without points."""
-        self.terms = NO_RECOVERY
-        self.leave(WhyLost.RECOVERY_OFF())
+    def choose_terms(self, environments: Collection[Collection[bytes]]) -> None:
+        """Follow what the job's processes ask for in their environments."""
+        self.terms = chosen_terms(self.terms, environments)
+        if not self.terms.is_on:
+            self.leave(WhyLost.RECOVERY_OFF())
 
     def leave(self, why: Reason) -> None:
         """There is no point, and will be none before the next `arrive`."""
@@ -130,17 +131,32 @@ class PointLedger:
         return NO_REASON if self.point is not None else self._validity.why_none
 
     @property
+    def is_inexact(self) -> bool:
+        """Whether the point is valid, but a recovery from it is known to affect other processes."""
+        return self.point is not None and self._stay is not None and self._stay.undo.is_inexact(self._stay.job)
+
+    @property
+    def needs_consent(self) -> bool:
+        """Whether only its user can have the job recovered."""
+        return self.is_inexact and not self.terms.may_be_inexact
+
+    @property
     def is_holding(self) -> bool:
         return bool(self._held)
 
     def outlook(self, worked_until_s: float) -> LossOutlook:
         """What the loss of the host would mean now."""
-        return LossOutlook.losing(why) if (why := self.why_none) else self._validity.outlook(worked_until_s)
+        why = WhyLost.RECOVERY_INEXACT() if self.needs_consent else self.why_none
+        return LossOutlook.losing(why) if why else self._validity.outlook(worked_until_s)
+
+    def repeated_s(self, worked_until_s: float) -> float:
+        """The work that a recovery would repeat."""
+        return self._validity.outlook(worked_until_s).repeat_s or 0.0
 
     def is_due(self) -> bool:
         """Whether to take a point now."""
         point, schedule = self.point, self.schedule
-        is_wanted = point is not None and (self._held.wants_point(now()) or point.is_filling_up)
+        is_wanted = point is not None and (self._held.wants_point(now()) or point.is_filling_up or self.is_inexact)
         taken_s = None if point is None else self.taken_s
         return schedule is not None and schedule.is_due(now(), taken_s, is_wanted=is_wanted)
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import logging
 
-from migrated.core.recovery.terms import SET_ASIDE_DAYS
-from migrated.home.recovery.terminal import has_terminal, show
+from migrated.home.recovery.terminal import show
 from migrated.home.state import HomeState
 from migrated.linux.clock import now
 from migrated.mfs.server.undo.control import Undone
 from migrated.wire.loss_records import LossRecord, report_loss
 from omprotocol.durations import rough_duration
 from omprotocol.reason import Reason, as_utf8
+from omprotocol.recovery_notices import kept_files_notice, why_waiting
 
 _log = logging.getLogger(__name__)
 
@@ -49,25 +49,13 @@ def announce_difference(home: HomeState, what: str) -> None:
 
 def announce_rollback(home: HomeState, undone: Undone) -> list[str]:
     """The job's files have been set back, or some of them.  Returns the sentences that its user is shown."""
-    notices = []
-    if undone.directory is not None:
-        notices.append(
-            f"What process {home.pid} had written since its recovery point is kept in {undone.directory}"
-            f" for {SET_ASIDE_DAYS} days."
-        )
-    for path in map(as_utf8, undone.common_logs):
-        _log.warning("recovery.lines_repeated", extra={"pid": home.pid, "path": path})
-        notices.append(f"Process {home.pid} will repeat its last lines in {path}, since other processes use that file.")
+    notices = [] if undone.directory is None else [kept_files_notice(home.pid, str(undone.directory))]
+    for difference in undone.differences:
+        _log.warning("recovery.not_exact", extra={"pid": home.pid, "what": str(difference)})
+        notices.append(f"The recovery of process {home.pid} is not exact. {difference}.")
     for notice in notices:
         show(home, notice)
     return notices
-
-
-def line_for_common_logs(home: HomeState) -> bytes:
-    """A job without a terminal has no other place in which its user would learn that lines are repeated."""
-    if has_terminal(home):
-        return b""
-    return f"openMosix: node {home.record.node} is lost; process {home.pid} repeats its last lines here.\n".encode()
 
 
 def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") -> None:
@@ -80,16 +68,24 @@ def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") ->
     show(home, f"process {home.pid} {cause}, and is killed: {why}.")
 
 
+def announce_end_of_children(home: HomeState) -> None:
+    """The root has been killed at home, and its children cannot go on."""
+    node = home.record.node
+    _log.warning("process.children_ended", extra={"pid": home.pid, "node": node})
+    show(home, f"the children of process {home.pid} end with it, since node {node} could not stop it in time.")
+
+
 def announce_wait(home: HomeState, why: Reason) -> None:
     """The job's host is silent, and `why` keeps it from being recovered."""
     node, pids = home.record.node, " ".join(map(str, home_pids(home)))
     _log.warning("process.not_recoverable", extra={"pid": home.pid, "node": node, "why": as_utf8(why)})
-    show(
-        home,
-        f"process {home.pid} ({home.tree.facts.comm}) waits for node {node}, which is silent. It cannot be recovered:"
-        f" {why}. It goes on if the node returns within {rough_duration(home.lease.kept_for_s(now()))}."
-        f" To end it now and keep its files: kill -9 {pids}",
-    )
+    kept_for = rough_duration(home.lease.kept_for_s(now()))
+    if home.session is not None and home.session.link.is_closed:
+        state, outlook = f"has lost node {node}", f"It waits for {kept_for}."
+    else:
+        state, outlook = f"waits for node {node}, which is silent", f"It goes on if the node returns within {kept_for}."
+    obstacle, ending = why_waiting(home.pid, str(why), why.code), f"To end it now and keep its files: kill -9 {pids}"
+    show(home, f"process {home.pid} ({home.tree.facts.comm}) {state}. {obstacle} {outlook} {ending}")
 
 
 def home_pids(home: HomeState) -> list[int]:

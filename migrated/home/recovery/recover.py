@@ -17,7 +17,7 @@ from migrated.core.lease import certain_after_s
 from migrated.core.reasons.losing import WhyLost
 from migrated.home.migrate_back import deliver_output
 from migrated.home.outcome_query import ask_node
-from migrated.home.recovery.notices import announce_recovery, announce_rollback, home_pids, line_for_common_logs
+from migrated.home.recovery.notices import announce_recovery, announce_rollback, home_pids
 from migrated.home.recovery.obstacles import NoPoint, reason_of
 from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_session import close_session
@@ -25,11 +25,12 @@ from migrated.home.state import HomeState, HostSession
 from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
 from migrated.linux.poll import readable
-from migrated.mfs.server.undo.control import UndoFailed, Undone
+from migrated.mfs.server.undo.control import Inexact, UndoFailed, Undone
 from migrated.resources.interface.errors import NotInPlace
 from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
+from omprotocol.recovery_notices import consent_advice
 
 _log = logging.getLogger(__name__)
 _PASSING: Final = frozenset({WhyLost.RECOVERY_SIGNALLED.code, WhyLost.RECOVERY_STILL_WRITING.code})
@@ -45,19 +46,32 @@ class NotRecovered(MosixError):
         self.because(why)
 
 
-async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
-    """Restore the job from its point.  The supervisor must not be running.
+class NeedsConsent(MosixError):
+    """The recovery has not begun, because of these `differences` from an undisturbed run."""
 
-    On success the state is HOME.  Raises NotRecovered or JournalUnwritable; the supervisor must then run again.
+    def __init__(self, home: HomeState, differences: tuple[Reason, ...]) -> None:
+        why = WhyLost.RECOVERY_INEXACT()
+        text = f"Process {home.pid} cannot be recovered: {why} ({'; '.join(differences)})."
+        outcome = f"It goes on waiting for node {home.record.node}. {consent_advice(home.pid)}"
+        super().__init__("not-recovered", f"{text} {outcome}", 255)
+        self.because(why, *differences)
+
+
+async def recover(home: HomeState, progress: ReportProgress, *, may_be_inexact: bool) -> MoveReport:
+    """Restore the job from its point.  The supervisor must not be running.  `may_be_inexact`: its user says so now.
+
+    On success the state is HOME.  Raises NotRecovered, NeedsConsent or JournalUnwritable; the supervisor must then run
+    again.
     """
     session, began = home.session, time.monotonic()
     assert session is not None
-    repeated_s = home.outlook.repeat_s or 0.0
+    repeated_s = home.points.repeated_s(home.worked_until_s)
     home.step(State.RETURNING)
     home.relays.pause_input()
     try:
         with home.points.sealed():
-            point, undone = await _take_point(home, session)
+            point = await _checked_point(home, session)
+            point, undone = await _roll_back(home, session, point, may_be_inexact or home.points.terms.may_be_inexact)
             close_session(home, session)
     except BaseException:
         home.settle(State.AWAY)
@@ -82,8 +96,8 @@ async def recover(home: HomeState, progress: ReportProgress) -> MoveReport:
     return report
 
 
-async def _take_point(home: HomeState, session: HostSession) -> tuple[RecoveryPoint, Undone]:
-    """Check that the job can be recovered, and undo its changes to files.  Raises NotRecovered."""
+async def _checked_point(home: HomeState, session: HostSession) -> RecoveryPoint:
+    """Check all that a recovery needs, except for the job's files.  Raises NotRecovered."""
     await home.at("home-recovering")
     if (point := home.points.point) is None or session.undo is None:
         raise NotRecovered(home, home.points.why_none, is_lost=False)
@@ -103,7 +117,7 @@ async def _take_point(home: HomeState, session: HostSession) -> tuple[RecoveryPo
     except (MosixError, OSError) as error:
         home.points.void(reason_of(error))
         raise NotRecovered(home, reason_of(error), is_lost=False) from error
-    return await _roll_back(home, session, point)
+    return point
 
 
 def _refuse_if_signalled(home: HomeState, session: HostSession, point: RecoveryPoint) -> None:
@@ -124,15 +138,19 @@ def _why_not_now(home: HomeState, point: RecoveryPoint) -> Reason | None:
     return WhyLost.RECOVERY_SIGNALLED() if is_signalled or readable([home.pidfd], 0) else home.points.why_none
 
 
-async def _roll_back(home: HomeState, session: HostSession, point: RecoveryPoint) -> tuple[RecoveryPoint, Undone]:
+async def _roll_back(
+    home: HomeState, session: HostSession, point: RecoveryPoint, may_be_inexact: bool
+) -> tuple[RecoveryPoint, Undone]:
     assert session.undo is not None
     why_not_now = partial(_why_not_now, home, point) if session.undo.has_changes(session.job) else lambda: None
     try:
-        undone = await session.undo.roll_back(session.job, home_pids(home), why_not_now, line_for_common_logs(home))
+        undone = await session.undo.roll_back(session.job, home_pids(home), why_not_now, may_be_inexact=may_be_inexact)
     except UndoFailed as error:  # some files may have been set back
         if (taken := home.points.take()) is not None:
             taken.close()
         raise _lost_after_rollback(home, session, _failure(error), error.undone) from error
+    if isinstance(undone, Inexact):
+        raise NeedsConsent(home, undone.differences)
     if isinstance(undone, Reason):
         if undone.code not in _PASSING:
             home.points.void(undone)

@@ -16,11 +16,6 @@ _PTS_MAJOR: Final = 136
 _TTY_FIELD: Final = 4
 
 
-def has_terminal(home: HomeState) -> bool:
-    """Whether `show` has anywhere to write."""
-    return (home.relays.terminal is not None and home.relays.terminal.sink is not None) or bool(_path(home.pid))
-
-
 def show(home: HomeState, text: str) -> None:
     """Never blocks.  A failure is logged."""
     notice = f"\r\nopenMosix: {printable(as_utf8(text))}\r\n".encode()

@@ -97,11 +97,11 @@ class HomeMoves:
         self._start_supervisor()
         self._start_keeper()
 
-    async def recover(self, progress: ReportProgress) -> MoveReport:
+    async def recover(self, progress: ReportProgress, *, may_be_inexact: bool) -> MoveReport:
         """Recover the tree from its point, without asking its host.  Otherwise like `carry_out`."""
         await self._stop_keeper()
         try:
-            return await self._recover(progress)
+            return await self._recover(progress, may_be_inexact=may_be_inexact)
         finally:
             self._start_keeper()
 
@@ -119,7 +119,7 @@ class HomeMoves:
         home.is_recalled, home.precopies = is_recall, 0
         if isinstance(request, RecoverRequest):
             if not await self._host_answers():
-                return await self._recover(progress)
+                return await self._recover(progress, may_be_inexact=request.may_be_inexact)
             request = RejoinRequest()
         if isinstance(request, RejoinRequest) or (isinstance(request, HomeRequest) and request.hints.with_children):
             retries = Retries(_MUST_BE_IN_PLACE, *_RULES)
@@ -219,10 +219,10 @@ class HomeMoves:
                     return not home.session.link.is_closed
         return False
 
-    async def _recover(self, progress: ReportProgress) -> MoveReport:
+    async def _recover(self, progress: ReportProgress, *, may_be_inexact: bool) -> MoveReport:
         async with self._unsupervised():
             self._home.is_recalled = True  # so it cannot be called off
-            return await recover(self._home, progress)
+            return await recover(self._home, progress, may_be_inexact=may_be_inexact)
 
     async def _home_as_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
         """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""

@@ -74,7 +74,7 @@ class CompilerMode(ProxyMode):
     """The kernel's only FLUSH goes to home, which answers that no more are to come."""
 
     extensions = KNOWS_NO_OPENS
-    may_be_late = True
+    may_be_late = numbers_jobs = True
 
     def __init__(self, jobs: JobNumbers, held: HeldRequests, dropper: PageDropper) -> None:
         super().__init__()

@@ -22,6 +22,7 @@ from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
 from migrated.mfs.client.host_copies import HostCopies
+from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.proxy_modes import ProxyMode
 from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
@@ -33,6 +34,7 @@ from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     NO_ANSWER,
     REPLY_HEADER_BYTES,
+    changes_something,
     error_reply,
     invalidate_pages,
     reply,
@@ -59,6 +61,7 @@ _REPLY: Final = struct.Struct("=IiQ")
 _WANT_READ: Final = (BlockingIOError, ssl.SSLWantReadError)
 _ROUNDS: Final = 16
 _FORGETS_WANTED_MAX: Final = 64
+_CALLER: Final = struct.Struct("=32xI")
 _INVAL_INODE: Final = struct.Struct("=16xQqq")
 
 
@@ -87,6 +90,7 @@ class ProxyConnection:
     messages whose write to /dev/fuse can block. `for_everybody` marks a mount for all users, where LISTXATTR goes to
     home because root sees more names than others. `copies` enables reading equal files from the host's disk.
     `modes` need a RequestOrder. Home chooses one of them by a message whose code is its key.
+    `roots` marks the changes that the root of a job asks for.
     """
 
     def __init__(
@@ -99,6 +103,7 @@ class ProxyConnection:
         for_everybody: bool = False,
         copies: HostCopies | None = None,
         modes: Mapping[int, ProxyMode] | None = None,
+        roots: JobRoots | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -119,6 +124,7 @@ class ProxyConnection:
         self._prefetched = PrefetchCache()
         self._dir_leases = DirLeaseCache()
         self._copies, self._modes, self._mode = copies, modes or {}, ProxyMode()
+        self._roots = roots
         self._late_until_s = 0.0
         """When the late requests in the send buffer must leave; 0 if it has none."""
         writes = order.writes if isinstance(order, RequestOrder) else order
@@ -190,7 +196,7 @@ class ProxyConnection:
             return True
         if self.silent_s() is None:
             self._received_at = now
-        mode.complete(opcode, unique, node_id, request)
+        self._complete(opcode, unique, node_id, request)
         if opcode == Opcode.WRITE and write_behind and (answer := write_behind.answer(unique, request, now)):
             self._write(answer)
             self._queue_acknowledged(write_behind, node_id, request, now)
@@ -230,6 +236,13 @@ class ProxyConnection:
             if mode.may_be_late:
                 self._late_until_s = self._late_until_s or now + LATE_S
         return True
+
+    def _complete(self, opcode: int, unique: int, node_id: int, request: memoryview) -> None:
+        """Add to a request what home needs to know.  A mode may put the job's number in place of the thread's."""
+        (thread,) = _CALLER.unpack_from(request)
+        self._mode.complete(opcode, unique, node_id, request)
+        if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
+            self._roots.mark(request, thread, _CALLER.unpack_from(request)[0] if self._mode.numbers_jobs else 0)
 
     def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
         self._mode.acknowledged(node_id, write)

@@ -20,6 +20,7 @@ from migrated.mfs.client.connection import Ended, ProxyConnection, ProxyEndReaso
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_numbers import JobNumbers
+from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.proxy_modes import ProxyMode, StandingMode
 from migrated.mfs.protocol.no_opens import NO_OPENS
 from migrated.mfs.protocol.request_order import RequestOrder
@@ -56,6 +57,7 @@ def run_proxy(
     copies: HostCopies | None = None,
     jobs: JobNumbers | None = None,
     held: HeldRequests | None = None,
+    roots: JobRoots | None = None,
 ) -> ProxyResult:
     """Forward messages until one side ends. Blocks, and is meant to run in its own process.
 
@@ -69,6 +71,7 @@ def run_proxy(
     * `copies` lets it read system files from the host's disk if they are equal to home's.
     * `jobs` tells the server of a standing connection which job has made a request.
     * `held`, together with `jobs`, lets the connection be that of a compiler jail.
+    * `roots` tells the server which changes the root of a job has asked for.
 
     Network errors are reported in the result, not raised.
     """
@@ -83,7 +86,7 @@ def run_proxy(
         modes: dict[int, ProxyMode] = {} if flushes is None else {LATE_WRITES: StandingMode(jobs)}
         if modes and jobs is not None and held is not None:
             modes[NO_OPENS] = CompilerMode(jobs, held, dropper)
-        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes)
+        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes, roots=roots)
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held)
         except Ended as end:

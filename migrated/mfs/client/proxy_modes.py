@@ -23,6 +23,8 @@ class ProxyMode:
     """The bits by which the proxy offers this mode."""
     may_be_late = False
     """Whether acknowledged writes and closes may wait for the next request."""
+    numbers_jobs = False
+    """Whether `complete` puts the number of its job into a request that changes something."""
 
     def __init__(self) -> None:
         self.closes = LocalClose()
@@ -75,7 +77,7 @@ class StandingMode(ProxyMode):
     """Adds open leases, new files and locked files.  `jobs` tells home which job has made a request."""
 
     extensions = KNOWS_STANDING | REPORTS_OPENS
-    may_be_late = True
+    may_be_late = numbers_jobs = True
 
     def __init__(self, jobs: JobNumbers | None = None) -> None:
         super().__init__()

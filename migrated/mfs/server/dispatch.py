@@ -50,6 +50,7 @@ from migrated.mfs.protocol.fuse_wire import (
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE
 from migrated.mfs.protocol.no_opens import NO_OPENS
 from migrated.mfs.protocol.open_leases import is_open_report
+from migrated.mfs.protocol.root_mark import is_roots
 from migrated.mfs.protocol.write_behind import LATE_WRITES, done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
@@ -57,6 +58,7 @@ from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
 from migrated.mfs.server.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_operations import CompilerOperations
+from migrated.mfs.server.undo.fence import FENCED, FileFence, job_of
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
 FLAGS: Final = (
@@ -103,9 +105,13 @@ class ServedConnection:
     """Turns the requests of one session into replies. The caller does the network I/O."""
 
     def __init__(
-        self, session: ServerSession, before_change: Callable[[], None] | None = None, undo: UndoRecorder | None = None
+        self,
+        session: ServerSession,
+        before_change: Callable[[], None] | None = None,
+        undo: UndoRecorder | None = None,
+        fence: FileFence | None = None,
     ) -> None:
-        self._undo = undo
+        self._undo, self._fence = undo, fence
         self.session = session
         self.before_change = before_change
         self.ended = False
@@ -182,7 +188,9 @@ class ServedConnection:
         if is_logged:
             session.inotify_log.collect()
         session.nodes.trim(len(session.files) + len(session.directories) + (undo.descriptors if undo else 0))
-        if undo is None:
+        if (changes or opcode in FENCED) and self._is_fenced(header, message, body, changes=changes):
+            self._refuse(header, body)
+        elif undo is None:
             self._perform(header, body)
         elif not undo.carry_out(header, body, self._perform, changes=changes):
             self._refuse(header, body)
@@ -198,6 +206,12 @@ class ServedConnection:
             if opcode == Opcode.SETATTR and (node := session.nodes.known(header.nodeid)) is not None:
                 watch.record(node)
 
+    def _is_fenced(self, header: Header, message: memoryview, body: memoryview, *, changes: bool) -> bool:
+        if self._fence is None:
+            return False
+        job = job_of(self.session, header, body)
+        return not self._fence.admits(job, changes=changes, is_roots=changes and is_roots(message))
+
     def _perform(self, header: Header, body: memoryview) -> bool:
         """Returns False if the request has failed."""
         session = self.session
@@ -212,7 +226,7 @@ class ServedConnection:
         return is_done
 
     def _refuse(self, header: Header, body: memoryview) -> None:
-        """Fail a request of a job that has been recovered. After any other error, a lookup would unmount its name."""
+        """Fail a request of a job behind the fence. After any other error, a lookup would unmount its name."""
         if header.opcode != Opcode.WRITE or not ops_files.write_refused(self.session, body):
             self._fail(header, errno.EINTR if header.opcode == Opcode.LOOKUP else errno.EIO)
 

@@ -42,6 +42,7 @@ from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedI
 from migrated.mfs.server.standing.job_files import JobFiles, serve_releases
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.fence import FileFence
 from migrated.mfs.server.undo.recorder import UndoRecorder
 
 _TABLE_FDS: Final = 4096
@@ -80,6 +81,7 @@ def serve(
     job_files: JobFiles | None = None,
     closed_files: socket.socket | None = None,
     lookups: LookupJournal | None = None,
+    fence: FileFence | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
@@ -93,6 +95,7 @@ def serve(
     * `kernel_files` are open files of sysfs or a cgroup, to be served in KERNEL_DIRECTORY.
     * `digests` lets the host read equal system files from its own disk (see content_offers).
     * `undo` lets the shim take back the guest's changes (see undo/recorder).
+    * `fence` lets the shim end the service of a job.
     * `job_files` lets the placer close the files of one job (see standing/job_files).
     * `closed_files` is told when the guest has closed a file that it had open for writing on arrival.
     * `lookups` lets a compiler jail get the names that others have looked up (see standing/pushes).
@@ -134,10 +137,11 @@ def serve(
         session.watch.keep(news)
     if job_files is not None:
         serve_releases(job_files, session)
-    recorder = None if undo is None else UndoRecorder(undo, session)
+    fence = fence or FileFence()
+    recorder = None if undo is None else UndoRecorder(undo, session, fence)
     try:
         with Heartbeat(stream, options.heartbeat_s) as heartbeat:
-            return _loop(stream, ServedConnection(session, before_change, recorder), heartbeat)
+            return _loop(stream, ServedConnection(session, before_change, recorder, fence), heartbeat)
     finally:
         session.close()
 

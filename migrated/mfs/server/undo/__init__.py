@@ -9,6 +9,5 @@ Copies of old contents may take 4 MiB, plus 16 MiB for each second since the poi
 disk that has quotas or less than 1 GiB free.
 
 The host caches symbolic links, so each one that it has read counts as input of all jobs on the connection.  A change
-that cannot be attributed to a job voids the points of all of them.  Unless the point is an exec, only another writer
-makes a file a common log; a mere reader voids the point.
+that cannot be attributed to a job voids the points of all of them.
 """

@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import os
 import stat
-import time
 from typing import Final, NamedTuple
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
 from migrated.mfs.protocol.file_origin import path_of, version_of
 from migrated.mfs.server.open_file import ServedFile
 
-LINES_BYTES_MAX, LINES_S = 192 << 10, 60.0
-"""A recovery repeats at most so much text in a common log, appended within so many seconds."""
 _LABEL: Final = "security.selinux"
-"""The one extended attribute that a copy gets by itself."""
+"""The one extended attribute that a file may have if it is to come back as a copy."""
 
 
 class LogOffsets(NamedTuple):
@@ -31,9 +28,9 @@ class LogOffsets(NamedTuple):
 class ChangedFile:
     """`fd`: an O_PATH descriptor, which keeps a removed file's contents.  `before`: its status when it was first met.
 
-    A file that `is_new` has been created since the point.  One that `is_used` has been opened, read or changed by
-    another process since the job has changed it.  That voids the point, unless the job `has_only_appended` some text:
-    such a file is a common log, and a rollback leaves it alone.
+    A file that `is_new` has been created since the point.  Since the job has changed it, another process has opened or
+    read one that `is_seen`, and changed one that `has_other_writer`.  Either makes a rollback inexact.  The second
+    voids the point, unless the job `has_only_appended` text and has not read the file, which then `stays` as it is.
     """
 
     def __init__(self, fd: int, status: os.stat_result, *, is_new: bool) -> None:
@@ -41,14 +38,14 @@ class ChangedFile:
         self.key = status.st_dev, status.st_ino
         self.path = b"" if is_new else path_of(fd)
         """Where an old file has to be; empty once the job has renamed or removed it."""
-        self.is_used = self.has_other_writer = False
+        self.is_seen = self.has_other_writer = self.is_input = False
+        self.is_diagnostics = False
+        """Whether it is the standard error of a compiler, whose lines may be repeated."""
         self.has_only_appended = stat.S_ISREG(status.st_mode)
-        self.appended_bytes = 0
         self.old_contents: int | None = None
         """A nameless copy, if the job has overwritten some of it."""
         self.log: LogOffsets | None = None
         self._version = version_of(status)
-        self._met_s = time.monotonic()
 
     @property
     def is_own(self) -> bool:
@@ -56,18 +53,24 @@ class ChangedFile:
         return os.geteuid() in (0, self.before.st_uid)
 
     @property
+    def stays(self) -> bool:
+        """Whether a rollback leaves it as it is, so that the job repeats its lines there."""
+        return self.has_other_writer or (self.is_seen and self.is_diagnostics and self._has_only_lines)
+
+    @property
     def is_spoiled(self) -> bool:
         """Whether it can be neither set back nor left alone."""
-        return self.is_used and not self.has_only_appended
+        return self.has_other_writer and not self._has_only_lines
 
-    def is_common(self) -> bool:
-        """For a file to which the job has only appended: whether other processes write it too."""
-        return self.has_other_writer or os.stat(self.fd).st_size != self.before.st_size + self.appended_bytes
+    @property
+    def _has_only_lines(self) -> bool:
+        """A job that finds its own later lines in its input would not repeat the work that they stand for."""
+        return self.has_only_appended and not self.is_input
 
     def check_unchanged(self) -> None:
         """Compare an old file with the last `note_change`.  Raises CannotUndo if it `is_spoiled`."""
-        if not (self.is_new or self.is_used):
-            self.is_used = version_of(os.stat(self.fd)) != self._version
+        if not (self.is_new or self.has_other_writer):
+            self.has_other_writer = version_of(os.stat(self.fd)) != self._version
         if self.is_spoiled:
             raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
 
@@ -78,16 +81,13 @@ class ChangedFile:
 
     def append(self, data: memoryview) -> None:
         """The job is about to write `data` at whatever the end of the file is then.  Raises CannotUndo."""
-        self.appended_bytes += len(data)
-        if self.has_only_appended and (
-            self.appended_bytes > LINES_BYTES_MAX or time.monotonic() > self._met_s + LINES_S or b"\0" in bytes(data)
-        ):
+        if self.has_only_appended and b"\0" in bytes(data):
             self.alter()
 
     def alter(self) -> None:
         """The job is about to change it in a way that a rollback has to undo.  Raises CannotUndo."""
         self.has_only_appended = False
-        if self.is_used:
+        if self.has_other_writer:
             raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
 
     def check_own(self) -> None:

@@ -15,20 +15,19 @@ from typing import Final, NamedTuple
 import msgspec
 
 from migrated.core.reasons.losing import WhyLost
-from migrated.core.reasons.undoing import NotUndone
+from migrated.core.reasons.undoing import NotExact, NotUndone
 from migrated.core.recovery.terms import SET_ASIDE_BYTES_MAX
 from migrated.mfs.protocol.cluster_paths import cluster_paths
 from migrated.mfs.protocol.inode import Key
+from migrated.mfs.server.undo.fence import SOLE_JOB
 from migrated.mfs.server.undo.job_table import UndoJobTable
 from migrated.mfs.server.undo.other_users import used_by_others
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from omprotocol.errors import MosixError
-from omprotocol.reason import Reason
+from omprotocol.reason import Reason, as_utf8
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-SOLE_JOB: Final = 1
-"""The job of a server that is not a standing one."""
 PACKET_BYTES: Final = 192 << 10
 """Room for the keys of all files of a log."""
 _TIMEOUT_S, _PREPARE_TIMEOUT_S = scaled(60.0), scaled(300.0)
@@ -46,23 +45,25 @@ class UndoAction(enum.Enum):
 
 
 class UndoOrder(msgspec.Struct, frozen=True):
-    """From the shim.  `used`: files that other processes use, or for MARK those that the job uses.
+    """From the shim.  `used`: files that other processes may change, or for MARK those that the job uses.
 
-    `line`: what COMMIT appends to common logs.
+    `seen`: those that they only read.  `may_be_inexact`: COMMIT goes ahead although there are differences.
     """
 
     serial: int
     action: UndoAction
     job: int
     used: list[Key] = []
-    line: bytes = b""
+    seen: list[Key] = []
+    may_be_inexact: bool = False
 
 
 class UndoAnswer(msgspec.Struct):
     """From the server, which has `pid` and `uid`.  `error`: why a COMMIT has stopped halfway.
 
-    CHECK lists the `changed` files, and among them the `replaced` ones.  COMMIT names some of the `common_logs`.
-    It does nothing, and answers `is_outdated`, if the job has changed a file since PREPARE.
+    CHECK lists the `changed` files, and among them the `replaced` ones.  Both it and COMMIT name the
+    `differences` from an undisturbed run.  COMMIT does nothing, and answers `is_outdated`, if the job has changed a
+    file since PREPARE.
     """
 
     serial: int
@@ -72,17 +73,24 @@ class UndoAnswer(msgspec.Struct):
     is_outdated: bool = False
     changed: list[Key] = []
     replaced: list[Key] = []
-    common_logs: list[bytes] = []
+    differences: list[tuple[str, bytes]] = []
+    more_differences: int = 0
 
 
 class Undone(NamedTuple):
     """What a user has to know of a rollback.
 
-    `directory` has the files that it has taken away, if any.  `common_logs` keep lines that the job will write again.
+    `directory` has the files that it has taken away, if any.  `differences`: why it was not exact.
     """
 
     directory: Path | None = None
-    common_logs: tuple[str, ...] = ()
+    differences: tuple[Reason, ...] = ()
+
+
+class Inexact(NamedTuple):
+    """A rollback was refused only because of these `differences`."""
+
+    differences: tuple[Reason, ...]
 
 
 class UndoFailed(MosixError):
@@ -131,9 +139,12 @@ class UndoControl:
         """In the server's process, before `serve`: the files and directories with which the sole job arrives."""
         self.is_in_cluster_files = self.leads_to_cluster_files(paths)
 
-    def begin(self, job: int = SOLE_JOB) -> None:
-        """Log the job's changes from now on, except for those of its restore.  After `end`, call `mark` too."""
-        self.table.begin(job)
+    def begin(self, job: int = SOLE_JOB, diagnostics: Key | None = None) -> None:
+        """Log the job's changes from now on, except for those of its restore.  After `end`, call `mark` too.
+
+        `diagnostics`: the standard error of a compiler.  Lines that are repeated there do not count as a difference.
+        """
+        self.table.begin(job, diagnostics)
 
     def end(self, job: int = SOLE_JOB) -> None:
         """Stop logging, and have the log dropped.  Idempotent."""
@@ -143,6 +154,10 @@ class UndoControl:
         """Why the job's changes cannot be undone.  What other processes do shows within a second or two."""
         why = self.table.why_void(job)
         return None if why is None else why()
+
+    def is_inexact(self, job: int = SOLE_JOB) -> bool:
+        """Whether a rollback is known to affect other processes.  That shows as late as `why_void`."""
+        return self.table.is_inexact(job)
 
     async def mark(self, job: int = SOLE_JOB, in_use: Iterable[Key] = ()) -> None:
         """Begin a new log.  The job must be stopped, and its writes carried out.  Raises UndoFailed.
@@ -159,7 +174,7 @@ class UndoControl:
     async def why_no_rollback(self, job: int = SOLE_JOB, pids: Sequence[int] = ()) -> Reason | None:
         """Check all that a rollback needs, except for room.  `pids`: the job's processes at home, its root first."""
         try:
-            checked = await self._check(job, pids)
+            checked = await self._check(job, pids) if self.has_changes(job) else self.why_void(job)
         except UndoFailed:
             return NotUndone.UNDO_INTERRUPTED()
         return checked if isinstance(checked, Reason) else None
@@ -169,16 +184,23 @@ class UndoControl:
         job: int = SOLE_JOB,
         pids: Sequence[int] = (),
         why_not_now: Callable[[], Reason | None] = lambda: None,
-        line: bytes = b"",
-    ) -> Undone | Reason:
-        """Restore the files as they were at the job's point, and have all its further changes refused.
+        *,
+        may_be_inexact: bool = False,
+    ) -> Undone | Inexact | Reason:
+        """Restore the files as they were at the job's point, and close the fence for it.
 
-        Returns the reason if that is not possible, or if `why_not_now` gives one at the last moment; no file has been
-        touched then.  `line` is appended to each common log.  Raises UndoFailed.
+        No file has been touched unless it returns Undone.  A reason says why that is not possible, or is the one that
+        `why_not_now` has given at the last moment.  Raises UndoFailed.
         """
         async with contextlib.AsyncExitStack() as unless_committed:
+            directory = None
             try:
-                directory = await self._prepare(job, pids, unless_committed) if self.has_changes(job) else None
+                if self.has_changes(job):
+                    if isinstance(checked := await self._check(job, pids), Reason):
+                        return checked
+                    if checked.differences and not may_be_inexact:
+                        return Inexact(_differences(checked))
+                    directory = await self._prepare(job, pids, checked.uid, unless_committed)
             except UndoFailed:
                 return NotUndone.UNDO_INTERRUPTED()
             except OSError:  # the directory cannot be made
@@ -189,7 +211,7 @@ class UndoControl:
                 return why
             refused = unless_committed.pop_all()
         try:
-            answer = await self._commit(job, line)
+            answer = await self._commit(job, may_be_inexact=may_be_inexact)
         except UndoFailed as error:
             error.undone = Undone(directory)
             raise
@@ -197,22 +219,24 @@ class UndoControl:
         if why := self.why_void(job) or (WhyLost.RECOVERY_STILL_WRITING() if is_outdated else None):
             await refused.aclose()
             return why
-        return Undone(directory, () if answer is None else tuple(map(os.fsdecode, answer.common_logs)))
+        differences = () if answer is None else _differences(answer)
+        if differences and not may_be_inexact:
+            await refused.aclose()
+            return Inexact(differences)
+        return Undone(directory, differences)
 
-    async def _check(self, job: int, pids: Sequence[int]) -> int | Reason:
-        """Returns the user of the job if it can be rolled back."""
-        if not self.has_changes(job):
-            return self.why_void(job) or 0
+    async def _check(self, job: int, pids: Sequence[int]) -> UndoAnswer | Reason:
+        """For a job that has changes.  Returns the server's answer if they can be undone."""
         answer = await self._ask(UndoAction.CHECK, job)
         if answer is not None and answer.changed:
-            used = await asyncio.to_thread(used_by_others, set(answer.changed), set(answer.replaced), pids, answer.pid)
-            answer = await self._ask(UndoAction.CHECK, job, used=list(used))
-        return self.why_void(job) or (NotUndone.UNDO_SERVER_ENDED() if answer is None else answer.uid)
+            uses = await asyncio.to_thread(used_by_others, set(answer.changed), set(answer.replaced), pids, answer.pid)
+            answer = await self._ask(UndoAction.CHECK, job, used=list(uses.held), seen=list(uses.seen))
+        return self.why_void(job) or (NotUndone.UNDO_SERVER_ENDED() if answer is None else answer)
 
-    async def _prepare(self, job: int, pids: Sequence[int], cleanup: contextlib.AsyncExitStack) -> Path | Reason | None:
+    async def _prepare(
+        self, job: int, pids: Sequence[int], uid: int, cleanup: contextlib.AsyncExitStack
+    ) -> Path | Reason | None:
         """Returns the directory of what has been set aside, if anything.  Raises UndoFailed, OSError."""
-        if isinstance(uid := await self._check(job, pids), Reason):
-            return uid
         directory = self._store.add(pids[0] if pids else job, uid)
         cleanup.push_async_callback(asyncio.to_thread, self._store.remove, directory)
         cleanup.callback(self._abort, job)
@@ -236,9 +260,9 @@ class UndoControl:
         with contextlib.suppress(OSError):  # the server has ended, and its copies with it
             self._channel.send(msgspec.msgpack.encode(UndoOrder(0, UndoAction.ABORT, job)))
 
-    async def _commit(self, job: int, line: bytes) -> UndoAnswer | None:
+    async def _commit(self, job: int, *, may_be_inexact: bool) -> UndoAnswer | None:
         """A job that has changed nothing needs no server."""
-        answer = await self._ask(UndoAction.COMMIT, job, line=line)
+        answer = await self._ask(UndoAction.COMMIT, job, may_be_inexact=may_be_inexact)
         if answer is None and self.has_changes(job) and not self.why_void(job):
             raise UndoFailed(NotUndone.UNDO_SERVER_ENDED.sentence)
         if answer is not None and answer.error:
@@ -246,7 +270,14 @@ class UndoControl:
         return answer
 
     async def _ask(
-        self, action: UndoAction, job: int, *, used: Sequence[Key] = (), line: bytes = b"", fds: Sequence[int] = ()
+        self,
+        action: UndoAction,
+        job: int,
+        *,
+        used: Sequence[Key] = (),
+        seen: Sequence[Key] = (),
+        may_be_inexact: bool = False,
+        fds: Sequence[int] = (),
     ) -> UndoAnswer | None:
         """None if the server has ended.  Raises UndoFailed."""
         loop = asyncio.get_running_loop()
@@ -255,7 +286,7 @@ class UndoControl:
             if self._channel.fileno() < 0:
                 return None
             self._serial += 1
-            order = msgspec.msgpack.encode(UndoOrder(self._serial, action, job, list(used), line))
+            order = msgspec.msgpack.encode(UndoOrder(self._serial, action, job, list(used), list(seen), may_be_inexact))
             try:
                 async with asyncio.timeout(timeout_s):
                     socket.send_fds(self._channel, [order], fds)
@@ -267,3 +298,8 @@ class UndoControl:
             except ConnectionError:
                 pass  # the same as the end of the stream
         return None
+
+
+def _differences(answer: UndoAnswer) -> tuple[Reason, ...]:
+    named = [NotExact[kind](path=as_utf8(os.fsdecode(path))) for kind, path in answer.differences]
+    return (*named, NotExact.INEXACT_MORE(count=answer.more_differences)) if answer.more_differences else tuple(named)

@@ -30,12 +30,17 @@ class Inputs:
         """The job may have read a file that has changed since."""
         self._has_changed = True
 
-    def remove(self, key: Key) -> None:
-        """The job is about to change this file itself.  Raises CannotUndo if another process has done so already."""
-        if (origin := self._origins.get(key)) is not None:
-            if not origin.is_intact():
-                raise CannotUndo(NotUndone.UNDO_INPUT_CHANGED)
-            del self._origins[key]
+    def remove(self, key: Key) -> bool:
+        """The job is about to change this file itself.  Returns whether it may have read it.
+
+        Raises CannotUndo if another process has changed it already.
+        """
+        if (origin := self._origins.get(key)) is None:
+            return not self.is_complete
+        if not origin.is_intact():
+            raise CannotUndo(NotUndone.UNDO_INPUT_CHANGED)
+        del self._origins[key]
+        return True
 
     def take_changed(self, key: Key | None = None) -> list[FileOrigin]:
         """Remove and return the files that are no longer where and as they were.  With `key`, look only at that one."""

@@ -9,23 +9,27 @@ import mmap
 from typing import Final
 
 from migrated.core.reasons.undoing import NotUndone
+from migrated.mfs.protocol.inode import Key
+from migrated.mfs.server.undo.fence import SLOTS
 
-SLOTS: Final = 4096
 _REASONS: Final = tuple(NotUndone)
-_EMPTY, _HAS_CHANGES, _FIRST_REASON = 0, 1, 2
+_EMPTY, _HAS_CHANGES, _INEXACT, _FIRST_REASON = range(4)
 _STATE_BITS: Final = 8
 
 
 class UndoJobTable:
-    """Create it before the fork.  A job is a positive number, and needs the slot `job % SLOTS` to itself."""
+    """Create it before the fork."""
 
     def __init__(self) -> None:
         words = memoryview(mmap.mmap(-1, 8 * (2 * SLOTS + 2))).cast("q")
         self._jobs, self._states, self._ends = words[:SLOTS], words[SLOTS:-2], words[-2:-1]
         self._used_slots = words[-1:]
+        self._diagnostics = memoryview(mmap.mmap(-1, 8 * 2 * SLOTS)).cast("Q")
 
-    def begin(self, job: int) -> None:
-        """In the shim: have the job's changes logged."""
+    def begin(self, job: int, diagnostics: Key | None = None) -> None:
+        """In the shim: have the job's changes logged.  `diagnostics`: the standard error of a compiler."""
+        at = 2 * (job % SLOTS)
+        self._diagnostics[at], self._diagnostics[at + 1] = diagnostics or (0, 0)
         self._used_slots[0] = max(self._used_slots[0], job % SLOTS + 1)
         self._jobs[job % SLOTS] = job
 
@@ -38,6 +42,11 @@ class UndoJobTable:
     def has(self, job: int) -> bool:
         """Whether the job has begun and not ended."""
         return self._jobs[job % SLOTS] == job
+
+    def diagnostics(self, job: int) -> Key | None:
+        """What `begin` was given."""
+        at = 2 * (job % SLOTS)
+        return (self._diagnostics[at], self._diagnostics[at + 1]) if self._diagnostics[at + 1] else None
 
     def jobs(self) -> list[int]:
         """All of those."""
@@ -52,6 +61,10 @@ class UndoJobTable:
         """Whether the job may have changed a file since its point."""
         return self._state(job) != _EMPTY
 
+    def is_inexact(self, job: int) -> bool:
+        """Whether a rollback is known to affect other processes."""
+        return self._state(job) == _INEXACT
+
     def why_void(self, job: int) -> NotUndone | None:
         """Why its changes cannot be undone, if that is known."""
         state = self._state(job)
@@ -63,7 +76,13 @@ class UndoJobTable:
 
     def set_changed(self, job: int) -> None:
         """In the server: the job is about to change a file."""
-        self._set(job, _HAS_CHANGES)
+        if not self.has_changes(job):
+            self._set(job, _HAS_CHANGES)
+
+    def set_exact(self, job: int, *, is_exact: bool) -> None:
+        """In the server."""
+        if self._state(job) in (_HAS_CHANGES, _INEXACT):
+            self._set(job, _HAS_CHANGES if is_exact else _INEXACT)
 
     def set_void(self, job: int, why: NotUndone) -> None:
         """In the server.  The first reason stays."""

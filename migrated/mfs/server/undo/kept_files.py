@@ -50,7 +50,7 @@ class KeptFiles:
         """Watch the file of `fd`, a result of `open`, for `job`.  Raises CannotUndo or OSError, with `fd` closed."""
         try:
             file = ChangedFile(fd, os.stat(fd), is_new=is_new)
-            self.note_use(file.key, job)
+            self.note_use(file.key, job, is_writer=True)
             if not is_new:  # the directory of a new one has been checked
                 check_local(fd)
             if stat.S_ISREG(file.before.st_mode) and file.key not in self._marks:
@@ -59,7 +59,7 @@ class KeptFiles:
         except BaseException:
             self.close(fd)
             raise
-        file.is_used = file.key in self._by_job
+        file.has_other_writer = file.key in self._by_job
         self._by_job.setdefault(file.key, {})[job] = file
         return file
 
@@ -79,22 +79,22 @@ class KeptFiles:
         """A job of this server, or else another process, uses the file."""
         for job, file in self._by_job.get(key, {}).items():
             if job != by_job:
-                file.is_used = True
+                file.is_seen = True
                 file.has_other_writer |= is_writer
                 if file.is_spoiled:
                     self._spoiled.add(job)
 
     def poll(self) -> None:
         """Find out which files other processes have used."""
-        for mark in self._watch.used():
+        for mark, is_writer in self._watch.used():
             if mark is None:
                 for key in self._by_job:
-                    self.note_use(key)
+                    self.note_use(key, is_writer=is_writer)
             elif mark in self._marked:
-                self.note_use(self._marked[mark])
+                self.note_use(self._marked[mark], is_writer=is_writer)
 
     def take_spoiled(self) -> Iterator[int]:
-        """The jobs that have lost their point because others have used their files, once."""
+        """The jobs that have lost their point because others have changed their files, once."""
         while self._spoiled:
             yield self._spoiled.pop()
 

@@ -14,10 +14,10 @@ import os
 import stat
 import time
 from collections import Counter
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from typing import Final, NamedTuple
 
-from migrated.core.reasons.undoing import CannotUndo, NotUndone
+from migrated.core.reasons.undoing import CannotUndo, NotExact, NotUndone
 from migrated.mfs.protocol.file_origin import FileOrigin, path_of
 from migrated.mfs.protocol.inode import Inode, Key
 from migrated.mfs.server.open_file import ServedFile
@@ -47,11 +47,18 @@ class UndoLog:
     """The log of `job`.  `is_open` says whether a file is open on the host now.
 
     `open_at_point`: the files that must keep their names and inodes; None if the point is the job's exec.
+    `diagnostics`: the standard error of a compiler.
     """
 
     def __init__(
-        self, job: int, kept: KeptFiles, open_at_point: Container[Key] | None, is_open: Callable[[Key], bool]
+        self,
+        job: int,
+        kept: KeptFiles,
+        open_at_point: Container[Key] | None,
+        is_open: Callable[[Key], bool],
+        diagnostics: Key | None,
     ) -> None:
+        self._diagnostics = diagnostics
         self._job, self._kept, self._open_at_point, self._is_open = job, kept, open_at_point, is_open
         self.began_s = time.monotonic()
         self.inputs = Inputs()
@@ -62,6 +69,9 @@ class UndoLog:
         """The path, mode, owner and group of each old directory."""
         self._nameless: set[Key] = set()
         """New files that were open when they lost their last name, or never had one."""
+        self._open_directories: set[Key] = set()
+        """The new directories that other processes may have found."""
+        self._seen_and_removed: list[bytes] = []
         self._copied_bytes = self._old_bytes = 0
         self._kept_on: dict[int, int] = {}
         """By device, the descriptor of a directory from which contents are kept."""
@@ -83,8 +93,10 @@ class UndoLog:
 
     def read(self, origin: FileOrigin) -> None:
         """The job has opened a file for reading, or followed a symbolic link."""
-        if origin.key not in self.files:
+        if (file := self.files.get(origin.key)) is None:
             self.inputs.add(origin)
+        else:
+            file.is_input = True
 
     def change(self, fd: int, start: int = 0, end: int = 0) -> Afterwards | None:
         """The size, mode or times of the file `fd` are to change, and the bytes from `start` to `end`."""
@@ -104,7 +116,7 @@ class UndoLog:
         if is_at_shared_offset:
             file.continue_log(served)
         elif not file.is_own:  # we could not truncate it
-            file.is_used = True
+            file.has_other_writer = True
         file.append(data)
         return file.note_change
 
@@ -127,10 +139,22 @@ class UndoLog:
         """
         own = self._kept.open(name, directory.fd) if fd is None else self._kept.open(b"%d" % fd)
         file = self._take(own, is_new=True)
-        file.is_used |= stat.S_ISREG(file.before.st_mode) and file.before.st_size > 0  # another process was faster
+        file.has_other_writer |= stat.S_ISREG(file.before.st_mode) and file.before.st_size > 0  # one was faster
         self._set((directory.key, name), None, file)
         if not is_log:
             file.alter()
+
+    def made_directory(self, directory: Inode, name: bytes, mode: int) -> None:
+        """Like `created`.  `mode`: what the job has asked for, before its umask.
+
+        A process that has found the directory, as `mkdir -p` does, causes no event and may use it much later.  That is
+        not to be expected of a private one, as from mkdtemp(3).
+        """
+        self.created(directory, name)
+        if mode & (stat.S_IRWXG | stat.S_IRWXO) and not self.is_new(directory.key):
+            made = self.names[directory.key, name].now
+            assert made is not None
+            self._open_directories.add(made.key)
 
     def link(self, source: Inode, directory: Inode, name: bytes) -> Afterwards:
         """`source` is to get a further name."""
@@ -181,18 +205,37 @@ class UndoLog:
         """Raises CannotUndo or OSError unless the changes could be undone now, and the job could then repeat them."""
         if any(_place_of(self.directories[key]) != place for key, place in self._places.items()):
             raise CannotUndo(NotUndone.UNDO_DIRECTORY_CHANGED)
-        undone = {name: now for name, (_, now) in self.names.items() if now is None or not now.is_used}
+        undone = {name: now for name, (_, now) in self.names.items() if now is None or not now.stays}
         for name in undone:
             self._checked_status(name)
         links = Counter(file.key for file in undone.values() if file is not None)
         entries = Counter(directory for (directory, _), file in undone.items() if file is not None)
         for file in self.files.values():
             file.check_unchanged()
-            if not file.is_used:
+            if not file.stays:
                 self._verify_file(file, entries[file.key] if stat.S_ISDIR(file.before.st_mode) else links[file.key])
-            elif file.appended_bytes and not (self._open_at_point is None or file.is_common()):
-                raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)  # a new point is better than lines that come twice
         self.inputs.verify()
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether no other process is known to be affected by a rollback."""
+        return next(self._differences(), None) is None
+
+    def differences(self) -> Iterator[tuple[NotExact, bytes]]:
+        """How a rollback affects other processes, and by which path.  Raises OSError."""
+        return ((kind, one if isinstance(one, bytes) else path_of(one.fd)) for kind, one in self._differences())
+
+    def _differences(self) -> Iterator[tuple[NotExact, ChangedFile | bytes]]:
+        for file in self.files.values():
+            if file.stays:
+                if not file.is_diagnostics:
+                    yield NotExact.INEXACT_LINES, file
+            elif file.is_seen:
+                yield NotExact.INEXACT_READ, file
+            elif file.key in self._open_directories:
+                yield NotExact.INEXACT_DIRECTORY, file
+        for path in self._seen_and_removed:
+            yield NotExact.INEXACT_READ, path
 
     @staticmethod
     def _verify_file(file: ChangedFile, known_names: int) -> None:
@@ -282,6 +325,10 @@ class UndoLog:
     def _forget(self, file: ChangedFile) -> None:
         """A new file has lost its last name."""
         self._kept.poll()
+        if file.is_seen:
+            self._check_size()
+            self._seen_and_removed.append(path_of(file.fd))
+        self._open_directories.discard(file.key)
         self._kept.drop(self._job, self.files.pop(file.key))
         if (fd := self.directories.pop(file.key, None)) is not None:
             self._kept_on = {device: other for device, other in self._kept_on.items() if other != fd}
@@ -319,11 +366,11 @@ class UndoLog:
     def _take(self, fd: int, *, is_new: bool) -> ChangedFile:
         file = self._kept.take(self._job, fd, is_new=is_new)
         self.files[file.key] = file
-        self.inputs.remove(file.key)
+        file.is_input, file.is_diagnostics = self.inputs.remove(file.key), file.key == self._diagnostics
         return file
 
     def _check_size(self) -> None:
-        if len(self.names) + len(self._nameless) >= ENTRIES_MAX:
+        if len(self.names) + len(self._nameless) + len(self._seen_and_removed) >= ENTRIES_MAX:
             raise CannotUndo(NotUndone.UNDO_TOO_LARGE)
 
 

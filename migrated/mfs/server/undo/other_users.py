@@ -1,33 +1,80 @@
-"""Finds the processes that could change a job's files without an event, or during the rollback.  Runs in the shim."""
+"""Finds the processes that use a job's files without an event, or could during the rollback.  Runs in the shim."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import stat
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
 
+from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import read_proc
 from migrated.mfs.protocol.inode import Key
-from migrated.probe.file_users import all_pids, descends_from, mapped_files, open_files
+from migrated.probe.file_users import all_pids, descends_from
+from migrated.probe.inotify_marks import inotify_descriptors, read_marks
+from migrated.probe.maps import maps_lines
 from migrated.probe.status import ProcessVanished, parent_of
 
+_FILE_SERVER: Final = b"om-files"
+"""It keeps a descriptor or a watch of every name that its host has asked for."""
+_MINOR_BITS: Final = 20
 
-def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Collection[int], server: int) -> set[Key]:
-    """Those of the `changed` files that a rollback must not touch.  Blocks.
 
-    These are the files that another process has mapped or open for writing.  A descriptor of the job's ancestors does
-    not count, since a shell has the output of its script open while it waits.  But no process may have a file open that
-    is to be `replaced` by a copy.  `job`: its processes at home.  `server`: the PID of its file server.
+class OtherUses(NamedTuple):
+    """`held`: the files that another process may change, or would lose.  `seen`: those that it only reads."""
+
+    held: set[Key]
+    seen: set[Key]
+
+
+def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Collection[int], server: int) -> OtherUses:
+    """Which of the `changed` files other processes use.  Blocks.
+
+    The job's descriptors and those of its ancestors do not count, since a shell has the output of its script open while
+    it waits.  They do for a file that is to be `replaced` by a copy, and for a directory.  `job`: its processes at
+    home.  `server`: the PID of its file server.
     """
-    pids = [pid for pid in all_pids() if pid not in (server, os.getpid())]
-    mapped = mapped_files(pids)
-    used = {key for key in changed if key in mapped and (mapped[key].is_writable or key in replaced)}
-    waiting = _with_ancestors(job)
-    for pid in pids:
-        for key, link in open_files(pid).items():
-            if key in replaced or (key in changed and pid not in waiting and _is_other_writer(pid, link, job)):
-                used.add(key)
-    return used
+    uses, waiting, inodes = OtherUses(set(), set()), _with_ancestors(job), {inode for _, inode in changed}
+    for pid in set(all_pids()) - {server, os.getpid()}:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError, ProcessVanished):
+            is_server = read_proc(pid, "comm").strip() == _FILE_SERVER
+            is_own = pid in waiting or descends_from(pid, job)
+            for key, is_directory, access in _references(_descriptors(pid), changed):
+                if is_server and (is_directory or not access):
+                    continue
+                if is_directory or (is_own and key in replaced) or (not is_own and access & stat.S_IWUSR):
+                    uses.held.add(key)
+                elif not is_own:
+                    uses.seen.add(key)
+            uses.held.update(key for key, _, _ in _references(_mappings(pid, inodes), changed))
+            if not is_server:
+                uses.seen.update(key for key in _watched(pid) if key in changed)
+    return uses
+
+
+def _descriptors(pid: int) -> list[str]:
+    return [f"/proc/{pid}/{name}" for name in ("cwd", "root", *(f"fd/{fd}" for fd in os.listdir(f"/proc/{pid}/fd")))]
+
+
+def _mappings(pid: int, inodes: Collection[int]) -> list[str]:
+    """Private ones too: a program would get SIGBUS beyond a truncation."""
+    return [f"/proc/{pid}/map_files/{line.map_file}" for line in maps_lines(pid) if int(line.inode) in inodes]
+
+
+def _references(links: list[str], changed: Collection[Key]) -> Iterator[tuple[Key, bool, int]]:
+    """For each link in /proc to one of these files: whether that is a directory, and how it is open."""
+    for link in links:
+        with contextlib.suppress(OSError):  # closed meanwhile, or on a file system that is gone
+            status = stat_cached(link)
+            if (key := (status.st_dev, status.st_ino)) in changed:
+                yield key, stat.S_ISDIR(status.st_mode), os.lstat(link).st_mode & (stat.S_IRUSR | stat.S_IWUSR)
+
+
+def _watched(pid: int) -> Iterator[Key]:
+    for fd in inotify_descriptors(pid):
+        for mark in read_marks(pid, fd):
+            yield os.makedev(*divmod(mark.device, 1 << _MINOR_BITS)), mark.inode
 
 
 def _with_ancestors(pids: Collection[int]) -> set[int]:
@@ -38,9 +85,3 @@ def _with_ancestors(pids: Collection[int]) -> set[int]:
                 found.add(pid)
                 pid = parent_of(pid)
     return found
-
-
-def _is_other_writer(pid: int, link: str, job: Collection[int]) -> bool:
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has closed the file meanwhile
-        return bool(os.lstat(link).st_mode & stat.S_IWUSR) and not descends_from(pid, job)
-    return False

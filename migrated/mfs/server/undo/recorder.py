@@ -1,7 +1,6 @@
 """The file server's side of the undo logs: attributes each request to a job, and carries out the shim's orders.
 
-The orders have a thread of their own, since the server's loop is blocked in a reconnect when a host is lost.  On a
-standing connection the proxy has replaced the PID in a request by the job's number (`mfs.client.job_numbers`).
+The orders have a thread of their own, since the server's loop is blocked in a reconnect when a host is lost.
 
 /mfs in a jail is the host's mount, so changes below it do not pass through here.  But the host's kernel may not cache
 the name of its mount point, and so every path into it shows as a lookup, before it can have an effect.
@@ -25,13 +24,14 @@ from typing import Final
 import msgspec
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
-from migrated.mfs.protocol.file_origin import FileOrigin, path_of
+from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import Opcode
-from migrated.mfs.protocol.fuse_structs import WRITE_IN, Header
+from migrated.mfs.protocol.fuse_structs import Header
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.session import ServerSession
-from migrated.mfs.server.undo.control import PACKET_BYTES, SOLE_JOB, UndoAction, UndoAnswer, UndoControl, UndoOrder
+from migrated.mfs.server.undo.control import PACKET_BYTES, UndoAction, UndoAnswer, UndoControl, UndoOrder
+from migrated.mfs.server.undo.fence import FENCED, SOLE_JOB, UNKNOWN_JOB, FileFence, job_of
 from migrated.mfs.server.undo.inputs import Inputs
 from migrated.mfs.server.undo.kept_files import KeptFiles
 from migrated.mfs.server.undo.log import Afterwards, UndoLog
@@ -39,8 +39,7 @@ from migrated.mfs.server.undo.requests import MAY_FAIL_HALFWAY, announce, change
 from migrated.mfs.server.undo.rollback import Rollback
 
 _log = logging.getLogger(__name__)
-UNKNOWN_JOB: Final = 0
-_NOTICED: Final = frozenset({Opcode.LOOKUP, Opcode.OPEN, Opcode.OPENDIR, Opcode.SETLK, Opcode.SETLKW, Opcode.RELEASE})
+_NOTICED: Final = FENCED | {Opcode.LOOKUP, Opcode.RELEASE}
 """The requests that change nothing, and matter nevertheless.  A RELEASE only must not run during an order."""
 _OPENS: Final = frozenset({Opcode.OPEN, Opcode.CREATE})
 _CHECK_S, _CHECK_SHARE, _STANDING_SHARE = 1.0, 0.005, 0.0005
@@ -50,14 +49,15 @@ _VERIFIED_FROM_S: Final = 5.0
 """A younger log is verified only for a rollback, so that short jobs cost nothing."""
 _ALL_CACHED_S: Final = 15.0
 """The leases report a change of a cached input.  For those whose lease has ended, a flush compares all this often."""
-_COMMON_LOGS_NAMED: Final = 8
+_NAMED_MAX, _NAMED_BYTES = 50, 16 << 10
+"""How many differences an answer names."""
 _Perform = Callable[[Header, memoryview], bool]
 
 
 class UndoRecorder:
     """Create it once the server has entered its export.  It starts the thread, which ends with the process."""
 
-    def __init__(self, control: UndoControl, session: ServerSession) -> None:
+    def __init__(self, control: UndoControl, session: ServerSession, fence: FileFence) -> None:
         self._session, self._table, self._channel = session, control.table, control.servers_end
         self._kept = KeptFiles()
         self._logs: dict[int, UndoLog] = {}
@@ -72,7 +72,9 @@ class UndoRecorder:
         self._may_run: set[int] = set()
         """The jobs at the first `poll` after the last flush.  Any other starts only after the next."""
         self._has_flushed = False
-        self._fenced: set[int] = set()
+        self._fence = fence
+        self._undone: set[int] = set()
+        """The jobs that have been rolled back."""
         self._open_at_point: dict[int, set[Key]] = {} if session.options.is_standing else {SOLE_JOB: set()}
         """By job.  One whose point is its exec has no entry."""
         self._lock = threading.Lock()
@@ -101,9 +103,11 @@ class UndoRecorder:
         if not changes and (opcode not in _NOTICED or (opcode == Opcode.LOOKUP and not self._is_entry(header, body))):
             perform(header, body)
             return True
-        job = self._job_of(header, body)
+        job = job_of(session, header, body)
         with self._lock:
-            if self._fenced and opcode != Opcode.RELEASE and self._is_fenced(job, changes=changes):
+            if opcode != Opcode.RELEASE and not self._fence.admits(
+                job, changes=changes
+            ):  # a rollback may have just ended
                 return False
             if session.is_arriving:
                 is_done = self._arrive(header, body, perform)
@@ -162,6 +166,7 @@ class UndoRecorder:
                 self._attempt(job, log.check_room)
                 if job in self._logs and job in verified:
                     self._attempt(job, log.verify)
+                self._table.set_exact(job, is_exact=log.is_exact)
             share = _STANDING_SHARE if self._session.options.is_standing else _CHECK_SHARE
             self._check_at_s = began_s + max(_CHECK_S, (time.thread_time() - began_cpu_s) / share)
 
@@ -182,21 +187,10 @@ class UndoRecorder:
                 if job not in not_started and (log := self._log_of(job)) is not None and origin.key not in log.files:
                     log.inputs.add_changed()
 
-    def _job_of(self, header: Header, body: memoryview) -> int:
-        if not self._session.options.is_standing:
-            return SOLE_JOB
-        if header.pid == UNKNOWN_JOB and header.opcode == Opcode.WRITE:  # the kernel writes a mapped page back
-            with contextlib.suppress(OSError, ValueError):  # a bad request, which fails when it is carried out
-                return self._session.file(WRITE_IN.unpack(body).fh).job
-        return header.pid
-
     def _is_entry(self, header: Header, name: memoryview) -> bool:
         """Whether a lookup leads into /mfs."""
         directory = self._session.nodes.known(header.nodeid)
         return directory is not None and (directory.key, bytes(name)) in self._mount_points
-
-    def _is_fenced(self, job: int, *, changes: bool) -> bool:
-        return job in self._fenced or (changes and job == UNKNOWN_JOB)
 
     def _notice(self, job: int, header: Header) -> None:
         if header.opcode == Opcode.OPEN:
@@ -207,14 +201,19 @@ class UndoRecorder:
             self._void(job, NotUndone.UNDO_LOCK)
 
     def _is_private(self, job: int, node_id: int) -> bool:
-        """Whether a rollback removes or replaces this file.  If so, any use of it by others voids the log from now on.
+        """Whether a rollback removes or replaces this file.  If so, any use of it by others makes that inexact.
 
-        So no other process can notice a lock on it while the log is valid.
+        So no other process can notice a lock on it while the log is exact.
         """
         log, node = self._logs.get(job), self._session.nodes.known(node_id)
         if not self._session.options.is_standing or log is None or node is None:
             return False
-        if (file := log.files.get(node.key)) is None or file.is_used or not (file.is_new or file.old_contents):
+        if (
+            (file := log.files.get(node.key)) is None
+            or file.is_seen
+            or file.stays
+            or not (file.is_new or file.old_contents)
+        ):
             return False
         file.alter()
         return True
@@ -225,10 +224,10 @@ class UndoRecorder:
             self._is_in_cluster_files = True
             self._session.uncached_names.clear()
 
-    def _used_by(self, job: int, node_id: int) -> None:
+    def _used_by(self, job: int, node_id: int, *, is_writer: bool = False) -> None:
         """To fanotify, all jobs of this server are one process."""
         if (node := self._session.nodes.known(node_id)) is not None:
-            self._kept.note_use(node.key, job)
+            self._kept.note_use(node.key, job, is_writer=is_writer)
             self._void_spoiled()
 
     def _arrive(self, header: Header, body: memoryview, perform: _Perform) -> bool:
@@ -261,7 +260,7 @@ class UndoRecorder:
         self._abort(job)
         self._take_cached()
         try:
-            self._used_by(job, changed_node(header, body))
+            self._used_by(job, changed_node(header, body), is_writer=True)
             if job == UNKNOWN_JOB:
                 raise CannotUndo(NotUndone.UNDO_UNATTRIBUTED)
             if (log := self._log_of(job)) is not None:
@@ -282,7 +281,8 @@ class UndoRecorder:
     def _log_of(self, job: int) -> UndoLog | None:
         """None if the job is not logged."""
         if job not in self._logs and self._table.has(job) and self._table.why_void(job) is None:
-            self._logs[job] = UndoLog(job, self._kept, self._open_at_point.get(job), self._is_open)
+            open_at_point, diagnostics = self._open_at_point.get(job), self._table.diagnostics(job)
+            self._logs[job] = UndoLog(job, self._kept, open_at_point, self._is_open, diagnostics)
         return self._logs.get(job)
 
     def _is_open(self, key: Key) -> bool:
@@ -296,7 +296,7 @@ class UndoRecorder:
 
     def _void(self, job: int, why: NotUndone) -> None:
         for one in self._table.jobs() if job == UNKNOWN_JOB else [job]:
-            if one not in self._fenced:
+            if one not in self._undone:
                 self._table.set_void(one, why)
             self._drop(one)
 
@@ -337,14 +337,17 @@ class UndoRecorder:
             case UndoAction.CHECK:
                 for key in order.used:
                     self._kept.note_use(key, is_writer=True)
+                for key in order.seen:
+                    self._kept.note_use(key)
                 if (log := self._verified(job)) is not None:
-                    answer.changed = [key for key, file in log.files.items() if not file.is_used]
+                    answer.changed = [key for key, file in log.files.items() if not file.stays]
                     answer.replaced = [key for key, file in log.files.items() if file.old_contents is not None]
+                    self._attempt(job, partial(_name_differences, log, answer))
             case UndoAction.PREPARE:
                 if (log := self._verified(job)) is not None:
                     self._attempt(job, lambda: self._prepare(job, log, *fds))
             case UndoAction.COMMIT:
-                self._commit(job, order.line, answer)
+                self._commit(job, answer, may_be_inexact=order.may_be_inexact)
             case UndoAction.ABORT:
                 self._abort(job)
 
@@ -375,6 +378,7 @@ class UndoRecorder:
             self._void(job, NotUndone.UNDO_TOO_LARGE)
         if self._table.has_changes(job) and (log := self._logs.get(job)) is not None:
             self._attempt(job, log.verify)
+            self._table.set_exact(job, is_exact=log.is_exact)
             return self._logs.get(job)
         return None
 
@@ -387,32 +391,44 @@ class UndoRecorder:
         if (rollback := self._prepared.pop(job, None)) is not None:
             rollback.close()
 
-    def _commit(self, job: int, line: bytes, answer: UndoAnswer) -> None:
-        if self._verified(job) is not None:
+    def _commit(self, job: int, answer: UndoAnswer, *, may_be_inexact: bool) -> None:
+        if (log := self._verified(job)) is not None:
             if job not in self._prepared:  # a change by the job has dropped it
                 answer.is_outdated = True
                 return
-            self._attempt(job, lambda: self._begin_commit(self._prepared[job], line))
+            self._attempt(job, lambda: self._begin_commit(self._prepared[job], log, answer))
+            if answer.differences and not may_be_inexact:
+                self._table.set_exact(job, is_exact=False)
+                self._abort(job)
+                return
         if not self._table.has(job):
             answer.error = "its changes were not logged"
         elif self._table.why_void(job) is None:
-            self._fenced.add(job)
+            self._fence.cut(job)
+            self._undone.add(job)
             try:
                 if (rollback := self._prepared.get(job)) is not None:
                     rollback.finish()
-                    answer.common_logs = [path_of(file.fd) for file in rollback.common_logs[:_COMMON_LOGS_NAMED]]
             except OSError as failure:
                 answer.error = failure.strerror or str(failure)
         self._drop(job)
 
-    def _begin_commit(self, rollback: Rollback, line: bytes) -> None:
+    def _begin_commit(self, rollback: Rollback, log: UndoLog, answer: UndoAnswer) -> None:
         """The last steps after which the job can still go on."""
         rollback.link()
         open_files = set(self._session.files.values())
         self._kept.poll()
         rollback.check(open_files)
-        if line:
-            rollback.tell_common_logs(line)
+        _name_differences(log, answer)
+
+
+def _name_differences(log: UndoLog, answer: UndoAnswer) -> None:
+    room_bytes = _NAMED_BYTES
+    for kind, path in log.differences():
+        if len(answer.differences) < _NAMED_MAX and (room_bytes := room_bytes - len(path)) >= 0:
+            answer.differences.append((kind.name, path))
+        else:
+            answer.more_differences += 1
 
 
 def _is_read(file: ServedFile) -> bool:

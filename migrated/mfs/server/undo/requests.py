@@ -16,6 +16,7 @@ from migrated.mfs.protocol.fuse_structs import (
     CREATE_IN,
     FALLOCATE_IN,
     LINK_IN,
+    MKDIR_IN,
     MKNOD_IN,
     RENAME2_IN,
     RENAME_IN,
@@ -109,6 +110,8 @@ def _make(log: UndoLog, session: ServerSession, header: Header, body: memoryview
     directory = session.nodes.get(header.nodeid)
     name, _ = checked_name(body, MAKES_OR_REMOVES_NAMES[header.opcode][0])
     log.look_up(directory, name)
+    if header.opcode == Opcode.MKDIR:
+        return partial(log.made_directory, directory, name, MKDIR_IN.unpack(body).mode)
     return partial(log.created, directory, name)
 
 

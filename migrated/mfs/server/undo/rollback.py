@@ -19,7 +19,7 @@ from migrated.core.reasons.undoing import CannotUndo, NotUndone
 from migrated.mfs.protocol.file_origin import path_of
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.undo.changed_file import ChangedFile
-from migrated.mfs.server.undo.copies import copy_bytes, opened
+from migrated.mfs.server.undo.copies import copy_bytes, match_attributes, opened
 from migrated.mfs.server.undo.log import DirectoryEntry, UndoLog
 from migrated.mfs.server.undo.set_aside import TakenAway, set_aside
 
@@ -32,16 +32,14 @@ class Rollback:
 
     def __init__(self, log: UndoLog) -> None:
         self._log = log
-        self._undone = [file for file in log.files.values() if not file.is_used]
-        self.common_logs = [file for file in log.files.values() if file.is_used and file.appended_bytes]
-        """The files that keep the job's lines."""
+        self._undone = [file for file in log.files.values() if not file.stays]
         self._restored = {
             name: before
             for name, (before, now) in log.names.items()
             if before is not None and (before is not now or before.old_contents is not None)
         }
         self._added = {
-            name: now for name, (before, now) in log.names.items() if before is None and now and not now.is_used
+            name: now for name, (before, now) in log.names.items() if before is None and now and not now.stays
         }
         self._grown = [file for file in self._undone if _has_grown(file)]
         self._copies: dict[ChangedFile, int] = {}
@@ -63,7 +61,7 @@ class Rollback:
         """Set aside in this directory what will be taken away, and copy the old files that have no name left."""
         taken = [TakenAway(path_of(file.fd), file.fd, file.before.st_size) for file in self._grown]
         for name, (_, now) in self._log.names.items():
-            if now is not None and not now.is_used and (now.is_new or now.old_contents is not None):
+            if now is not None and not now.stays and (now.is_new or now.old_contents is not None):
                 taken.append(TakenAway(self._path(name), now.fd))
         set_aside(sorted(taken), directory_fd)
         for (directory, _), file in self._restored.items():
@@ -73,7 +71,7 @@ class Rollback:
 
     def check(self, open_files: Container[ServedFile]) -> None:
         """Raises CannotUndo unless the plan still holds."""
-        if any(file.is_used for file in self._undone):
+        if any(file.stays for file in self._undone):
             raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
         if any(file.log is not None and file.log.served not in open_files for file in self._log.files.values()):
             raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
@@ -93,15 +91,6 @@ class Rollback:
                 os.chown(entry, file.before.st_uid, file.before.st_gid, dir_fd=fd, follow_symlinks=False)
                 os.utime(entry, ns=_times(file), dir_fd=fd, follow_symlinks=False)
 
-    def tell_common_logs(self, line: bytes) -> None:
-        """Append `line` to each of them."""
-        for file in self.common_logs:
-            if file.log is not None and file.log.served.log is not None:
-                os.write(file.log.served.log.fd, line)
-            else:
-                with opened(file.fd, os.O_WRONLY | os.O_APPEND) as fd:
-                    os.write(fd, line)
-
     def finish(self) -> None:
         """Take away what the job has written.  Raises OSError, with some names set back and the others as they were."""
         self._made = [(directory, entry) for (directory, _), entry in self._linked.items()]
@@ -115,7 +104,7 @@ class Rollback:
         for file in self._log.files.values():
             if file.log is not None and file.log.served.log is not None:
                 file.log.served.log.next_offset = file.log.next_offset
-            if not (file.is_new or file.is_used or file in self._copies) and file.is_own:
+            if not (file.is_new or file.stays or file in self._copies) and file.is_own:
                 _set_attributes(file, file.fd)
 
     def _copy(self, file: ChangedFile, directory_fd: int) -> int:
@@ -123,6 +112,7 @@ class Rollback:
             copy = self._cleanup.enter_context(opened(directory_fd, os.O_TMPFILE | os.O_WRONLY))
             copy_bytes(file.fd, copy, 0, file.before.st_size)
         os.chown(copy, file.before.st_uid, file.before.st_gid)
+        match_attributes(file.fd, copy)
         _set_attributes(file, copy)
         os.fsync(copy)
         return copy

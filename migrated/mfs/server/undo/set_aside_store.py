@@ -13,14 +13,23 @@ import shutil
 import tempfile
 import time
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from migrated.core.recovery.terms import SET_ASIDE_DAYS
+from omprotocol.recovery_notices import SET_ASIDE_DAYS
 
 _log = logging.getLogger(__name__)
 _TIME: Final = "%Y%m%d-%H%M%S"
 _TIME_LENGTH: Final = len("20000101-000000")
 _BLOCK_BYTES: Final = 512
+
+
+class KeptDirectory(NamedTuple):
+    """What a rollback at the Unix time `made_s` has taken away from the job `pid` of the user `uid`."""
+
+    path: str
+    pid: int
+    uid: int
+    made_s: float
 
 
 class SetAsideStore:
@@ -55,6 +64,16 @@ class SetAsideStore:
                     for _, _, names, fd in os.fwalk(directory):
                         total += sum(os.lstat(name, dir_fd=fd).st_blocks * _BLOCK_BYTES for name in names)
         return total
+
+    def kept(self) -> list[KeptDirectory]:
+        """All directories, oldest first."""
+        found = []
+        for directory in sorted(self._directories()):
+            with contextlib.suppress(FileNotFoundError, ValueError):  # it is being removed, or is not ours
+                made_s = time.mktime(time.strptime(directory.name[:_TIME_LENGTH], _TIME))
+                pid = int(directory.name.split("-")[2])
+                found.append(KeptDirectory(str(directory), pid, directory.stat().st_uid, made_s))
+        return found
 
     def expire(self, now_s: float) -> None:
         """Remove the directories whose time is over at this Unix time."""

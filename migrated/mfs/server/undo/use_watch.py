@@ -19,7 +19,8 @@ from typing import Final, NamedTuple
 from migrated.linux import fs_syscalls
 from migrated.linux.libc import libc
 
-_USES: Final = 0x1 | 0x2 | 0x8 | 0x20  # FAN_ACCESS, FAN_MODIFY, FAN_CLOSE_WRITE (which ends a mapping), FAN_OPEN
+_WRITES: Final = 0x2 | 0x4 | 0x8  # FAN_MODIFY, FAN_ATTRIB, FAN_CLOSE_WRITE (which ends a mapping)
+_USES: Final = _WRITES | 0x1 | 0x20  # FAN_ACCESS, FAN_OPEN
 _OVERFLOW: Final = 0x4000
 _FLAGS: Final = 0x1 | 0x2 | 0x200  # FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_FID
 _ADD, _REMOVE = 0x1, 0x2
@@ -64,22 +65,23 @@ class UseWatch:
         """Stop watching a file.  If it is no longer readable, its events keep coming."""
         libc.fanotify_mark(mark.group, _REMOVE, _USES, _AT_FDCWD, b"%d" % fd)
 
-    def used(self) -> Iterator[UseMark | None]:
-        """The files that others have used since the last call; None if events were lost."""
+    def used(self) -> Iterator[tuple[UseMark | None, bool]]:
+        """The files that others have used since the last call, and whether to change them.  None: events were lost."""
         for group in self._groups:
             with contextlib.suppress(BlockingIOError):
                 while events := os.read(group, _READ_BYTES):
                     yield from self._of_others(group, events)
 
-    def _of_others(self, group: int, events: bytes) -> Iterator[UseMark | None]:
+    def _of_others(self, group: int, events: bytes) -> Iterator[tuple[UseMark | None, bool]]:
         at = 0
         while at < len(events):
             length, mask, pid = _EVENT.unpack_from(events, at)
             if mask & _OVERFLOW:
-                yield None
+                yield None, True
             elif pid != self._pid:
                 start = at + _EVENT.size + _HANDLE.size
-                yield UseMark(group, events[start : start + _HANDLE.unpack_from(events, at + _EVENT.size)[0]])
+                handle = events[start : start + _HANDLE.unpack_from(events, at + _EVENT.size)[0]]
+                yield UseMark(group, handle), bool(mask & _WRITES)
             at += length
 
 

@@ -15,7 +15,8 @@ from migrated.core.recovery.terms import RecoveryTerms
 from migrated.home.recovery.ledger import PointLedger
 from migrated.home.recovery.page_log import PageLog
 from migrated.home.recovery.saved_point import SavedPoint
-from migrated.mfs.server.undo.control import SOLE_JOB, UndoControl
+from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.fence import SOLE_JOB
 from migrated.probe.fds import Descriptor
 from migrated.relay.home_end import HomeRelay
 from migrated.relay.home_table import HomeRelays

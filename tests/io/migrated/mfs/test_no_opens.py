@@ -24,7 +24,7 @@ from tests.io.migrated.mfs.test_standing import CHANGES, SETTLED_S, elsewhere, s
 from tests.io.migrated.mfs.test_undo import Jobs
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, as_user, in_lab, mounted
 from tests.support.mfs_script import Script, picture
-from tests.support.undo_lab import STATE, contents, roll_back, sh
+from tests.support.undo_lab import INEXACT, STATE, contents, roll_back, sh
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 COMPILER = ServerConfig(ServerMode.COMPILER)
@@ -251,7 +251,7 @@ def test_a_rebuild_after_an_edit_can_be_rolled_back(tmp_path: Path) -> None:
     in_lab(tmp_path, work)
 
 
-def test_a_job_that_reads_a_changed_file_voids_the_point_of_its_writer(tmp_path: Path) -> None:
+def test_a_job_that_reads_a_changed_file_makes_the_rollback_of_its_writer_inexact(tmp_path: Path) -> None:
     def work() -> None:
         sh("echo old | tee rewritten > old", HOME)
         time.sleep(SETTLED_S)
@@ -264,6 +264,6 @@ def test_a_job_that_reads_a_changed_file_voids_the_point_of_its_writer(tmp_path:
                 lab.after_job()
                 assert undo.why_void(writer) is None, name
                 assert jobs.run(reader, f"cat {name}", subprocess.DEVNULL) == 0
-                assert roll_back(undo, writer) == NotUndone.UNDO_USED_BY_OTHERS(), name
+                assert roll_back(undo, writer) == INEXACT, name
 
     in_lab(tmp_path, work)

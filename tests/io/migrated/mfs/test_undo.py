@@ -6,7 +6,9 @@ import fcntl
 import os
 import shutil
 import signal
+import struct
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -14,19 +16,19 @@ from pathlib import Path
 import pytest
 
 from migrated.core.reasons.losing import WhyLost
-from migrated.core.reasons.undoing import NotUndone
+from migrated.core.reasons.undoing import NotExact, NotUndone
 from migrated.linux import fs_syscalls
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.inherited_paths import inherited_path
 from migrated.mfs.server.attr_leases import is_settled
 from migrated.mfs.server.undo import control
-from migrated.mfs.server.undo.control import UndoControl, Undone
+from migrated.mfs.server.undo.control import Inexact, UndoControl, Undone
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from omprotocol.reason import Reason
 from tests.support.mfs_lab import AWAY, HOME, USER, Lab, as_user, eventually, in_lab
 from tests.support.mfs_script import Script, picture
-from tests.support.undo_lab import SET_ASIDE, STATE, contents, logged, mapper, roll_back, sh, undone
+from tests.support.undo_lab import INEXACT, SET_ASIDE, STATE, contents, logged, mapper, roll_back, sh, undone
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 STANDING = ServerConfig(ServerMode.STANDING)
@@ -51,10 +53,10 @@ def with_old_files(tmp_path: Path, work: Callable[[], None]) -> None:
     [
         "echo more >> a; echo more >> b; echo new > d1/a; truncate -s 5 d1/a; chmod 400 a; touch b",
         "echo x | dd of=a bs=1 seek=70000 conv=notrunc status=none; truncate -s 9 a; seq 50000 >> a",
-        "echo x >> b; rm a b c long; mkdir z; echo y > z/y; ln -s nothing b",
+        "echo x >> b; rm a b c long; mkdir -m 700 z; echo y > z/y; ln -s nothing b",
         "mv a z; mv b a; mv z b; mv d1/a c; echo x > c",
-        "mkdir new; mv a new; gzip d1/a; gunzip d1/a.gz",
-        "echo new > t; mv t a; mkdir -p x/y; cp b x/y/b; mv x/y w; ln b w/link; rm b c; chmod 500 w",
+        "mkdir -m 700 new; mv a new; gzip d1/a; gunzip d1/a.gz",
+        "echo new > t; mv t a; mkdir -m 700 x x/y; cp b x/y/b; mv x/y w; ln b w/link; rm b c; chmod 500 w",
         "for n in 1 2 3; do mkdir t; echo $n > t/t; exec 3>> t/t; rm -r t; echo $n >&3; done; fallocate -p -l 9999 a",
     ],
 )
@@ -79,7 +81,7 @@ def test_random_changes_are_undone_or_left_alone(tmp_path: Path) -> None:
             before = state()
             with logged() as (_, undo):
                 as_user(USER, lambda seed=seed: Script(seed).run(AWAY, 60))  # type: ignore[misc]
-                if (why := roll_back(undo)) is None:
+                if (why := roll_back(undo, may_be_inexact=True)) is None:
                     assert state() == before, seed
                     undone += 1
                 else:
@@ -93,12 +95,12 @@ def test_random_changes_are_undone_or_left_alone(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("by_job", "at_home", "why"),
     [
-        ("echo x > new", "cat new > /dev/null", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x > new", "chmod 600 new", NotUndone.UNDO_USED_BY_OTHERS),
         ("echo x > a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
-        ("echo x >> a", "cat a > /dev/null", NotUndone.UNDO_USED_BY_OTHERS),
+        ("cat a > /dev/null; echo x >> a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
+        ("echo x >> a; cat a > /dev/null", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
         ("echo x > a", "chmod 600 a", NotUndone.UNDO_USED_BY_OTHERS),
         ("head -c 9 /dev/zero >> a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
-        ("seq 50000 >> a", "echo y >> a", NotUndone.UNDO_USED_BY_OTHERS),
         (": > new; echo x >> new", "echo y >> new", NotUndone.UNDO_USED_BY_OTHERS),
         ("mkdir new; echo x >> new/log", "echo y >> new/log", NotUndone.UNDO_USED_BY_OTHERS),
         ("cp a new", "rm a", NotUndone.UNDO_INPUT_CHANGED),
@@ -134,20 +136,100 @@ def test_nothing_is_undone(tmp_path: Path, by_job: str, at_home: str, why: NotUn
         with logged() as (_, undo):
             sh(f"echo kept > witness; {by_job}")
             sh(at_home, HOME)
-            assert roll_back(undo) == why()
+            assert roll_back(undo, may_be_inexact=True) == why()
             sh("echo more >> witness")
             assert (HOME / "witness").read_text() == "kept\nmore\n"
 
     with_old_files(tmp_path, work)
 
 
-def test_a_reader_that_had_the_file_open_voids_the_point_soon(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("by_job", "at_home", "difference", "left"),
+    [
+        ("echo x > new", "cat new > /dev/null", NotExact.INEXACT_READ(path="/new"), {}),
+        ("echo x >> b", "wc -l b > /dev/null", NotExact.INEXACT_READ(path="/b"), {}),
+        ("echo x > d1/a", "cat d1/a > /dev/null", NotExact.INEXACT_READ(path="/d1/a"), {}),
+        ("echo x >> d1/a", "echo y >> d1/a", NotExact.INEXACT_LINES(path="/d1/a"), {"d1/a": b"e\nx\ny\n"}),
+        ("echo x >> new", "echo y >> new", NotExact.INEXACT_LINES(path="/new"), {"new": b"x\ny\n"}),
+        ("mkdir -p new/deeper", "mkdir -p new", NotExact.INEXACT_DIRECTORY(path="/new"), {}),
+    ],
+)
+def test_what_others_have_used_is_undone_only_on_request(
+    tmp_path: Path, by_job: str, at_home: str, difference: Reason, left: dict[str, bytes]
+) -> None:
+    def work() -> None:
+        before = contents(HOME)
+        with logged() as (_, undo):
+            sh(f"echo kept > witness; {by_job}")
+            sh(at_home, HOME)
+            assert asyncio.run(undo.roll_back()) == Inexact((difference,))
+            assert undo.is_inexact()
+            assert (HOME / "witness").exists()
+            assert undone(undo, may_be_inexact=True).differences == (difference,)
+        assert contents(HOME) == before | left
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_file_that_another_process_has_read_still_counts_after_its_removal(tmp_path: Path) -> None:
+    def work() -> None:
+        with logged() as (_, undo):
+            sh("echo x > message")
+            sh("cat message > /dev/null", HOME)
+            sh("rm message")
+            assert roll_back(undo) == INEXACT
+
+    in_lab(tmp_path, work)
+
+
+WATCH = "ctypes.CDLL(None).inotify_add_watch(ctypes.CDLL(None).inotify_init(), b'd1/a', 2)"
+
+
+@pytest.mark.parametrize(
+    ("by_job", "use", "why"),
+    [
+        ("mkdir -m 700 new", "os.chdir('new')", NotUndone.UNDO_USED_BY_OTHERS()),
+        ("mkdir -m 700 new", "os.open('new', os.O_RDONLY)", NotUndone.UNDO_USED_BY_OTHERS()),
+        ("echo x > new", "os.open('new', os.O_PATH)", INEXACT),
+        ("echo x > d1/a", WATCH, INEXACT),
+    ],
+)
+def test_no_process_loses_what_it_holds_without_an_event(tmp_path: Path, by_job: str, use: str, why: Reason) -> None:
+    def work() -> None:
+        with logged() as (_, undo):
+            sh(by_job)
+            command = [sys.executable, "-IS", "-c", f"import ctypes, os; {use}; print(flush=True); input()"]
+            with subprocess.Popen(command, cwd=HOME, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+                assert other.stdout.read(1)
+                assert roll_back(undo) == why
+                other.communicate(b"\n")
+
+    with_old_files(tmp_path, work)
+
+
+@pytest.mark.parametrize("by_job", ["echo x > d1/a", "rm d1/a"])
+def test_a_file_does_not_come_back_with_the_default_list_of_its_directory(tmp_path: Path, by_job: str) -> None:
+    entries = [(1, 7, -1), (2, 7, 65534), (4, 5, -1), (16, 7, -1), (32, 5, -1)]  # owner, nobody, group, mask, others
+    default = struct.pack("=I", 2) + b"".join(struct.pack("=HHi", *one) for one in entries)
+
+    def work() -> None:
+        (HOME / "d1/a").chmod(0o640)
+        os.setxattr(HOME / "d1", "system.posix_acl_default", default)
+        with logged() as (_, undo):
+            sh(by_job)
+            assert roll_back(undo) is None
+        assert (os.listxattr(HOME / "d1/a"), (HOME / "d1/a").stat().st_mode & 0o777) == ([], 0o640)
+
+    with_old_files(tmp_path, work)
+
+
+def test_a_reader_that_had_the_file_open_is_noticed_soon(tmp_path: Path) -> None:
     def work() -> None:
         with (HOME / "d1/a").open() as reader, logged(options=ServerConfig(ServerMode.BODY)) as (_, undo):
             sh("echo x > d1/a")
-            assert undo.why_void() is None
+            assert not undo.is_inexact()
             assert reader.read() == "x\n"
-            eventually(lambda: (AWAY / "a").exists() and undo.why_void() is not None, "the point stays valid")
+            eventually(lambda: (AWAY / "a").exists() and undo.is_inexact(), "the point stays exact")
 
     with_old_files(tmp_path, work)
 
@@ -243,9 +325,10 @@ def test_the_jobs_of_a_standing_connection_have_their_own_logs(tmp_path: Path) -
                 assert jobs.run(job, script, subprocess.DEVNULL) == 0
             lab.after_job()
             assert [undo.why_void(job) for job in range(1, 6)] == [
-                *(None, None, NotUndone.UNDO_USED_BY_OTHERS()),
-                *(None, NotUndone.UNDO_CLUSTER_FILES()),
+                *(None, None, None, None),
+                NotUndone.UNDO_CLUSTER_FILES(),
             ]
+            assert roll_back(undo, 3) == INEXACT
             assert roll_back(undo, 1) is None
             assert jobs.run(1, "echo > late") != 0
             assert jobs.run(2, "echo > more") == 0
@@ -264,21 +347,22 @@ def test_a_change_by_no_known_job_voids_all_points(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("then_at_home", [b"", b"more\n"])
-def test_an_inherited_log_is_cut_back_unless_others_have_continued_it(tmp_path: Path, then_at_home: bytes) -> None:
+def test_the_diagnostics_of_a_compiler_are_cut_back_unless_others_follow(tmp_path: Path, then_at_home: bytes) -> None:
     def work() -> None:
         jobs, log = Jobs(), os.open(HOME / "log", os.O_CREAT | os.O_WRONLY, 0o644)
         os.write(log, b"home\n")
         with logged(options=STANDING, jobs=jobs.numbers) as (lab, undo):
             assert lab.inherited is not None
+            undo.begin(1, (os.stat(log).st_dev, os.stat(log).st_ino))
             path = f"{AWAY}{inherited_path(lab.inherited.add(log, is_log=True))}"
             with open(os.open(path, fcntl.fcntl(log, fcntl.F_GETFL)), "wb") as theirs:
                 theirs.seek(5)
                 assert jobs.run(1, "echo job; echo job", theirs.fileno()) == 0
                 lab.after_job()
                 os.write(log, then_at_home)
-                assert len(undone(undo, line=b"told\n").common_logs) == bool(then_at_home)
+                assert undone(undo).differences == ()
         os.write(log, b"end\n")
-        assert (HOME / "log").read_bytes() == (b"home\njob\njob\nmore\ntold\nend\n" if then_at_home else b"home\nend\n")
+        assert (HOME / "log").read_bytes() == (b"home\njob\njob\nmore\nend\n" if then_at_home else b"home\nend\n")
 
     in_lab(tmp_path, work)
 
@@ -286,7 +370,7 @@ def test_an_inherited_log_is_cut_back_unless_others_have_continued_it(tmp_path: 
 def test_what_is_taken_away_is_set_aside_with_its_rights(tmp_path: Path) -> None:
     def work() -> None:
         with logged() as (_, undo):
-            sh("mkdir new; echo x > new/x; chmod 540 new/x; ln -s x new/y; echo over > d1/a; echo more >> b; rm a")
+            sh("mkdir -m700 new; echo x >new/x; chmod 540 new/x; ln -s x new/y; echo over >d1/a; echo more >>b; rm a")
             directory = undone(undo).directory
         assert directory is not None
         assert contents(directory) == {"new/x": b"x\n", "new/y": b"x", "d1/a": b"over\n", "b.from-byte-2": b"more\n"}
@@ -322,7 +406,9 @@ def test_without_room_to_set_files_aside_there_is_no_rollback(
     with_old_files(tmp_path, work)
 
 
-@pytest.mark.parametrize("by_job", ["printf x | dd of=a conv=notrunc status=none", "seq 50000 >> a", "mv a z"])
+@pytest.mark.parametrize(
+    "by_job", ["printf x | dd of=a conv=notrunc status=none", "head -c 9 /dev/zero >> a", "mv a z"]
+)
 def test_a_file_that_another_process_has_mapped_is_left_alone(tmp_path: Path, by_job: str) -> None:
     def work() -> None:
         with mapper(HOME / "a"), logged() as (_, undo):
@@ -367,7 +453,7 @@ def test_a_change_by_the_job_during_a_rollback_only_puts_it_off(tmp_path: Path, 
 
 
 @pytest.mark.parametrize("log", ["b", "new", "roots"])
-def test_lines_in_a_common_log_stay_and_are_announced(tmp_path: Path, log: str) -> None:
+def test_lines_in_a_common_log_stay_on_request(tmp_path: Path, log: str) -> None:
     def work() -> None:
         (HOME / "roots").touch()
         (HOME / "roots").chmod(0o666)
@@ -378,8 +464,10 @@ def test_lines_in_a_common_log_stay_and_are_announced(tmp_path: Path, log: str) 
             assert jobs.run(2, f"echo two >> {log}") == 0
             lab.after_job()
             sh(f"echo home >> {log}", HOME)
-            assert [undone(undo, job, b"told\n").common_logs for job in (1, 2)] == [(f"/{log}",)] * 2
-        assert (HOME / log).read_text().endswith("one\ntwo\nhome\ntold\ntold\n")
+            assert [roll_back(undo, job) for job in (1, 2)] == [INEXACT] * 2
+            lines = (NotExact.INEXACT_LINES(path=f"/{log}"),)
+            assert [undone(undo, job, may_be_inexact=True).differences for job in (1, 2)] == [lines] * 2
+        assert (HOME / log).read_text().endswith("one\ntwo\nhome\n")
         assert not (HOME / "result").exists()
 
     with_old_files(tmp_path, work)

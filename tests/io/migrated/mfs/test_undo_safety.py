@@ -85,7 +85,7 @@ def served(fault: Fault) -> Iterator[UndoControl]:
 
 def outcome_of(undo: UndoControl) -> str:
     try:
-        return "refused" if roll_back(undo) else "undone"
+        return "refused" if roll_back(undo, may_be_inexact=True) else "undone"
     except UndoFailed:
         return "stopped"
 

@@ -6,7 +6,7 @@ from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.held_output import HELD_BYTES_MAX, HeldOutput
 from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.schedule import PointSchedule
-from migrated.core.recovery.terms import RecoveryTerms, has_opted_out
+from migrated.core.recovery.terms import RecoveryTerms, chosen_terms
 from migrated.core.recovery.validity import PointValidity
 from migrated.relay.ends import BULK_WINDOW_BYTES
 
@@ -113,5 +113,11 @@ def test_no_setting_lets_a_recovery_begin_before_the_body_has_stopped() -> None:
 
 
 def test_a_job_opts_out_by_its_environment() -> None:
-    assert has_opted_out([b"A=1", b"OPENMOSIX_NO_RECOVERY=1"])
-    assert not has_opted_out([b"OPENMOSIX_NO_RECOVERY=0", b"X=OPENMOSIX_NO_RECOVERY=1"])
+    assert not chosen_terms(TERMS, [[b"A=1"], [b"A=1", b"OPENMOSIX_NO_RECOVERY=1"]]).is_on
+    assert chosen_terms(TERMS, [[b"OPENMOSIX_NO_RECOVERY=0", b"X=OPENMOSIX_NO_RECOVERY=1"]]) == TERMS
+
+
+def test_a_recovery_is_inexact_only_if_every_process_consents() -> None:
+    consent = [b"OPENMOSIX_INEXACT_RECOVERY=1"]
+    assert chosen_terms(TERMS, [consent, consent]).may_be_inexact
+    assert chosen_terms(TERMS, [consent, [b"A=1"]]) == chosen_terms(TERMS, []) == TERMS

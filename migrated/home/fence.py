@@ -1,0 +1,85 @@
+"""The fence of one stay on a host: once it is closed, nothing that the body asks for is carried out at home.
+
+It serves a recovery, a kill, and the removal of the host.  This is its part for the link; the file server has the other
+(`migrated.mfs.server.undo.fence`).
+
+SIGKILL ends the root's deputy at once, but not the root's children.  So from then on the body's messages are held until
+the host has said whether there are any.  They end with the root if the host is silent, since the root runs on there and
+may start more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+from collections.abc import Callable
+from typing import Final
+
+from migrated.linux.poll import readable
+from migrated.mfs.server.undo.fence import FileFence
+from migrated.wire.message_link import MessageLink
+from migrated.wire.messages import BodyEnded, Message, Signal, UsageReport
+from omprotocol.timeouts import scaled
+
+CONFIRM_S: Final = scaled(2.0)
+"""The time in which a host must acknowledge the kill of a root."""
+Deliver = Callable[[Message], None]
+
+
+class JobFence:
+    """For the job that the file server of `files` knows as `job`.  `pid`: its root at home."""
+
+    def __init__(self, files: FileFence, job: int, pid: int) -> None:
+        self._files, self._job = files, job
+        self._held: list[tuple[Deliver, Message]] = []
+        self._is_root_over = asyncio.Event()
+        """Set when no further message can be the root's."""
+        self._ended: BodyEnded | None = None
+        files.add(job, pid)
+
+    @property
+    def is_closed(self) -> bool:
+        return self._files.is_closed(self._job)
+
+    def may_have_orphans(self, usage: UsageReport) -> bool:
+        """Whether the root has left children, by the host's last report."""
+        return bool(usage.members if self._ended is None else self._ended.orphans)
+
+    def close(self) -> None:
+        """Idempotent."""
+        self._files.close(self._job)
+        self._held.clear()
+
+    def intercepts(self, message: Message, deliver: Deliver, pidfd: int) -> bool:
+        """Returns True if an effect is not to be handled now.  `deliver` may do that later.  `pidfd`: of the root."""
+        is_killed = not self._is_root_over.is_set() and bool(readable([pidfd], 0))
+        if isinstance(message, BodyEnded):
+            self._ended = message
+            if is_killed and not message.orphans:
+                self.close()
+            self._release()
+            return False
+        if is_killed and not self.is_closed:
+            self._held.append((deliver, message))
+            return True
+        return self.is_closed
+
+    async def kill_root(self, link: MessageLink) -> None:
+        """The root's deputy has been killed: kill the root.  Closes the fence unless children can outlive it."""
+        is_acknowledged = self._is_root_over.is_set()
+        link.post(Signal(signal.SIGKILL, b""))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CONFIRM_S):
+                await link.delivered()
+                is_acknowledged = not link.is_closed
+                await self._is_root_over.wait()
+        if not (is_acknowledged or self._is_root_over.is_set()):
+            self.close()
+        self._release()
+
+    def _release(self) -> None:
+        self._is_root_over.set()
+        held, self._held = self._held, []
+        for deliver, message in () if self.is_closed else held:
+            deliver(message)

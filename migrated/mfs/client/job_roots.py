@@ -1,0 +1,52 @@
+"""Marks the changes that the root of a job asks for, so that home can refuse them once it has been killed there.
+
+The kernel names the calling thread by its ID in the PID namespace of the mount, which is one below the proxy's.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+from typing import Final
+
+from migrated.linux.procfs import status_field
+from migrated.mfs.protocol.root_mark import mark_as_roots
+
+_SLOTS: Final = 4096
+"""Home gives no two running jobs the same slot."""
+
+
+class JobRoots:
+    """A table in shared memory.  The shim creates it before it forks the proxy.  A moved job has the number 0."""
+
+    def __init__(self) -> None:
+        self._pids = memoryview(mmap.mmap(-1, 8 * _SLOTS)).cast("q")
+        self._threads: dict[int, dict[str, int]] = {}
+        """By slot, the root's threads: for each name in its task directory, the ID that requests have."""
+        self._answers: dict[int, tuple[int, int, bool]] = {}
+        """By slot, the last root and thread that were looked up, and whether that thread is the root's."""
+
+    def add(self, pid: int, job: int = 0) -> None:
+        """In the shim, before the job runs: `pid` is its root on this node."""
+        self._pids[job % _SLOTS] = pid
+
+    def mark(self, request: memoryview, thread: int, job: int = 0) -> None:
+        """In the proxy, before the request is answered.  `thread` has made it."""
+        if not (thread and (root := self._pids[slot := job % _SLOTS])):
+            return
+        if (answer := self._answers.get(slot)) is None or answer[:2] != (root, thread):
+            known = self._threads[slot] if answer is not None and answer[0] == root else {}
+            self._threads[slot] = threads = _threads_of(root, known)
+            self._answers[slot] = answer = root, thread, thread in threads.values()
+        if answer[2]:
+            mark_as_roots(request)
+
+
+def _threads_of(pid: int, known: dict[str, int]) -> dict[str, int]:
+    threads = {}
+    with contextlib.suppress(OSError):  # the root has ended, and left orphans
+        for name in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(OSError, IndexError):  # the thread has ended
+                threads[name] = known.get(name) or int(status_field(int(name), "NSpid").split()[1])
+    return threads
