@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import NamedTuple
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl_queries import FLAGS
-from moscmd.mosctl_request import QUERY_S, problems_of_nodes
+from moscmd.mosctl_request import QUERY_S, ask_problems
 from omprotocol.control import request
 from omprotocol.errors import EXIT_OK, MosixError
 
@@ -17,33 +18,57 @@ _KEEPS_JOBS = sum(bit for name, bit in FLAGS if name in ("stay", "lstay", "quiet
 _TAKES_NONE = sum(bit for name, bit in FLAGS if name in ("block", "quiet", "stopped"))
 
 
+class UsableProcessors(NamedTuple):
+    """`cpus`: those of this node and of `hosts`, the nodes that take the caller's jobs.  `why_alone`: why none does."""
+
+    cpus: int
+    home_cpus: int
+    hosts: list[int]
+    why_alone: str = ""
+
+    @property
+    def jobs(self) -> int:
+        """The number to give to `make -j`."""
+        return JOBS_PER_CPU * self.cpus if self.hosts else self.cpus
+
+
 def nproc(as_json: bool) -> int:
     """Print the number to give to `make -j` on this node.
 
     It prints one even if the daemon does not answer, because `make -j` without a number has no limit.
     """
     try:
-        cpus, hosts = _processors_and_hosts()
+        usable = usable_processors()
     except MosixError as error:
         if as_json:
             raise
-        cpus, hosts = len(os.sched_getaffinity(0)), []
+        usable = _alone(len(os.sched_getaffinity(0)), error.message)
         print(f"mosctl: only this machine's processors are counted. {printable(error.message)}", file=sys.stderr)
-    jobs = JOBS_PER_CPU * cpus if hosts else cpus
     if as_json:
-        print_json("nproc", {"jobs": jobs, "cpus": cpus, "hosts": hosts})
+        print_json("nproc", {"jobs": usable.jobs, "cpus": usable.cpus, "hosts": usable.hosts})
     else:
-        print(jobs)
+        print(usable.jobs)
     return EXIT_OK
 
 
-def _processors_and_hosts() -> tuple[int, list[int]]:
-    """The processors of this node and of the nodes that take this user's jobs, and those nodes. Raises MosixError."""
+def usable_processors() -> UsableProcessors:
+    """The processors on which the children of this process can run.  Raises MosixError."""
     table = request("node.table", {"heard": True}, timeout_s=QUERY_S)
-    unfit = problems_of_nodes(for_caller=True)
+    answer = ask_problems(for_caller=True)
+    unfit = {int(node): "; ".join(why) for node, why in answer["problems"].items()}
     rows = {row["node"]: row for row in table["nodes"] if row["up"]}
     own = rows.pop(table["node"], None) or request("node.facts", {"node": 0}, timeout_s=QUERY_S)
+    if (bound := len(os.sched_getaffinity(0))) < own["cpus"]:
+        return _alone(bound, "this process is bound to some processors")
+    if why := answer.get("caller_stays") or unfit.get(answer["node"]):
+        return _alone(own["cpus"], why)
+    if own["status"] & _KEEPS_JOBS:
+        return _alone(own["cpus"], "this node keeps its processes (see mosctl status)")
     hosts = [row for node, row in rows.items() if not row["status"] & _TAKES_NONE and node not in unfit]
-    if own["status"] & _KEEPS_JOBS or 0 in unfit:
-        hosts = []
-    return sum(row["cpus"] for row in (own, *hosts)), [row["node"] for row in hosts]
+    if not hosts:
+        return _alone(own["cpus"], "no other node takes your jobs (see mosctl doctor)")
+    return UsableProcessors(sum(row["cpus"] for row in (own, *hosts)), own["cpus"], [row["node"] for row in hosts])
+
+
+def _alone(cpus: int, why: str) -> UsableProcessors:
+    return UsableProcessors(cpus, cpus, [], why.rstrip("."))

@@ -43,17 +43,22 @@ def facts_of(node: int) -> dict[str, Any]:
     return request("node.facts", {"node": node}, timeout_s=QUERY_S)
 
 
-def problems_of_nodes(*, for_caller: bool = False) -> dict[int, str]:
-    """Return, by node number, why a node cannot take guests from this one. Key 0 is this node. Raises MosixError.
+def ask_problems(*, for_caller: bool = False) -> dict[str, Any]:
+    """The result of `node.problems`; a daemon without that verb has none. Raises MosixError.
 
-    `for_caller`: include the nodes that refuse this user, which takes a request to each.
+    `for_caller`: include what concerns only the caller's processes, which takes a request to each node.
     """
     try:
-        answer = request("node.problems", {"for_caller": for_caller}, timeout_s=QUERY_S)
+        return request("node.problems", {"for_caller": for_caller}, timeout_s=QUERY_S)
     except MosixError as error:
         if error.code != "unknown-verb":
             raise
-        return {}
+        return {"node": 0, "problems": {}}
+
+
+def problems_of_nodes() -> dict[int, str]:
+    """Return, by node number, why a node cannot take guests from this one. Key 0 is this node. Raises MosixError."""
+    answer = ask_problems()
     problems = {int(node): "; ".join(why) for node, why in answer["problems"].items()}
     return problems | {0: problems[answer["node"]]} if answer["node"] in problems else problems
 

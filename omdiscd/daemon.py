@@ -151,6 +151,7 @@ class Daemon:
         form = section(config.balancing, BalancingForm, paths.config_file, "balancing")
         balancing = Balancing(self.node, administration, migration, form)
         administration.service.use_load(balancing)
+        directory.why_jobs_stay = balancing.why_jobs_stay
         administration.service.nodes.hear_from(balancing.heard)
         moves = MoveLog(self.node, lambda node: heard.moves if (heard := balancing.heard(node)) else None)
         migration.on_moved(moves.note)

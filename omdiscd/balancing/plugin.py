@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from balancer import node as node_core
+from balancer.candidates import LOCKED
 from balancer.decay import DecayRates
 from balancer.events import (
     AnswerLease,
@@ -54,7 +55,7 @@ from omdiscd.balancing.guest_workers import GuestWorkers
 from omdiscd.balancing.heard import Heard, added_flags, heard_of
 from omdiscd.balancing.lending import Lending
 from omdiscd.balancing.orders import Orders
-from omdiscd.balancing.programs import selection_of
+from omdiscd.balancing.programs import exemption_of_children, selection_of
 from omdiscd.balancing.speed import estimate, keep_measuring, kept_speed
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.sections import BalancingForm
@@ -95,7 +96,8 @@ class Balancing:
         self._admin = administration.service
         self._migration = migration
         self._form = form
-        self._facts = ProcessFactsOfHere(administration.service, migration, selection_of(form), migration.recalls)
+        self._lists = selection_of(form)
+        self._facts = ProcessFactsOfHere(administration.service, migration, self._lists, migration.recalls)
         self._facts.avoided = migration.instructions.avoided
         self._lending = Lending(node.number, form, migration, node.paths.run_dir)
         migration.refuse_guests_when(self._lending.refusal_of_guests)
@@ -231,6 +233,18 @@ class Balancing:
         obstacles, advice = self._facts.obstacles(pid, now) if with_survey else ([], "")
         why = "; ".join(obstacles) or self._why_off() or self.core.explain(pid, None, now).reason
         return Reason(why.removeprefix("cannot move: "), advice=advice)
+
+    def why_jobs_stay(self, pid: int) -> str:
+        """Why no child of a local process would leave by itself, whatever it runs; empty if one may."""
+        if why := self._why_off() or ("the policy is none in openmosix.toml" if self._form.policy == "none" else ""):
+            return why
+        try:
+            rules = self._admin.processes.rules(pid)
+            if rules.lock or rules.decay == "iojob":
+                return LOCKED if rules.lock else "it is an I/O job (by mosrun -i or iojob)"
+            return exemption_of_children(pid, self._lists)
+        except (MosixError, OSError):  # it has ended, or is in another PID namespace
+            return ""
 
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:
         """Set the function that says of a PID whether its program is placed, so that its young children do not move."""

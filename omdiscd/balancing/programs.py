@@ -8,11 +8,13 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from migrated.linux.procfs import read_stat_line
 from migrated.probe.fds import socket_links
 from migrated.probe.inet_diag import inet_sockets, open_diag
 from migrated.probe.unix_diag import unix_sockets
-from omdiscd.balancing.automatic import Selection
+from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.cgroups import read_file
+from omdiscd.balancing.sampler import Seen
 from omdiscd.io.user_names import uid_of
 
 if TYPE_CHECKING:  # the catcher uses this module, and must stay small
@@ -46,6 +48,16 @@ def control_group(pid: int) -> str:
     lines = (line.split(":", 2) for line in read_file(f"/proc/{pid}", "cgroup").splitlines())
     paths = {fields[1]: fields[2] for fields in lines if len(fields) == 3}
     return paths.get("name=systemd", "/").removesuffix("/") or paths.get("", "")
+
+
+def exemption_of_children(pid: int, lists: Selection) -> str:
+    """The result of `exempt_reason` for any program that the process may start.  Raises OSError."""
+    _, _, group, session, terminal = read_stat_line(pid)[1][:5]
+    ids = pid, int(group), int(session), int(terminal), os.stat(f"/proc/{pid}").st_uid
+    child = Seen(-1, 0, *ids, "", 1, 0.0, 0.0, 0, True, 0.0)
+    if lists.include_programs and child.uid not in lists.exclude_users:
+        return ""
+    return exempt_reason(child, control_group(pid), lists=lists)
 
 
 class DesktopClients:

@@ -76,6 +76,8 @@ class NodeDirectory:
         self._cache: dict[int, _Answer] = {}
         self._refreshing = asyncio.Lock()
         self._slots = asyncio.Semaphore(ASKED_AT_ONCE)
+        self.why_jobs_stay: Callable[[int], str] = lambda _pid: ""
+        """See `Balancing.why_jobs_stay`."""
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
@@ -128,10 +130,12 @@ class NodeDirectory:
 
     async def _problems(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         """{"node": own number, "problems": {number: [why, ...]}} for the nodes that are up and have any."""
-        refusals = await self._refusals(caller.uid) if args.get("for_caller") is True else {}
+        is_for_caller = args.get("for_caller") is True
+        refusals = await self._refusals(caller.uid) if is_for_caller else {}
         up = (node for node, _ in self._node.nodes() if self._node.is_up(node))
         found = {str(node): self._problems_of(node) or refusals.get(node) for node in {self._node.number, *up}}
-        return {"node": self._node.number, "problems": {node: why for node, why in found.items() if why}}
+        answer = {"node": self._node.number, "problems": {node: why for node, why in found.items() if why}}
+        return answer | {"caller_stays": self.why_jobs_stay(caller.pid)} if is_for_caller else answer
 
     async def _find(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         return {"node": self.find(str(args.get("name")))}

@@ -1,6 +1,6 @@
 """The arguments and results of the verbs about the cluster and the daemon."""
 
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.verb_form import VerbArgument, VerbForm
@@ -75,6 +75,7 @@ class DetailsResult(TypedDict):
 class ProblemsResult(TypedDict):
     node: Annotated[int, "this node"]
     problems: Annotated[dict[str, list[str]], "by node number, for the nodes that are up and have any"]
+    caller_stays: NotRequired[Annotated[str, "with `for_caller`: why this node keeps the caller's jobs; else empty"]]
 
 
 class ReloadResult(TypedDict):
