@@ -21,6 +21,7 @@ from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
+from moscmd.wide import WIDE_VARIABLE, widen
 from omprotocol.at_home import NotAtHome, require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
@@ -56,7 +57,8 @@ def parser() -> CommandParser:
     arg_parser = CommandParser(
         "mosrun",
         "Run a program with openMosix settings. Its exit status is the program's; 125 to 127 are mosrun's own.",
-        """mosrun -l make -j8         free to migrate
+        """mosrun --wide ninja        with as many jobs as the cluster can take
+           mosrun -l make -j8         free to migrate
            mosrun -3 simulate         on node 3, locked there
            mosrun -j1-4,7 simulate    on one of nodes 1, 2, 3, 4 and 7
            mosrun -c -l simulate      a CPU job, free to migrate
@@ -65,7 +67,7 @@ def parser() -> CommandParser:
     )
     arg_parser.usage = (
         "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
-        "[--no-recovery] [--portable] PROGRAM [ARG ...]"
+        "[--no-recovery] [--portable] [--wide] PROGRAM [ARG ...]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -98,6 +100,9 @@ def parser() -> CommandParser:
     other.add_argument(
         "--portable", action="store_true", help="hide AVX-512, to use more nodes; implies -l unless a node is given"
     )
+    other.add_argument(
+        "--wide", action="store_true", help="let nproc, ninja, process pools and the like count the cluster; implies -l"
+    )
     return arg_parser
 
 
@@ -114,6 +119,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
         os.environ[NO_RECOVERY_VARIABLE] = "1"
     if options.is_portable and " avx2" in Path("/proc/cpuinfo").read_text():
         os.environ.update(portable_variables(os.environ))
+    if options.lock or options.is_wide:
+        os.environ.pop(WIDE_VARIABLE, None)  # the count of an enclosing --wide does not hold for this program
     try:
         require_home()
         _prepare(options)
@@ -124,6 +131,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
             raise MosixError(error.code, error.message, EXIT_OWN_FAULT) from None
         if options.names_a_node:
             warn(f"the program runs at home. {error.message}")
+        elif options.is_wide:
+            warn(f"--wide counts only this node. {error.message}")
     return _exec_program(options)
 
 
@@ -133,10 +142,13 @@ def _prepare(options: Wishes) -> None:
     if settings:
         request("process.set", {"set": settings}, timeout_s=ANSWER_S)
         os.environ[JOB_VARIABLE] = str(os.getpid())
+    if options.is_wide:
+        widen()
+    starts_others = options.is_mpi or options.is_wide  # then the program itself is to stay
     if node is not None:
         request("process.place", {"to": node, "program": _loaded_file(options.program[0])}, timeout_s=ANSWER_S)
         watch_placement(node)
-    elif options.lock is False and not (options.is_home or options.is_mpi):  # mpirun itself is to stay
+    elif options.lock is False and not (options.is_home or starts_others):
         request("process.place", {"to": "balance"}, timeout_s=ANSWER_S)
 
 

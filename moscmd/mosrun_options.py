@@ -42,6 +42,7 @@ class Wishes:
     has_io_uring: bool = True
     has_recovery: bool = True
     is_portable: bool = False
+    is_wide: bool = False
 
     @property
     def names_a_node(self) -> bool:
@@ -69,6 +70,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             result.has_recovery = False
         elif word == "--portable":
             result.is_portable = True
+        elif word == "--wide":
+            result.is_wide = True
         elif word == "--node":
             if position >= len(arguments):
                 raise usage("--node needs a node")
@@ -116,6 +119,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             raise usage("-z needs the program and its argv[0]")
         result.argv0 = result.program.pop(1)
     result.lock = _lock(result, lock)
+    if result.is_wide and result.lock:
+        raise usage("--wide would start the whole cluster's work on one node, since -L, -h and a node lock the program")
     return result
 
 
@@ -189,7 +194,7 @@ def _custom_decay(result: Wishes, letter: str, text: str) -> None:
 def _lock(result: Wishes, letter: str | None) -> bool | None:
     if letter is not None:
         return None if letter == "k" else letter == "L"
-    is_meant_to_migrate = result.is_portable or not result.has_io_uring
+    is_meant_to_migrate = result.is_portable or result.is_wide or not result.has_io_uring
     if result.is_mpi or (is_meant_to_migrate and not (result.is_home or result.names_a_node)):
         return False
     # As in openMosix: lock the process if a placement is given, or if no decay option is given.

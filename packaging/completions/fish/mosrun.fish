@@ -24,4 +24,5 @@ complete -c mosrun -l mpi -d 'for mpirun: let its ranks migrate separately; impl
 complete -c mosrun -l no-io-uring -d 'let Node.js and Julia migrate; implies -l unless a node is given'
 complete -c mosrun -l no-recovery -d 'take no recovery points, and never hold its output'
 complete -c mosrun -l portable -d 'hide AVX-512, to use more nodes; implies -l unless a node is given'
+complete -c mosrun -l wide -d 'let nproc, ninja, process pools and the like count the cluster; implies -l'
 complete -c mosrun -x -a '(__fish_complete_subcommand)'

@@ -248,3 +248,21 @@ async def test_migrate_without_a_daemon(bench: CommandBench, monkeypatch: pytest
     said = await bench.say(migrate.main, "4", "2")
     assert said.status == 6
     assert said.err.startswith("migrate: migrate ignored:")
+
+
+async def test_wide_unlocks_and_counts_the_cluster_until_a_program_is_locked(bench: CommandBench) -> None:
+    own = bench.service.nodes.own().cpus
+    assert not (await rules_of_a_job(bench, "mosrun --wide"))["lock"]
+    assert await sh("mosrun --wide sh -c 'nproc; nomig nproc'") == (0, f"{2 * (own + 2)}\n{own}\n")
+    status, said = await sh("mosrun --wide -2 nproc")
+    assert (status, "--wide would start the whole cluster's work on one node" in said) == (125, True)
+
+
+async def test_wide_says_when_it_counts_only_this_node(bench: CommandBench) -> None:
+    own = bench.service.nodes.own().cpus
+    bench.cluster.others[2] = None
+    why = "no other node takes your jobs (see mosctl doctor)"
+    assert await sh("mosrun --wide nproc") == (0, f"mosrun: warning: --wide counts only this node: {why}.\n{own}\n")
+    _, said = await sh("OPENMOSIX_RUN_DIR=/nonexistent mosrun --wide nproc")
+    assert said.startswith("mosrun: warning: --wide counts only this node. No openMosix daemon runs")
+    assert said.endswith(f"\n{own}\n")

@@ -1,0 +1,56 @@
+"""`mosrun --wide`: makes the tools that choose their own number of processes count the cluster's processors.
+
+A process never spans nodes, so whatever sizes a pool of threads (OpenMP, BLAS, the JVM) must keep counting its node.
+That rules out a changed sched_getaffinity(2) or /sys.  A tool's own variables, such as CARGO_BUILD_JOBS, would overrule
+its user's configuration files.  So each tool has a wrapper or a start-up file in `wide_tools/`, which does nothing
+unless WIDE_VARIABLE is set.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from moscmd.mosctl_nproc import UsableProcessors, usable_processors
+from moscmd.placement_watch import warn
+
+WIDE_VARIABLE: Final = "OPENMOSIX_WIDE"
+"""The result of `mosctl nproc`, the processors of the cluster, and those of home; separated by commas."""
+TOOLS: Final = Path(__file__).absolute().with_name("wide_tools")
+_WRAPPED: Final = ("nproc", "ninja", "cmake", "cargo", "parallel", "snakemake")
+_START_UP_FILES: Final = {
+    "R": ("R_PROFILE", "R/Rprofile.site"),
+    "octave": ("OCTAVE_SITE_INITFILE", "octave/octaverc"),
+}
+
+
+def widen() -> None:
+    """Change the environment of this process, or say why not.  Raises MosixError."""
+    usable = usable_processors()
+    if usable.hosts:
+        os.environ.update(wide_variables(usable, os.environ))
+    else:
+        warn(f"--wide counts only this node: {usable.why_alone}.")
+
+
+def wide_variables(usable: UsableProcessors, environment: Mapping[str, str]) -> dict[str, str]:
+    """The variables to set.  A tool that is missing gets no wrapper, or a build would take it to be installed."""
+    path = environment.get("PATH", os.defpath)
+    variables = {
+        WIDE_VARIABLE: f"{usable.jobs},{usable.cpus},{usable.home_cpus}",
+        "PATH": _led_by([TOOLS / tool for tool in _WRAPPED if shutil.which(tool, path=path)], path),
+        "PYTHONPATH": _led_by([TOOLS / "python"], environment.get("PYTHONPATH", "")),
+    }
+    for tool, (name, file) in _START_UP_FILES.items():
+        if name not in environment and shutil.which(tool, path=path):
+            variables[name] = str(TOOLS / file)
+    return variables
+
+
+def _led_by(directories: list[Path], search_path: str) -> str:
+    """`search_path` with `directories` first, and without those of an enclosing `mosrun --wide`."""
+    others = search_path.split(os.pathsep) if search_path else []
+    return os.pathsep.join([*map(str, directories), *(one for one in others if Path(one).parent.name != TOOLS.name)])

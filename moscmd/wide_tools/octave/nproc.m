@@ -1,0 +1,9 @@
+## Below `mosrun --wide`, nproc () is the number of the cluster's processors, unless OMP_NUM_THREADS is set.
+## nproc ("all") and nproc ("current") describe the node.
+function n = nproc (varargin)
+  n = builtin ("nproc", varargin{:});
+  counts = sscanf (getenv ("OPENMOSIX_WIDE"), "%d,");
+  if (nargin == 0 && numel (counts) == 3 && n >= counts(3) && isempty (getenv ("OMP_NUM_THREADS")))
+    n = counts(2);
+  endif
+endfunction

@@ -1,0 +1,218 @@
+"""What real tools count in the environment of `mosrun --wide`.  The slow tests install the tools that they need."""
+
+import os
+import shutil
+import subprocess
+import sys
+import zipfile
+
+import pytest
+
+from moscmd.mosctl_nproc import UsableProcessors
+from moscmd.wide import TOOLS, WIDE_VARIABLE, wide_variables
+from tests.real.__main__ import install
+from tests.support.paths import CHECKOUT
+
+HOME = len(os.sched_getaffinity(0))
+CPUS = HOME + 3
+JOBS = 2 * CPUS
+USABLE = UsableProcessors(CPUS, HOME, [2])
+BOUND = f"taskset -c {min(os.sched_getaffinity(0))}"
+INSTALLS = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1200)]
+
+
+@pytest.fixture
+def wide(tmp_path):
+    """Runs a shell script below --wide, with further variables of its user's, and returns the words that it prints."""
+
+    def run(script, **variables):
+        environment = {"PATH": f"{os.path.dirname(sys.executable)}:/usr/bin:/bin", "HOME": str(tmp_path)} | variables
+        environment |= wide_variables(USABLE, environment)
+        done = subprocess.run(["bash", "-ec", script], env=environment, cwd=tmp_path, capture_output=True, text=True)
+        assert done.returncode == 0, done.stderr
+        assert "arning" not in done.stderr
+        return [int(word) if word.isdecimal() else word for word in done.stdout.split()]
+
+    return run
+
+
+def installing(test):
+    for mark in INSTALLS:
+        test = mark(test)
+    return test
+
+
+@pytest.fixture(scope="module")
+def path_with_pypi_tools():
+    venv = CHECKOUT / "build" / "wide-venv"
+    if not (venv / "bin" / "snakemake").exists():
+        subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+        subprocess.run(
+            [venv / "bin" / "pip", "install", "-q", "joblib", "numpy", "threadpoolctl", "snakemake"], check=True
+        )
+    return f"{venv}/bin:/usr/bin:/bin"
+
+
+def test_nproc_counts_the_cluster_and_keeps_its_options_and_variables(wide):
+    assert wide("nproc; nproc --ignore=1; OMP_NUM_THREADS=3 nproc; OMP_THREAD_LIMIT=4 nproc") == [JOBS, JOBS - 1, 3, 4]
+    assert wide(f"nproc --all; env -u {WIDE_VARIABLE} nproc") == [os.cpu_count(), HOME]
+    assert wide(f"{BOUND} nproc") == [1 if HOME > 1 else JOBS]
+
+
+def test_openmp_counts_its_node(wide, tmp_path):
+    source = '#include <omp.h>\n#include <stdio.h>\nint main(void) { printf("%d", omp_get_max_threads()); }\n'
+    (tmp_path / "omp.c").write_text(source)
+    assert wide("gcc -fopenmp omp.c && ./a.out") == [HOME]
+
+
+def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
+    (tmp_path / "nproc").symlink_to(shutil.which("nproc"))
+    once = wide_variables(USABLE, {"PATH": str(tmp_path), "PYTHONPATH": "mine"})
+    assert once.keys() == {WIDE_VARIABLE, "PATH", "PYTHONPATH"}
+    assert (once["PATH"], once["PYTHONPATH"]) == (f"{TOOLS}/nproc:{tmp_path}", f"{TOOLS}/python:mine")
+    assert wide_variables(USABLE, once) == once
+
+
+@pytest.mark.root
+def test_ninja_takes_the_count_unless_it_is_given_one(wide, tmp_path):
+    install(["ninja-build"])
+    targets = "".join(f"build t{n}: meet\n" for n in range(JOBS))
+    meet = f"touch $out; until [ $$(ls t* | wc -l) = {JOBS} ]; do sleep 0.1; done"  # ends only if all run at once
+    (tmp_path / "build.ninja").write_text(f"rule meet\n  command = {meet}\n{targets}")
+    wide("timeout 60 ninja")
+    alone = "mkdir lock && sleep 0.1 && rmdir lock"  # fails if two run at once
+    (tmp_path / "build.ninja").write_text(f"rule meet\n  command = {alone}\n{targets}")
+    wide("ninja -j1")
+
+
+@pytest.mark.root
+def test_cmake_builds_with_the_count_unless_it_is_given_one(wide, tmp_path):
+    install(["cmake"])
+    target = "add_custom_target(flags ALL COMMAND printenv MAKEFLAGS)"
+    (tmp_path / "CMakeLists.txt").write_text(f"cmake_minimum_required(VERSION 3.12)\nproject(p NONE)\n{target}\n")
+    builds = "cmake --build b; cmake --build b -j3; CMAKE_BUILD_PARALLEL_LEVEL=4 cmake --build b"
+    words = wide(f"cmake -B b >/dev/null; {builds}; MAKEFLAGS=-j5 cmake --build b")
+    assert [word for word in words if word.startswith("-j")] == [f"-j{JOBS}", "-j3", "-j4", "-j5"]
+
+
+POOLS = """
+import concurrent.futures as futures, multiprocessing, multiprocessing.pool, os
+import library
+with multiprocessing.Pool() as pool, futures.ProcessPoolExecutor() as executor:
+    print(len(multiprocessing.active_children()), executor._max_workers, os.cpu_count(), multiprocessing.cpu_count())
+with multiprocessing.pool.ThreadPool() as threads:
+    print(threads._processes, futures.ThreadPoolExecutor()._max_workers, *library.COUNTS)
+"""
+
+
+def test_pools_of_processes_count_the_cluster_and_pools_of_threads_the_node(wide, tmp_path):
+    (packages := tmp_path / "site-packages").mkdir()
+    (packages / "library.py").write_text("import os, multiprocessing as m; COUNTS = os.cpu_count(), m.cpu_count()")
+    (tmp_path / "pools.py").write_text(POOLS)
+    plain = wide(f"env -u {WIDE_VARIABLE} python pools.py", PYTHONPATH=str(packages))
+    assert wide("python pools.py", PYTHONPATH=str(packages)) == [CPUS] * 4 + plain[4:]
+    assert wide("PYTHON_CPU_COUNT=$(nproc --all) python pools.py", PYTHONPATH=str(packages))[2] == os.cpu_count()
+
+
+def test_python_keeps_its_path_and_its_own_sitecustomize(wide, tmp_path):
+    show = "import sys, sitecustomize; print(*sys.path)"
+    assert wide(f"python -c '{show}'") == wide(f"PYTHONPATH= python -c '{show}'".replace(", sitecustomize", ""))
+    (tmp_path / "sitecustomize.py").write_text("import os; print('mine'); os.cpu_count = lambda: 1")
+    script = "python -c 'import os, sitecustomize; print(os.cpu_count(), sitecustomize.__file__)'"
+    assert wide(script, PYTHONPATH=str(tmp_path)) == ["mine", 1, f"{tmp_path}/sitecustomize.py"]
+
+
+def test_pytest_starts_a_worker_for_each_processor_of_the_cluster(wide, tmp_path):
+    hook = "def pytest_configure(config):\n    print(config.option.numprocesses, flush=True)\n    os._exit(0)\n"
+    (tmp_path / "conftest.py").write_text(f"import os\n{hook}")
+    command = "python -m pytest -s -p xdist.plugin -n auto"
+    script = f"{command}; PYTEST_XDIST_AUTO_NUM_WORKERS=3 {command}"
+    assert wide(script, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1") == [CPUS, 3]
+
+
+@installing
+def test_gnu_parallel_has_a_slot_for_each_processor_unless_it_is_told_otherwise(wide):
+    install(["parallel"])
+    slot = "slot() { sleep 3; echo $1; }; export -f slot"
+    most = f"most() {{ seq {CPUS + 1} | parallel $1 slot {{%}} | sort -n | tail -1; }}"
+    script = f"{slot}; {most}; most; most -j-1; most -j3; mkdir -p .parallel; echo -j4 >.parallel/config; most"
+    assert wide(script) == [CPUS, CPUS - 1, 3, 4]
+
+
+@installing
+def test_cargo_takes_the_count_unless_it_is_configured(wide, tmp_path):
+    install(["cargo"])
+    wide("cargo init -q --lib --vcs none --name p p")
+    (tmp_path / "p/build.rs").write_text('fn main() { std::fs::write("jobs", std::env::var("NUM_JOBS").unwrap()); }')
+    build = "jobs() { rm -rf target; RUSTFLAGS=-Awarnings cargo check -q $1; cat jobs; echo; }; cd p"
+    configure = "mkdir -p ../.cargo; printf '[build]\\njobs = 5\\n' >../.cargo/config.toml"
+    assert wide(f"{build}; jobs; jobs -j3; CARGO_BUILD_JOBS=4 jobs; {configure}; jobs") == [JOBS, 3, 4, 5]
+
+
+JOBLIB = """
+import joblib, multiprocessing, numpy, threadpoolctl
+def blas_threads():
+    return numpy.ones(1).size * threadpoolctl.threadpool_info()[0]["num_threads"]
+print(blas_threads())
+for n_jobs in 2, -1:
+    print(*joblib.Parallel(n_jobs)([joblib.delayed(blas_threads)()]), len(multiprocessing.active_children()))
+with joblib.parallel_config("threading"):
+    print(joblib.effective_n_jobs(-1))
+"""
+
+
+@installing
+def test_joblib_starts_workers_for_the_cluster_and_threads_for_the_node(wide, tmp_path, path_with_pypi_tools):
+    (tmp_path / "job.py").write_text(JOBLIB)
+    plain = wide(f"env -u {WIDE_VARIABLE} python job.py", PATH=path_with_pypi_tools)
+    assert wide("python job.py", PATH=path_with_pypi_tools) == [*plain[:3], 1, CPUS, plain[5]]
+    assert wide("python job.py", PATH=path_with_pypi_tools, LOKY_MAX_CPU_COUNT="3")[4] == 3
+
+
+@installing
+def test_snakemake_uses_all_cores_of_the_cluster_and_threads_for_a_node(wide, tmp_path, path_with_pypi_tools):
+    rule = 'rule all:\n    threads: 1000\n    shell: "echo {workflow.cores} $OMP_NUM_THREADS"\n'
+    (tmp_path / "Snakefile").write_text(rule)
+    options = "all --cores all", "-call", "--cores=all --max-threads 1", "-c 1"
+    script = "; ".join(f"snakemake {one}" for one in options)
+    assert wide(script, PATH=path_with_pypi_tools) == [CPUS, HOME, CPUS, HOME, CPUS, 1, 1, 1]
+
+
+R_COUNTS = """
+in_package <- local(function() parallel::detectCores(), asNamespace("stats"))
+future::plan("multisession")
+cat(parallel::detectCores(), future::nbrOfWorkers(), in_package(), getOption("repos")[["CRAN"]], "")
+options(mc.cores = 3)
+cat(future::availableCores())
+"""
+
+
+@installing
+def test_r_starts_workers_for_the_cluster_and_keeps_its_site_profile(wide, tmp_path):
+    install(["r-base-core", "r-cran-future"])
+    (tmp_path / "counts.R").write_text(R_COUNTS)
+    plain = wide(f"env -u R_PROFILE -u {WIDE_VARIABLE} Rscript counts.R")
+    assert wide("Rscript counts.R") == [CPUS, CPUS, *plain[2:4], 3]
+    (tmp_path / "mine.R").write_text("cat('mine ')\n")
+    assert wide("Rscript -e 'cat(1)'", R_PROFILE="mine.R") == ["mine", 1]
+
+
+@installing
+def test_octave_counts_the_cluster(wide):
+    install(["octave"])
+    script = """octave-cli -q --eval 'clear all; disp([nproc, nproc("current")])'"""
+    assert wide(f"{script}; OMP_NUM_THREADS=1 {script}") == [CPUS, HOME, 1, HOME]
+
+
+def test_the_wheel_from_which_every_installation_is_made_has_the_tools(tmp_path):
+    source = tmp_path / "source"
+    for directory in "moscmd", "scripts":
+        shutil.copytree(CHECKOUT / directory, source / directory, ignore=shutil.ignore_patterns("__pycache__"))
+    project = (CHECKOUT / "pyproject.toml").read_text().replace('dynamic = ["version"]', 'version = "1"')
+    (source / "pyproject.toml").write_text(project.replace('readme = "README.md"', ""))
+    build = [sys.executable, "-c", "from setuptools import build_meta; build_meta.build_wheel('..')"]
+    subprocess.run(build, cwd=source, capture_output=True, check=True)
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        packed = {one.filename: bool(one.external_attr >> 16 & 1) for one in wheel.infolist()}
+    files = [one for one in (source / "moscmd" / TOOLS.name).rglob("*") if one.is_file()]
+    assert {str(one.relative_to(source)): bool(one.stat().st_mode & 1) for one in files}.items() <= packed.items()
