@@ -25,7 +25,7 @@ from moscmd.wide import WIDE_VARIABLE, widen
 from omprotocol.at_home import NotAtHome, require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
-from omprotocol.job_mark import JOB_VARIABLE, NO_RECOVERY_VARIABLE
+from omprotocol.job_mark import INEXACT_RECOVERY_VARIABLE, JOB_VARIABLE, NO_RECOVERY_VARIABLE
 from omprotocol.portable import portable_variables
 from omprotocol.timeouts import scaled
 
@@ -67,7 +67,7 @@ def parser() -> CommandParser:
     )
     arg_parser.usage = (
         "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
-        "[--no-recovery] [--portable] [--wide] PROGRAM [ARG ...]"
+        "[--no-recovery|--inexact-recovery] [--portable] [--wide] PROGRAM [ARG ...]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -98,6 +98,9 @@ def parser() -> CommandParser:
     )
     other.add_argument("--no-recovery", action="store_true", help="take no recovery points, and never hold its output")
     other.add_argument(
+        "--inexact-recovery", action="store_true", help="recover it even if lines come twice, or others have read them"
+    )
+    other.add_argument(
         "--portable", action="store_true", help="hide AVX-512, to use more nodes; implies -l unless a node is given"
     )
     other.add_argument(
@@ -117,6 +120,8 @@ def _mosrun(arguments: Sequence[str]) -> int:
         preload()
     if not options.has_recovery:
         os.environ[NO_RECOVERY_VARIABLE] = "1"
+    if options.may_be_inexact:
+        os.environ[INEXACT_RECOVERY_VARIABLE] = "1"
     if options.is_portable and " avx2" in Path("/proc/cpuinfo").read_text():
         os.environ.update(portable_variables(os.environ))
     if options.lock or options.is_wide:

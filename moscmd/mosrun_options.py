@@ -43,6 +43,7 @@ class Wishes:
     has_recovery: bool = True
     is_portable: bool = False
     is_wide: bool = False
+    may_be_inexact: bool = False
 
     @property
     def names_a_node(self) -> bool:
@@ -68,6 +69,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             result.has_io_uring = False
         elif word == "--no-recovery":
             result.has_recovery = False
+        elif word == "--inexact-recovery":
+            result.may_be_inexact = True
         elif word == "--portable":
             result.is_portable = True
         elif word == "--wide":
@@ -194,7 +197,7 @@ def _custom_decay(result: Wishes, letter: str, text: str) -> None:
 def _lock(result: Wishes, letter: str | None) -> bool | None:
     if letter is not None:
         return None if letter == "k" else letter == "L"
-    is_meant_to_migrate = result.is_portable or result.is_wide or not result.has_io_uring
+    is_meant_to_migrate = result.is_portable or result.is_wide or result.may_be_inexact or not result.has_io_uring
     if result.is_mpi or (is_meant_to_migrate and not (result.is_home or result.names_a_node)):
         return False
     # As in openMosix: lock the process if a placement is given, or if no decay option is given.

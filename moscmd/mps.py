@@ -78,9 +78,9 @@ def _mps(arguments: Sequence[str]) -> int:
 def _tell_of_lost_hosts(places: Places, *, with_ended: bool) -> None:
     """Name the jobs that wait, and the files that rollbacks have taken away.  `with_ended`: from ended jobs too."""
     notices = list(filter(None, map(places.waiting_notice, places.by_pid)))
-    for path, pid in places.kept_files.items():
-        if with_ended or places.of(pid).kept_in == path:
-            notices.append(kept_files_notice(pid, path))
+    for kept in places.kept_files:
+        if with_ended or places.of(kept.pid).kept_in == kept.path:
+            notices.append(kept_files_notice(kept.pid, kept.path))
     for notice in notices:
         print(f"mps: {printable(notice)}", file=sys.stderr)
 

@@ -52,12 +52,21 @@ class ProcessPlace:
 
 
 @dataclass(frozen=True)
+class KeptByRollback:
+    """The directory of what a rollback at the Unix time `made_s` has taken from the job `pid`."""
+
+    path: str
+    pid: int
+    made_s: float
+
+
+@dataclass(frozen=True)
 class Places:
     """The migration state of all processes of this node. `failure` is set if the daemon did not answer.
 
     `guests` are the local PIDs of processes whose home is another node, `helpers` those of the children that serve a
     deputy and have its command line. `earlier`: the processes that existed before the daemon was asked.
-    `kept_files`: by path, the PID of each of this user's jobs from which a rollback has taken files.
+    `kept_files`: those of this user's jobs.
     """
 
     by_pid: dict[int, ProcessPlace] = field(default_factory=dict)
@@ -65,7 +74,7 @@ class Places:
     guests: frozenset[int] = frozenset()
     helpers: frozenset[int] = frozenset()
     earlier: frozenset[int] | None = None
-    kept_files: dict[str, int] = field(default_factory=dict)
+    kept_files: list[KeptByRollback] = field(default_factory=list)
 
     def hides(self, pid: int) -> bool:
         """Whether lists leave the process out, because another row or another node stands for it."""
@@ -115,5 +124,9 @@ def ask_places(with_cantmove: bool = False) -> Places:
         guests=frozenset(row["pid"] for row in rows if row.get("jail_of", row.get("guest")) not in local),
         helpers=frozenset(row["pid"] for row in rows if "part_of" in row),
         earlier=earlier,
-        kept_files={one["path"]: one["pid"] for one in answer.get("kept_files", ()) if os.geteuid() in (0, one["uid"])},
+        kept_files=[
+            KeptByRollback(one["path"], one["pid"], one["made_s"])
+            for one in answer.get("kept_files", ())
+            if os.geteuid() in (0, one["uid"])
+        ],
     )

@@ -7,6 +7,7 @@ daemon's event loop.  See docs/dev/requests.md.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -160,8 +161,9 @@ class MigrationService:
         if self._placers.entry(root) is not None:
             report = await self._bring_placed_home(root, pass_on, may_be_inexact=may_be_inexact)
         elif self._homes.entry(root) is not None:
-            if (outlook := (await self._homes.status(root)).outlook) == LossOutlook():
-                raise MosixError("not-recovered", f"Process {pid} cannot be recovered: {outlook.why_lost}.", 255)
+            with contextlib.suppress(TimeoutError):  # a busy shim answers the request itself
+                if (outlook := (await self._homes.status(root)).outlook) == LossOutlook():
+                    raise MosixError("not-recovered", f"Process {pid} cannot be recovered: {outlook.why_lost}.", 255)
             report = await self._ask_shim(read_facts(root), RecoverRequest(may_be_inexact), pass_on)
         if report is None:
             raise MosixError("not-away", f"Process {pid} runs at home; there is nothing to recover.", 255)
