@@ -15,7 +15,7 @@ from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Recall, Rule, decide
 from migrated.core.syscall_table import AFTER_VFORK, LESS_PERMITTED, NEW_NAMESPACE
 from migrated.core.x86 import Call
-from migrated.guest.recall_request import recall_request
+from migrated.guest.recall_request import recall_request, with_file
 from migrated.guest.shared_mappings import new_mapping
 from migrated.jail.permission_changes import bars_return
 from migrated.linux.procfs import has_other_user_namespace, innermost_id, read_memory
@@ -96,7 +96,7 @@ class RecallCauses:
                 return recall_request(call.tid, verdict.cause, status["Name"])
             case Cause.PROGRAM_32_BIT:
                 return recall_request(call.tid, verdict.cause, os.readlink(f"/proc/{call.tid}/exe"))
-        return recall_request(call.tid, verdict.cause, verdict.action.format(call=name))
+        return recall_request(call.tid, verdict.cause, with_file(verdict.action.format(call=name), call))
 
     def _is_own_object(self, kind: str, call: InterceptedCall) -> bool:
         """Whether the call's first argument is the id of a "shm", "sem" or "msg" object in the jail."""

@@ -27,7 +27,7 @@ from migrated.core.syscall_rules import Recall
 from migrated.core.x86 import ERESTARTNOINTR
 from migrated.guest.covers.home_paths import PathQuestion
 from migrated.guest.recall_causes import PRECAUTIONS, CallTable, RecallCauses, possible_recall, precaution_at_home
-from migrated.guest.recall_request import recall_request
+from migrated.guest.recall_request import recall_request, with_file
 from migrated.guest.shared_mappings import mapped_files
 from migrated.linux.clock import now
 from migrated.linux.seccomp_notify import InterceptedCall, answer
@@ -129,6 +129,7 @@ class GuestRecalls:
         if self._listener < 0 or is_in_vain or (cause is Cause.HOME_PATH and self._home_revision < PATHS_REVISION):
             answer(listener, call, None)
         else:
+            name = with_file(name, call) if cause in (Cause.SYSTEM_CALL, Cause.PRECAUTION) else name
             self._hold(self._about(path, recall_request(call.tid, cause, name)), partial(self._end_call, call))
 
     def hold_thread(self, tid: int, cause: Cause, name: str, end: Callable[[int], None]) -> None:
