@@ -17,6 +17,7 @@ from balancer.speed import STANDARD_SPEED
 from balancer.trace import Term, Trace
 
 _NODES_NAMED = 3
+OWN_PROCESSOR = "it has a processor to itself here, and a move would not speed it up enough"
 
 
 class Explanation(msgspec.Struct, frozen=True):
@@ -85,7 +86,7 @@ def _why_it_stays(
         action = "is to move first" if isinstance(choice, MoveTo) else "was suspended"
         return f"process {choice.pid} {action} ({choice.why})"
     if view.policy == "ours" and round(own.load) <= own.cpus and not own.draining and not own.moving_out:
-        return "it has a processor to itself here, and a move would not speed it up enough"
+        return OWN_PROCESSOR
     return choice.why
 
 

@@ -7,7 +7,7 @@ and takes from the gossip only the load that these do not explain.
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
 import msgspec
@@ -22,6 +22,14 @@ GOSSIP_LAG_S: Final = 4.0
 FIRST_REST_S, LONGEST_REST_S = 0.5, 8.0
 KEPT_FREE_BYTES: Final = 192 << 20
 """On a host.  It is more than that at which a host sends its guests home."""
+HOME_HAS_ROOM: Final = "home had a free processor"
+NEWLY_CROWDED: Final = "home had only just run out of free processors"
+OLD_LOADS: Final = "the loads of the other nodes were out of date, as happens on an overloaded home"
+NO_HOSTS: Final = "no other node accepted programs"
+HOSTS_BUSY: Final = "was too busy or too slow"
+HOSTS_FAILED: Final = "had just failed to start a program"
+HOSTS_LACK_MEMORY: Final = "had too little free memory for it"
+HOSTS_NOT_ALLOWED: Final = "was not among those that it may use"
 _NOISE: Final = 0.5
 _SLOWEST_CPUS: Final = 0.1
 
@@ -163,16 +171,35 @@ class Slots:
         """
         if self.has_room_at_home:
             return []
-        at_home = _rate(max(0.0, self.home.cpus - self._serving), self.home.speed, self.home_load)
         found, lot = [], self._draw.random()  # in a fixed order, all homes would pick the same idle host
+        for node, host, obstacle in self._offers(now, allowed, need_bytes):
+            if not obstacle:
+                found.append((-_rate(host.size.cpus, host.size.speed, host.load), host.load, hash((node, lot)), node))
+        return [node for *_, node in sorted(found)]
+
+    def why_at_home(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> str:
+        """Why there are no `better_hosts`; empty if there are."""
+        if self.has_room_at_home:
+            return HOME_HAS_ROOM
+        obstacles = {obstacle for *_, obstacle in self._offers(now, allowed, need_bytes)}
+        if not obstacles:
+            return NO_HOSTS
+        return "" if "" in obstacles else f"each other node {', or '.join(sorted(obstacles))}"
+
+    def _offers(self, now: float, allowed: Container[int] | None, need_bytes: int) -> Iterator[tuple[int, _Host, str]]:
+        """Each host that takes jobs, with what speaks against one more, if anything does."""
+        at_home = _rate(max(0.0, self.home.cpus - self._serving), self.home.speed, self.home_load)
         for node, host in self._hosts.items():
             size, load = host.size, host.load
-            if not host.is_offered or now < host.rests_until or (allowed is not None and node not in allowed):
+            if not host.is_offered:
                 continue
-            if not host.has_memory_for(need_bytes):
-                continue
-            if size.limits_cpus and not _has_free_cpu(size.cpus, load):
-                continue
-            if load < JOBS_PER_CPU_MAX * max(1.0, size.cpus) and (rate := _rate(size.cpus, size.speed, load)) > at_home:
-                found.append((-rate, load, hash((node, lot)), node))
-        return [node for *_, node in sorted(found)]
+            if allowed is not None and node not in allowed:
+                yield node, host, HOSTS_NOT_ALLOWED
+            elif now < host.rests_until:
+                yield node, host, HOSTS_FAILED
+            elif not host.has_memory_for(need_bytes):
+                yield node, host, HOSTS_LACK_MEMORY
+            else:
+                is_full = load >= JOBS_PER_CPU_MAX * max(1.0, size.cpus)
+                is_full |= size.limits_cpus and not _has_free_cpu(size.cpus, load)
+                yield node, host, HOSTS_BUSY if is_full or _rate(size.cpus, size.speed, load) <= at_home else ""

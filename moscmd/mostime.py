@@ -1,12 +1,14 @@
 """The command `mostime`: runs a command, and then says where its programs ran and why some did so at home.
 
-It is only the command's parent, like time(1).  The daemon keeps the tally (`omdiscd/following/`).
+It is only the command's parent, like time(1), and the subreaper of its orphans, so that they remain its descendants.
+The daemon keeps the tally (`omdiscd/following/`).
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import ctypes
 import errno
 import json
 import os
@@ -20,13 +22,19 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from moscmd.command import JSON_VERSION, CommandParser, printable, run
+from moscmd.mosctl_nproc import usable_processors
 from moscmd.mosrun import EXIT_CANNOT_EXECUTE, EXIT_NOT_FOUND
-from moscmd.mostime_report import CommandTimes, lines_of, summary_of
+from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, summary_of
+from moscmd.wide import WIDE_VARIABLE
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 ANSWER_S = scaled(5.0)
+ORPHANS_S = 1.0
+"""How long the report waits for orphans.  The workers of R, for example, end just after their parent."""
+_POLL_S = 0.01
+_PR_SET_CHILD_SUBREAPER = 36
 _OF_THE_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
 _CHILDRENS_TICKS = slice(13, 15)  # cutime and cstime in proc_pid_stat(5), counted from the state
 
@@ -56,10 +64,14 @@ def _mostime(arguments: Sequence[str]) -> int:
     if not command:
         parser().error("a command is expected")
     use = _ask("follow.begin")
-    before = _times()
+    began, (home_before_s, away_before_s) = time.monotonic(), _cpu_times()
     status = _run(command)
-    times = CommandTimes(*(after - earlier for after, earlier in zip(_times(), before, strict=True)))
-    summary = summary_of(times, use if isinstance(use, str) else _ask("follow.end"))
+    real_s, left_running = time.monotonic() - began, _wait_for_orphans()
+    home_s, away_s = _cpu_times()
+    times = CommandTimes(real_s, home_s - home_before_s, away_s - away_before_s, left_running)
+    summary = summary_of(times, use := use if isinstance(use, str) else _ask("follow.end"))
+    if not isinstance(use, str):
+        summary["notes"] += _advice_to_widen(summary, use.get("mean_busy", 0.0), command)
     if options.json:
         _say(json.dumps({"version": JSON_VERSION, "kind": "mostime", "data": summary}))
     else:
@@ -79,16 +91,29 @@ def _ask(verb: str) -> dict[str, Any] | str:
         return error.message
 
 
-def _times() -> CommandTimes:
-    """The kernel counts only the time used at home.  The shims add the rest to what the C library returns."""
+def _advice_to_widen(summary: dict[str, Any], mean_busy: float, command: list[str]) -> list[str]:
+    is_wide = WIDE_VARIABLE in os.environ or "--wide" in " ".join(command).split()
+    if not is_wide and is_sized_by_home(summary, mean_busy, len(os.sched_getaffinity(0))):
+        with contextlib.suppress(MosixError):  # the daemon has just stopped, and so there is no cluster
+            if (usable := usable_processors()).hosts:
+                return [
+                    f"It ran no more at once than this node can take, and the cluster has {usable.cpus} processors. "
+                    f"Start it with mosrun --wide, or tell it to run {usable.jobs} jobs."
+                ]
+    return []
+
+
+def _cpu_times() -> tuple[float, float]:
+    """At home and away.  The kernel counts only the first.  The shims add the other to what the C library returns."""
     ticks = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[_CHILDRENS_TICKS]
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     home_s = sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
-    return CommandTimes(time.monotonic(), home_s, used.ru_utime + used.ru_stime - home_s)
+    return home_s, used.ru_utime + used.ru_stime - home_s
 
 
 def _run(command: list[str]) -> int:
     """Returns the exit status, or the negated signal.  The terminal's signals are for the command alone."""
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
     inherited = {signo: signal.signal(signo, signal.SIG_IGN) for signo in _OF_THE_TERMINAL}
     inherited[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, _OF_THE_TERMINAL)  # or the child would ignore an early Ctrl-C
@@ -98,7 +123,19 @@ def _run(command: list[str]) -> int:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         _exec(command)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    while (ended := os.wait())[0] != pid:
+        pass  # an orphan
+    return os.waitstatus_to_exitcode(ended[1])
+
+
+def _wait_for_orphans() -> int:
+    """Returns how many still run after ORPHANS_S."""
+    deadline = time.monotonic() + ORPHANS_S
+    with contextlib.suppress(ChildProcessError):  # none is left
+        while time.monotonic() < deadline:
+            if not os.waitpid(-1, os.WNOHANG)[0]:
+                time.sleep(_POLL_S)
+    return len(Path(f"/proc/self/task/{os.getpid()}/children").read_bytes().split())
 
 
 def _exec(command: list[str]) -> NoReturn:

@@ -9,26 +9,36 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, Final, NamedTuple
 
-PROGRAMS_SHOWN, CAUSES_SHOWN, NODES_SHOWN = 6, 3, 4
+from omprotocol.reason import HOME_HAD_ROOM
+
+PROGRAMS_SHOWN, CAUSES_SHOWN, NODES_SHOWN = 6, 8, 4
 SMALL_SHARE: Final = 0.05
 """A program with less of the CPU time gets no line of its own, unless it has been away."""
 ESTIMATED_SHARE: Final = 0.1
 NOTICEABLE_S: Final = 0.1
+LONG_S: Final = 2.0
+"""A shorter command gets no remarks on how it has used the processors."""
+IDLE_SHARE, BUSY_SHARE = 0.1, 0.6
 HOME: Final = "0"
 _Plain = dict[str, Any]
 
 
 class CommandTimes(NamedTuple):
-    """`away_s`: the CPU time on other nodes, as far as it was credited to this process."""
+    """`away_s`: the CPU time on other nodes, as far as it was credited to this process.
+
+    `left_running`: how many of the command's orphans had not ended.
+    """
 
     real_s: float
     home_s: float
     away_s: float
+    left_running: int = 0
 
 
 def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
     """The data of --json.  `use`: the result of `follow.end`, or why there is none."""
     programs = [] if isinstance(use, str) else use["programs"]
+    mean_busy = 0.0 if isinstance(use, str) else use.get("mean_busy", 0.0)
     rows = [
         {key: one[key] for key in ("program", "runs", "runs_away", "may_have_more", "causes")}
         | {"cpu_s": dict(one["cpu_s"]), "estimated_s": {}}
@@ -39,8 +49,13 @@ def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
     away_s = sum(_away_s(row["cpu_s"]) for row in rows) + (unseen_away_s if unseen_away_s >= NOTICEABLE_S else 0.0)
     home_s = max(times.home_s, sum(row["cpu_s"].get(HOME, 0.0) for row in rows))
     notes = []
-    if home_s - times.home_s >= NOTICEABLE_S:
+    if times.left_running:
+        left = f"{times.left_running} of its processes"
+        notes.append(f"The command has left {left} running, so some CPU time may be missing.")
+    elif home_s - times.home_s >= NOTICEABLE_S:
         notes.append("The command has not waited for all its processes, so some CPU time may be missing.")
+    if times.real_s >= LONG_S and max(mean_busy, (home_s + away_s) / times.real_s) < IDLE_SHARE:
+        notes.append("It mostly waited. If a server did its work, as a job queue does, those processes were missed.")
     if isinstance(use, str):
         notes.append(f"Nothing is known of its programs. {use}")
     else:
@@ -54,6 +69,20 @@ def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
             notes.append("Some runs are missing or have not ended yet.")
     rows.sort(key=lambda row: -sum(row["cpu_s"].values()))
     return {"real_s": times.real_s, "home_cpu_s": home_s, "away_cpu_s": away_s, "programs": rows, "notes": notes}
+
+
+def is_sized_by_home(summary: _Plain, mean_busy: float, home_cpus: int) -> bool:
+    """Whether the command has kept home's processors busy with runs that stayed only because they had room there.
+
+    `mean_busy`: see `follow.end`.  It misses short runs, and the CPU time misses the time that they have waited.
+    """
+    cpu_s, roomy_s = summary["home_cpu_s"] + summary["away_cpu_s"], 0.0
+    for row in summary["programs"]:
+        if row["runs"] > 1:
+            runs = sum(cause["runs"] for cause in row["causes"] if cause.get("code") == HOME_HAD_ROOM)
+            roomy_s += sum(row["cpu_s"].values()) * runs / row["runs"]
+    is_busy = summary["real_s"] >= LONG_S and max(mean_busy, cpu_s / summary["real_s"]) >= BUSY_SHARE * home_cpus
+    return bool(is_busy and roomy_s >= cpu_s / 2)
 
 
 def _divide(total_s: float, programs: list[_Plain], rows: list[_Plain], *, is_home: bool) -> float:
@@ -126,8 +155,8 @@ def _figures(row: _Plain) -> str:
 
 
 def _causes(causes: list[_Plain]) -> list[str]:
-    """Those that a user can act on come first: returns, and causes with advice."""
-    causes = sorted(causes, key=lambda one: (one["what"] == "stayed", not one["advice"], -one["runs"]))
+    """The most frequent comes first."""
+    causes = sorted(causes, key=lambda one: (-one["runs"], one["what"] == "stayed"))
     lines = []
     for cause in causes[:CAUSES_SHOWN]:
         what = "stayed at home" if cause["what"] == "stayed" else cause["what"]

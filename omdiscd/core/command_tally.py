@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from omprotocol.reason import Reason, as_utf8
+from omprotocol.reason import UNKNOWN, Reason, as_utf8
 
 PROGRAMS_MAX, CAUSES_MAX, PROCESSES_MAX = 256, 16, 4096
 OTHERS: Final = "(others)"
@@ -22,18 +22,24 @@ UNREPORTED_S: Final = 2.5
 """The mean age of the last report of a moved process's CPU time."""
 LONG_RUN_S: Final = 2.0
 """Below this CPU time, why a run was not placed says more than why it was not moved."""
-_NOT_RECORDED: Final = Reason("the cause was not recorded, as after the loss of its host")
+_NOT_RECORDED: Final = Reason(
+    "the cause was not recorded, as after the loss of its host", advice="mosctl report lists the losses."
+)
 _NUMBER: Final = re.compile(r"[\d.]+")
 _Outcome = Literal["stayed", "came home"]
 
 
 class CauseCount(msgspec.Struct):
-    """So many `runs` have stayed at home or come home for one cause.  The numbers in `why` are those of the latest."""
+    """So many `runs` have stayed at home or come home for one cause.  The numbers in `why` are those of the latest.
+
+    `code` is "home-had-room" if more runs at once would have made them leave.
+    """
 
     what: _Outcome
     why: str
     advice: str
     runs: int = 0
+    code: str = UNKNOWN
 
 
 class ProgramUse(msgspec.Struct):
@@ -241,7 +247,7 @@ class CommandTally:
         if run.cause is not None:
             run.cause.runs -= 1
         run.cause = cause = causes.setdefault(key, CauseCount(what, "", ""))
-        cause.why, cause.advice = as_utf8(why.sentence), as_utf8(why.advice)
+        cause.why, cause.advice, cause.code = as_utf8(why.sentence), as_utf8(why.advice), why.code
         cause.runs += 1
 
 

@@ -17,6 +17,7 @@ import msgspec
 
 from balancer.events import ProcessSample
 from balancer.runs import TOO_SHORT
+from balancer.slots import HOME_HAS_ROOM
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
@@ -26,7 +27,7 @@ from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin_process import ProcessIdentity
 from omdiscd.core.command_tally import OTHERS, CommandTally, ProgramUse, RunMember
-from omdiscd.following.advice import recall_reason, stay_reason
+from omdiscd.following.advice import NOT_LEARNED, PASSING, with_advice
 from omdiscd.following.lineage import FollowedProcess, Lineage
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.attempt import Attempt
@@ -47,19 +48,22 @@ LAST_REPORTS_S: Final = scaled(3.0)
 """How long the end of a command waits for the reports of its last runs."""
 _POLL_S: Final = 0.01
 _OF_YOUNG_PROCESSES: Final = {(TOO_SHORT,), (PASS_OF_PLACEABLE,), (STARTING_WORKER,), (IMPORTING,), (NOT_SURVEYED,)}
-_NO_BETTER_NODE: Final = "no other node was known to have more room than home"
-_NOT_LEARNED: Final = "it used too little CPU time for a move, and was not known to be worth starting elsewhere"
+_NOT_CAUGHT: Final = Reason("its start was not examined in time", advice=PASSING)
 _SENT_HOME: Final = {
-    "balancer": Reason("a balancer found home the better place for it"),
-    "request": Reason("a user asked for that, or its host was being emptied"),
+    "balancer": Reason("a balancer found home the better place for it", advice=PASSING),
+    "request": Reason("a user asked for that, or its host was being emptied", advice=PASSING),
 }
 
 
 class CommandUse(msgspec.Struct):
-    """What the descendants of a command have done. `is_complete`: no report of a run was lost or is still due."""
+    """What the descendants of a command have done. `is_complete`: no report of a run was lost or is still due.
+
+    `mean_busy`: how many of them have used or waited for a processor at home, on average.
+    """
 
     is_complete: bool
     programs: list[ProgramUse]
+    mean_busy: float = 0.0
 
 
 @dataclass
@@ -69,6 +73,9 @@ class _Command:
     tally: CommandTally = field(default_factory=CommandTally)
     placed: set[int] = field(default_factory=set)
     is_complete: bool = True
+    ticks: int = 0
+    demand: float = 0.0
+    """The sum, over all ticks, of the processors that its processes have wanted."""
 
     def name_for(self, uid: int, name: str) -> str:
         """The scripts and files of other users are not the caller's business."""
@@ -120,7 +127,8 @@ class Following:
             command.is_complete = False
         self._commands.pop(caller.pid, None)
         self._tell_catcher()
-        use = CommandUse(command.is_complete and not command.placed, command.tally.result())
+        mean_busy = command.demand / max(1, command.ticks)
+        use = CommandUse(command.is_complete and not command.placed, command.tally.result(), mean_busy)
         plain: dict[str, Any] = msgspec.to_builtins(use, str_keys=True)
         return plain
 
@@ -156,7 +164,7 @@ class Following:
             command.is_complete &= not report.has_gap
             for event in report.events:
                 if event.what == "came home":
-                    why = recall_reason(event.why, event.code) or _SENT_HOME["request"]
+                    why = with_advice(event.why) or _SENT_HOME["request"]
                     command.tally.came_home(event.pid, why, is_guess=not event.why)
         self._refusals = dict(list(self._refusals.items())[-REFUSALS_MAX:])
 
@@ -165,9 +173,10 @@ class Following:
         if stay.node:
             why = NO_REASON
         elif refusal is not None and abs(refusal.at - stay.began) < REFUSAL_VALID_S:
-            why = stay_reason(refusal.why, refusal.advice)
+            why = with_advice(refusal.why, refusal.advice)
         else:
-            why = stay_reason(start.why or self._placement.why_not_placed(stay.uid, start.program) or _NO_BETTER_NODE)
+            words = start.why or self._placement.why_not_placed(stay.uid, start.program) or start.why_no_host
+            why = with_advice(words) or _NOT_CAUGHT
         for command in filter(None, map(self._commands.get, start.commands)):
             command.tally.started(stay.pid, command.name_for(stay.uid, stay.program), stay.node, why)
             if stay.node:
@@ -182,8 +191,13 @@ class Following:
         self._explained = {key: entry for key, entry in self._explained.items() if now < entry[0]}
         explained_max = len(self._explained) + EXPLAINED_PER_TICK
         lineage = Lineage(self._commands, self._placement.takes_children_along)
+        for command in self._commands.values():
+            command.ticks += 1
         for sample in samples:
             if found := lineage.find(sample.pid, sample.cpu_s):
+                if tracked := self._balancing.core.processes.tracked.get(sample.pid):
+                    for pid in found.commands:
+                        self._commands[pid].demand += tracked.demand
                 is_young = sample.vetoes in _OF_YOUNG_PROCESSES and not (sample.locked or sample.exempt)
                 if found.is_young_fork or sample.exempt == PART_OF_OPENMOSIX:
                     why = NO_REASON
@@ -196,7 +210,8 @@ class Following:
                 command.tally.sampled_away(away.pid, away.node, away.cpu_s)
 
     def _why_young(self, found: FollowedProcess) -> Reason:
-        return stay_reason(self._placement.why_not_placed(found.uid, found.program) or _NOT_LEARNED)
+        why = self._placement.why_not_placed(found.uid, found.program)
+        return with_advice(why or (NOT_LEARNED if self._placement.is_crowded else HOME_HAS_ROOM))
 
     def _why_stays(self, sample: ProcessSample, found: FollowedProcess, explained_max: int) -> Reason:
         """An explanation takes milliseconds, so processes that are alike share one."""
@@ -206,7 +221,7 @@ class Following:
             with contextlib.suppress(MosixError, OSError):  # it has ended
                 why = self._balancing.why_stays(sample.pid, with_survey=with_survey)
                 if why and process_facts.read_stat(sample.pid).state != "Z":
-                    self._explained[key] = time.monotonic() + EXPLANATION_VALID_S, stay_reason(why, why.advice)
+                    self._explained[key] = time.monotonic() + EXPLANATION_VALID_S, with_advice(why, why.advice)
         return self._explained[key][1] if key in self._explained else NO_REASON
 
     def _tallies(self, found: FollowedProcess) -> Iterator[tuple[CommandTally, RunMember]]:
@@ -228,7 +243,7 @@ class Following:
 
     def _recalled(self, pid: int, order: RecallOrder) -> None:
         for command in self._commands.values():
-            command.tally.came_home(pid, recall_reason(order.why, order.cause))
+            command.tally.came_home(pid, with_advice(order.why))
 
 
 def _lives(process: ProcessIdentity) -> bool:

@@ -21,7 +21,7 @@ import msgspec
 from balancer.admission import HOME, Admission, StartTicket
 from balancer.lifetimes import Executable
 from balancer.memory_needs import UNKNOWN_BYTES
-from balancer.slots import Slots, slowness_of
+from balancer.slots import NEWLY_CROWDED, OLD_LOADS, Slots, slowness_of
 from migrated.catch.compilations import runs_compilation
 from migrated.catch.describe import describe
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
@@ -210,10 +210,21 @@ class Catcher:
             if slots.is_crowded and not event.is_delayed:
                 self._mark()
 
-    def _start_here(self, event: ExecEvent) -> None:
+    def _start_here(self, event: ExecEvent, ticket: StartTicket | None = None) -> None:
         self._events.allow(event)
+        self._starts.followed.starts_here(event.tid, partial(self._why_no_host, ticket))
         self._home.add(event.tid, time.monotonic())
         self._watch.starts_here(event.tid)
+
+    def _why_no_host(self, ticket: StartTicket | None) -> str:
+        """`ticket` is None for an exec that was not considered."""
+        now = time.monotonic()
+        if ticket is None:
+            return self._slots.why_at_home(now) or NEWLY_CROWDED
+        if ticket.had_no_link:
+            return NotPlaced.START_NO_LINK.sentence
+        why = self._slots.why_at_home(now, ticket.allowed, ticket.need_bytes)
+        return why or ("" if self._may_place(now) else OLD_LOADS)
 
     def _runs_placeable(self, pid: int) -> bool:
         return executable_of(pid).learned_as in self._wanted.programs and self._home.is_ours(pid)
@@ -235,7 +246,7 @@ class Catcher:
             told = partial(self._queue, ticket), partial(self._pass_on, ticket)
             thread = ExecThread(self._events, event, self._slowness, check, *told)
         except (NotWanted, StaysHome, OSError, RuntimeError) as error:
-            self._start_here(event)
+            self._start_here(event, ticket)
             if isinstance(error, StaysHome):
                 self._starts.stays(attempt, error.reason)
             return
@@ -291,6 +302,7 @@ class Catcher:
             caller, attempt, thread = self._stopped[ticket]
             if ticket.node == HOME:
                 thread.let_go()
+                self._starts.followed.starts_here(attempt.pid, partial(self._why_no_host, ticket))
                 self._starts.stays(attempt, NotPlaced.START_NO_LINK() if ticket.had_no_link else None)
             else:
                 thread.leave_waiting(DELAY_S - min(now - ticket.since, LINK_WAIT_S))

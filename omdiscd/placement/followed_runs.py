@@ -9,6 +9,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
@@ -19,6 +20,8 @@ from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import FollowedStay
 from omprotocol.job_stays import JobStay
 
+_STARTING_MAX: Final = 1024
+
 
 class FollowedRuns:
     """Nothing is read while `commands` is empty."""
@@ -27,15 +30,25 @@ class FollowedRuns:
         self._report = report
         self._admitted: dict[int, FollowedStay] = {}
         self._placed: dict[int, JobStay] = {}
+        self._why_no_host: dict[int, str] = {}
         self.commands: frozenset[int] = frozenset()
         self.rule_against: Callable[[int], str] = lambda _pid: ""
         """See `omdiscd.placement.candidates.rule_against`."""
+
+    def starts_here(self, pid: int, why_no_host: Callable[[], str]) -> None:
+        """Keep the reason of this moment: the stay is noted only after the exec, when the loads have changed."""
+        if self.commands:
+            self._why_no_host.pop(pid, None)
+            self._why_no_host[pid] = why_no_host()
+            if len(self._why_no_host) > _STARTING_MAX:
+                del self._why_no_host[next(iter(self._why_no_host))]
 
     def note(self, stay: JobStay) -> None:
         """Take a stay of the timeline, of which only the starts at home count."""
         if stay.how == "started" and stay.ended is None and (start := self._start_of(stay.pid, 0, stay.began)):
             with contextlib.suppress(OSError):  # it has ended
                 start.why = self.rule_against(stay.pid)
+            start.why_no_host = self._why_no_host.pop(stay.pid, "")
             self._report(start)
 
     def admitted(self, pid: int, node: int) -> None:

@@ -112,13 +112,14 @@ class FollowedStay(msgspec.Struct, array_like=True):
     """The start of a run below the followed processes `commands`, or the end of its stay on a host.
 
     `stay.program` is a `program_label`.  An end has only `stay`.
-    `why`: the rule that keeps this process at home, if any.
+    `why`: the rule that keeps this process at home, if any.  `why_no_host`: the result of `Slots.why_at_home`.
     """
 
     stay: JobStay
     commands: list[int] = []
     program: Executable = Executable("")
     why: str = ""
+    why_no_host: str = ""
 
 
 class CatchReport(msgspec.Struct, tag=True):

@@ -87,6 +87,8 @@ class PlacementService:
         """Gets the stays of the runs of marked programs, when they begin and when they end."""
         self.note_report: Callable[[CatchReport], None] = lambda _report: None
         """Gets each report of the catcher."""
+        self.is_crowded = True
+        """Whether a process waited for a processor at the last sample.  True if that is not known."""
         self._followed = CatchFollowed()
         balancing.start_programs_while(migration.can_start_programs, self._model)
         if not form.place_at_exec:
@@ -175,8 +177,8 @@ class PlacementService:
         self._lifetimes.observe_delivery(cpu_s, delay_s, min(1.0, cpus / max(1.0, load)))
         if self._has_hosts.is_set():
             self._note_sizes([one for one, _ in busy[:OBSERVED_MAX]])
-        is_crowded = load > max(1.0, cpus) + _BUSY
-        if is_crowded and not self._why_off() and self._hosts(now):
+        self.is_crowded = load > max(1.0, cpus) + _BUSY
+        if self.is_crowded and not self._why_off() and self._hosts(now):
             self._learn([one for one, _ in busy if one.program and not one.locked][:OBSERVED_MAX], now)
         self._tell()
 

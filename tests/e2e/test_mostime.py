@@ -1,12 +1,13 @@
 """mostime, run by an ordinary user on nodes with the default settings."""
 
 import json
+import signal
 import sys
 
 import pytest
 
 from omlab.process import PIPE
-from tests.support.clusters import ask, own_cluster, wait_for_map
+from tests.support.clusters import ask, configure, own_cluster, wait_for_map
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.timeout(400)]
 RUNS = 40
@@ -23,6 +24,7 @@ if sys.argv[1:]:
     with open(sys.argv[1], "r+b") as file:
         mmap.mmap(file.fileno(), 1)[0] = 1
 """
+LOCKER = "import fcntl; fcntl.fcntl(open('rows.db', 'w'), fcntl.F_OFD_SETLK, bytes([fcntl.F_WRLCK]) + bytes(31))"
 MAPPER = "import mmap; f = open('/tmp/table', 'w+b'); f.truncate(1); m = mmap.mmap(f.fileno(), 1); print(); input()"
 
 
@@ -80,3 +82,40 @@ def test_every_placed_run_of_a_script_is_counted(home):
     assert placed <= job["runs_away"] <= RUNS
     assert job["cpu_s"]["2"] > 0
     assert sum(cause["runs"] for cause in job["causes"] if cause["what"] == "stayed") <= RUNS - job["runs_away"]
+
+
+def test_an_orphan_is_followed_and_its_recall_for_a_lock_names_the_file(home):
+    home.path_of("/tmp/locks.py").write_text(WORKER.partition("if sys.argv")[0] + LOCKER)
+    command = ["mostime", "--json", "nomig", "sh", "-c", 'exec 3<&0; ("$0" locks.py <&3 &) | cat', sys.executable]
+    with home.popen(command, user="om", directory="/tmp", stdin=PIPE, stdout=PIPE, stderr=PIPE) as job:
+        home.run(["migrate", job.stdout.readline().decode().strip(), "2"], user="om")
+        job.stdin.write(b"\n")
+        job.stdin.flush()
+        (orphan,) = (one for one in programs_in(job.stderr.read()).values() if one["runs_away"])
+    assert orphan["cpu_s"]["2"] > 0.8 * AWAY_S
+    (cause,) = orphan["causes"]
+    assert cause["why"] == "it was about to use an OFD lock (/tmp/rows.db)"
+    assert cause["advice"].startswith("Let each run write a file of its own")
+
+
+def test_nproc_counts_no_host_for_jobs_that_would_stay(home):
+    def nproc(*command):
+        return int(home.run([*command, "mosctl", "nproc"], user="om").stdout)
+
+    own = int(home.run(["nproc"]).stdout)
+    assert nproc() == int(home.run(["mosrun", "--wide", "nproc"], user="om").stdout) == 4 * own
+    assert nproc("nomig") == nproc("iojob") == own
+    try:
+        for setting in "automatic = false", 'exclude_users = ["om"]', 'policy = "none"':
+            restart(home, f"[balancing]\n{setting}\n")
+            wide = home.run(["mosrun", "--wide", "nproc"], user="om")
+            assert (int(wide.stdout), setting.split()[0] in wide.stderr) == (own, True), wide.stderr
+    finally:
+        restart(home, "")
+        home.wait_for(lambda: nproc() > own, "a host")
+
+
+def restart(node, settings):
+    node.kill_daemon(signal.SIGTERM)
+    configure(node, settings)
+    node.start_daemon()

@@ -54,3 +54,13 @@ def test_a_signal_of_the_terminal_ends_the_command_and_the_report_follows(enviro
         os.killpg(job.pid, signo)
         assert job.stderr.read().startswith(f"mostime: the command was ended by signal {signo:d}\nmostime: ")
         assert job.wait() == status
+
+
+def test_orphans_count_and_those_that_outlive_the_command_are_mentioned(environment):
+    busy = f"{sys.executable} -c 'import time\nwhile time.process_time() < 0.3: pass'"
+    done = run(environment, *MOSTIME, "--json", "sh", "-c", f"({busy} &) | cat; exit 7")
+    assert done.returncode == 7
+    assert json.loads(done.stderr)["data"]["home_cpu_s"] > 0.25
+    pipes = dict.fromkeys(("stdin", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([*MOSTIME, "sh", "-c", "exec 3<&0; cat <&3 2>&- &"], env=environment, **pipes) as job:
+        assert b"The command has left 1 of its processes running" in job.stderr.read()

@@ -77,3 +77,17 @@ def test_a_host_that_fails_rests_longer_each_time() -> None:
         slots.failed(2, now)
     assert (slots.better_hosts(1.9), slots.better_hosts(2.0)) == ([], [2])
     assert slots.better_hosts(2.0, allowed={3}) == []
+
+
+def test_it_says_why_no_host_is_better() -> None:
+    slots = Slots()
+    assert slots.why_at_home(0.0) == "home had a free processor"
+    slots.home_load = 2
+    assert slots.why_at_home(0.0) == "no other node accepted programs"
+    slots.offer(NodeSize(1, 1, 1), [NodeSize(2, 1, 1, load=5), NodeSize(3, 1, 1, free_bytes=1 << 30)], 0.0)
+    assert slots.why_at_home(0.0) == ""
+    too_large = "each other node had too little free memory for it, or was too busy or too slow"
+    assert slots.why_at_home(0.0, None, 1 << 30) == too_large
+    slots.failed(3, 0.0)
+    resting = "each other node had just failed to start a program, or was not among those that it may use"
+    assert slots.why_at_home(0.0, {3}) == resting

@@ -2,8 +2,9 @@
 
 import msgspec
 
-from moscmd.mostime_report import CommandTimes, lines_of, summary_of
+from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, summary_of
 from omdiscd.core.command_tally import CauseCount, ProgramUse
+from omprotocol.reason import HOME_HAD_ROOM
 
 
 def report(times: CommandTimes, *programs: ProgramUse, is_complete: bool = True) -> list[str]:
@@ -51,3 +52,27 @@ def test_processes_that_nobody_has_waited_for_count_as_far_as_they_were_seen() -
     first, _, note = report(CommandTimes(9.0, 0.0, 0.0), ProgramUse("sim", 4, 0, False, {0: 8.0}, {0: 4.0}))
     assert first == "mostime: 9.0 s real, 8.0 s CPU, none of it on other nodes"
     assert "has not waited for all its processes" in note
+
+
+def test_the_most_frequent_cause_comes_first() -> None:
+    returns = [CauseCount("came home", f"rare {letter}", "Do that.", 1) for letter in "abc"]
+    use = ProgramUse("sim", 18, 3, False, {0: 1.0}, {}, [*returns, CauseCount("stayed", "common", "", 15)])
+    lines = report(CommandTimes(1.0, 1.0, 0.0), use)
+    assert (lines[2], lines[-2]) == ("    15 stayed at home: common.", "    1 came home: rare c.")
+
+
+def test_a_client_of_a_job_queue_is_told_that_its_jobs_were_missed() -> None:
+    assert report(CommandTimes(60.0, 0.05, 0.0))[1].endswith("as a job queue does, those processes were missed.")
+
+
+def test_a_command_is_sized_by_home_if_it_fills_it_and_nothing_else_keeps_its_runs() -> None:
+    def is_sized(cpu_s: float, runs: int, code: str, mean_busy: float = 0.0) -> bool:
+        use = ProgramUse("sim", runs, 0, False, {0: cpu_s}, {}, [CauseCount("stayed", "why", "", runs, code)])
+        plain = {"is_complete": True, "programs": msgspec.to_builtins([use], str_keys=True)}
+        return is_sized_by_home(summary_of(CommandTimes(10.0, cpu_s, 0.0), plain), mean_busy, 4)
+
+    assert is_sized(38.0, 4, HOME_HAD_ROOM)
+    assert is_sized(10.0, 4, HOME_HAD_ROOM, mean_busy=3.9), "under a quota"
+    assert not is_sized(10.0, 40, HOME_HAD_ROOM), "one after another"
+    assert not is_sized(38.0, 1, HOME_HAD_ROOM), "threads"
+    assert not is_sized(38.0, 4, "unknown"), "they could not have left"
