@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from moscmd.command import JSON_VERSION, CommandParser, printable, run
+from moscmd.lost_hosts import notes_on_kept_files, telling_of_waits
 from moscmd.mosctl_nproc import usable_processors
 from moscmd.mosrun import EXIT_CANNOT_EXECUTE, EXIT_NOT_FOUND
 from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, summary_of
@@ -65,13 +66,15 @@ def _mostime(arguments: Sequence[str]) -> int:
         parser().error("a command is expected")
     use = _ask("follow.begin")
     began, (home_before_s, away_before_s) = time.monotonic(), _cpu_times()
-    status = _run(command)
+    began_at, status = time.time(), _run(command, is_quiet=options.json)
     real_s, left_running = time.monotonic() - began, _wait_for_orphans()
     home_s, away_s = _cpu_times()
     times = CommandTimes(real_s, home_s - home_before_s, away_s - away_before_s, left_running)
     summary = summary_of(times, use := use if isinstance(use, str) else _ask("follow.end"))
     if not isinstance(use, str):
         summary["notes"] += _advice_to_widen(summary, use.get("mean_busy", 0.0), command)
+        if any(row["runs_away"] for row in summary["programs"]):
+            summary["notes"] += notes_on_kept_files(began_at)
     if options.json:
         _say(json.dumps({"version": JSON_VERSION, "kind": "mostime", "data": summary}))
     else:
@@ -111,7 +114,7 @@ def _cpu_times() -> tuple[float, float]:
     return home_s, used.ru_utime + used.ru_stime - home_s
 
 
-def _run(command: list[str]) -> int:
+def _run(command: list[str], *, is_quiet: bool) -> int:
     """Returns the exit status, or the negated signal.  The terminal's signals are for the command alone."""
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
     inherited = {signo: signal.signal(signo, signal.SIG_IGN) for signo in _OF_THE_TERMINAL}
@@ -123,8 +126,9 @@ def _run(command: list[str]) -> int:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         _exec(command)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    while (ended := os.wait())[0] != pid:
-        pass  # an orphan
+    with contextlib.nullcontext() if is_quiet else telling_of_waits(lambda text: _say(printable(f"mostime: {text}"))):
+        while (ended := os.wait())[0] != pid:
+            pass  # an orphan
     return os.waitstatus_to_exitcode(ended[1])
 
 

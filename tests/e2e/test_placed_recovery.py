@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import shlex
 import signal
 import tempfile
@@ -206,6 +207,23 @@ def test_a_job_whose_lines_would_come_twice_waits_for_its_user(lab: PlacedLab) -
             assert one.finish() == (0, b"")
             assert one.files() == {"log": "start\nother\nstart\n", "result": "done\n"}
         assert said[3] in lab.home.run(["mps", "--recovery"], user="om").stderr
+
+
+def test_mostime_tells_of_a_waiting_job_and_of_kept_files(lab: PlacedLab) -> None:
+    lab.wait_until_placing()
+    where = lab.home.run(["mktemp", "-d"], user="om").stdout.strip()
+    directory, script = lab.home.path_of(where), "echo $0 > $0; : > $0.waits; until test -e go; do sleep 0.05; done"
+    jobs = f'mosrun -2 --inexact-recovery {SHELL} -c "$0" a & mosrun -2 {SHELL} -c "$0" b; wait'
+    with lab.home.popen(["mostime", "sh", "-c", jobs, script], user="om", directory=where, stderr=PIPE) as mostime:
+        lab.home.wait_for(lambda: len(list(directory.glob("*.waits"))) == 2, "both jobs")
+        assert [(directory / name).read_text() for name in "ab"] == ["a\n", "b\n"]
+        end_standing_jail(lab)
+        (command,) = re.findall("`(.*)`", mostime.stderr.readline().decode())
+        lab.home.run(command.split(), user="om")
+        (directory / "go").touch()
+        kept = re.findall(r"is kept in (\S+)", mostime.stderr.read().decode())
+        assert mostime.wait() == 0
+    assert {"a", "b"} <= {path.name for one in kept for path in lab.home.path_of(one + where).glob("*")}
 
 
 @pytest.mark.parametrize("writer", [": > result", "(: > result)"], ids=["root", "child"])
