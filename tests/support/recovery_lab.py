@@ -37,6 +37,11 @@ def outlook(home: Node, pid: int) -> dict[str, Any]:
     return next(row for row in ask(home, "process.list")["processes"] if row["pid"] == pid)
 
 
+def needs_consent(row: dict[str, Any]) -> bool:
+    """Whether this row of `process.list` is of a job that waits because its recovery would not be exact."""
+    return bool(row.get("waiting")) and row["why_lost_code"] == "recovery-inexact"
+
+
 def losses(home: Node) -> tuple[int, int]:
     """How many of this node's jobs have been recovered, and how many killed."""
     rows = ask(home, "report", node=home.number)["nodes"][str(home.number)]["rows"]

@@ -1,0 +1,174 @@
+"""One batch on its home node: a user's shell that starts the workers, and starts each again if it is killed."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import os
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from omlab.node import Node
+from omlab.node_root import ORDINARY_UID, ORDINARY_USER
+from omlab.process import PIPE, NodeProcess
+from omprotocol.errors import MosixError
+from tests.soak.batches.directory import names_in, read_files, write_files
+from tests.soak.batches.kinds import ITEMS, KINDS, WORKERS, Entry, owner_of
+from tests.soak.batches.oracle import Exit, Look, Seen
+from tests.soak.batches.plans import BatchPlan
+from tests.support.clusters import ask
+
+WORKER = Path(__file__).with_name("worker.pl")
+PATIENCE_S = 180.0
+_KILLED = 128 + signal.SIGKILL, 128 + signal.SIGTERM
+_RUNS_MAX = 9
+"""So that rows have one length, and a reader cannot get parts of two."""
+
+
+@dataclasses.dataclass
+class WorkerRun:
+    worker: str
+    way: str
+    pid: int = 0
+    """0 until the shell has told it."""
+    signals: set[int] = dataclasses.field(default_factory=set)
+    """Those that may end it."""
+    exit: Exit | None = None
+
+
+class RunningBatch:
+    """Works in `top`/files on `home`.  `is_host_up` says whether a rerun may be placed on `host`."""
+
+    def __init__(self, home: Node, host: int, top: str, plan: BatchPlan, is_host_up: threading.Event) -> None:
+        self.plan, self.kind = plan, KINDS[plan.kind]
+        self.runs: list[WorkerRun] = []
+        self._home, self._host, self._is_host_up = home, host, is_host_up
+        self._top, self._directory = home.path_of(top), f"{top}/files"
+        self._looks: list[Look] = []
+        self._messages: list[str] = []
+        self._tail: NodeProcess | None = None
+        self._lock = threading.RLock()
+        """Keeps a look from overlapping a rerun, and the batch from seeming done between an exit and its rerun."""
+        self._top.mkdir(parents=True)
+        os.chown(self._top, ORDINARY_UID, -1)
+        (self._top / WORKER.name).write_bytes(WORKER.read_bytes())
+        write_files(self._top / "files", self.kind.first_files, ORDINARY_UID)
+        self._shell = home.popen(["bash"], user=ORDINARY_USER, directory=self._directory, stdin=PIPE, stdout=PIPE)
+        self._type("umask 022; set -o pipefail; exec 4>&1 > /dev/null")
+        if "&3" in self.kind.redirection:
+            self._type(f"exec 3> {self.kind.shared}")
+        self._thread = ThreadPoolExecutor(1)
+        self._listening = self._thread.submit(self._listen)
+
+    def start(self, *ways: str) -> None:
+        """Start the workers that the plan starts in one of these ways."""
+        for worker, way in zip(WORKERS, self.plan.ways, strict=False):
+            if way in ways:
+                self._start(worker, way, 0 if way == "late" else self.plan.pause_s)
+
+    def _start(self, worker: str, way: str, pause_s: float) -> None:
+        with self._lock:
+            self.runs.append(WorkerRun(worker, way))
+            index, number = len(self.runs) - 1, sum(run.worker == worker for run in self.runs)
+            program = f"perl ../{WORKER.name} {self.kind.name} {worker} {number} {ITEMS} {pause_s and f'{pause_s:.2f}'}"
+            prefix = f"mosrun -F -{self._host}" if way == "placed" else ""
+            job = f"(echo pid {index} $BASHPID >&4; exec {prefix} {program} 2>&4 3>&- 4>&-)"
+            self._type(f"{{ {job} {self.kind.redirection.format(worker)}; echo exit {index} $? >&4; }} < /dev/null &")
+
+    def _type(self, command: str) -> None:
+        assert self._shell.stdin is not None
+        self._shell.stdin.write(f"{command}\n".encode())
+
+    def _listen(self) -> None:
+        assert self._shell.stdout is not None
+        for line in self._shell.stdout:
+            match line.split():
+                case b"pid", index, pid:
+                    self.runs[int(index)].pid = int(pid)
+                case b"exit", index, status:
+                    self._note_exit(self.runs[int(index)], int(status))
+                case _:
+                    self._messages.append(line.decode(errors="replace").rstrip())
+
+    def _note_exit(self, run: WorkerRun, status: int) -> None:
+        with self._lock:
+            files = read_files(
+                self._top / "files", lambda path: path == self.kind.shared or owner_of(path) == run.worker
+            )
+            run.exit = Exit(status, files, frozenset(run.signals))
+            if status in _KILLED and sum(one.worker == run.worker for one in self.runs) < _RUNS_MAX:
+                is_placed = self.plan.rerun == "placed" and self._is_host_up.is_set()
+                self._start(run.worker, *(("placed", self.plan.pause_s) if is_placed else ("home", 0)))
+
+    @property
+    def living(self) -> list[WorkerRun]:
+        if self._listening.done():
+            self._listening.result()
+        with self._lock:
+            return [run for run in self.runs if run.exit is None]
+
+    def is_away(self, run: WorkerRun) -> bool:
+        try:
+            return bool(run.pid and run.exit is None and ask(self._home, "process.get", pid=run.pid)["where"])
+        except MosixError:
+            if self._home.path_of(f"/proc/{run.pid}/exe").exists():
+                raise
+            return False
+
+    def send_away(self) -> None:
+        """Move the workers that are to be moved, and wait for the placed ones.  One that is refused stays at home."""
+        for run in self.living:
+            name = self._home.wait_for(lambda run=run: run.pid and f"/proc/{run.pid}/comm", "a start", PATIENCE_S)
+            comm = self._home.path_of(name)
+            self._home.wait_for(lambda comm=comm: comm.read_text() not in ("bash\n", "mosrun\n"), "exec", PATIENCE_S)
+            if run.way == "moved":
+                with contextlib.suppress(MosixError):  # the counts show how many jobs were away
+                    ask(self._home, "migrate", pid=run.pid, to=self._host)
+            elif run.way == "placed":
+                self._home.wait_for(lambda run=run: self._messages or self.is_away(run), "a placement", PATIENCE_S)
+
+    def open_gate(self, name: str) -> None:
+        """Make the file "go" or "end", for which the workers wait."""
+        (self._top / name).touch()
+
+    def has_output(self) -> bool:
+        """Opens no file."""
+        paths = {name: self._top / "files" / name for name in names_in(self._top / "files")}
+        sizes = {name: path.stat().st_size for name, path in paths.items() if path.is_file()}
+        return any(size > len(self.kind.before.get(name, Entry()).data or b"") for name, size in sizes.items())
+
+    def look(self, command: str) -> None:
+        """Run "wc" or "cp" on the watched file, or start to follow it with "tail"."""
+        path, options = self.kind.watched, {"user": ORDINARY_USER, "directory": self._directory}
+        if command == "tail":
+            argv = ["tail", "-n", "+1", "-f", path]
+            self._tail = self._tail or self._home.popen(argv, stdout=PIPE, stderr=PIPE, **options)
+            return
+        script = f"wc -l {path}" if command == "wc" else f"cp -f {path} ../copy && cat ../copy"
+        with self._lock:
+            done = self._home.run(["sh", "-c", f"LC_ALL=C; export LC_ALL; {script}"], check=False, **options)
+            if "replaced while being copied" in done.stderr:
+                return
+            is_missing = "No such file" in done.stderr
+            self._messages += [] if is_missing else done.stderr.splitlines()
+            self._looks.append(Look(command, None if is_missing else done.stdout.encode()))
+
+    def seen(self) -> Seen:
+        """Call it once, when no worker is left."""
+        if self._tail is not None:
+            self._tail.kill()
+            output, errors = self._tail.communicate()
+            self._looks.append(Look("tail", output))
+            self._messages += errors.decode(errors="replace").splitlines()
+        workers = {run.worker for run in self.runs}
+        exits = {worker: [run.exit for run in self.runs if run.worker == worker and run.exit] for worker in workers}
+        return Seen(exits, read_files(self._top / "files"), self._looks, self._messages)
+
+    def close(self) -> None:
+        """Kill what is left of it."""
+        self._home.run(["pkill", "-KILL", "--session", str(self._shell.pid)], check=False)
+        self._thread.shutdown()
+        for process in filter(None, (self._shell, self._tail)):
+            process.__exit__()
