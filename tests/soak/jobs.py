@@ -14,7 +14,8 @@ from omlab.node import Node
 from omlab.process import PIPE
 from tests.real.journey import tree_at
 from tests.soak.workloads import FILES, Workload
-from tests.support.recovery_lab import reported_losses
+from tests.support.clusters import ask
+from tests.support.recovery_lab import needs_consent, reported_losses
 
 HUNG_S = 420.0
 """A job takes seconds, and an outage at most half a minute."""
@@ -25,8 +26,6 @@ for pid in $(pgrep --session $1); do echo $pid: $(cat /proc/$pid/wchan /proc/$pi
 ss --unix --processes
 """
 """Brings the job home, since a deputy does not show what its body waits for."""
-_REPEATED = b"repeats its last lines here"
-"""How a recovery announces in a common log that some lines come twice."""
 _BASH = "bash", "-e", "-o", "pipefail", "-c"
 _numbers = itertools.count(1)
 
@@ -38,7 +37,8 @@ class Result(NamedTuple):
     output: bytes
     errors: bytes
     is_struck: bool = False
-    """One of its processes was reported killed with its host, after which the job may do anything but lose files."""
+    """One of its processes was reported killed with its host, or waited for consent to an inexact recovery and was
+    killed for that.  The job may then do anything but lose files."""
     damage: str = ""
     """What is wrong with the files of such a job."""
 
@@ -51,13 +51,7 @@ class Result(NamedTuple):
             return "hung"
         if self.status in (-signal.SIGKILL, 128 + signal.SIGKILL):
             return "lost"
-        if self.status == unmoved.status and _REPEATED in self.output:
-            return "right" if _lines(self.output) == _lines(unmoved.output) else "wrong"
         return "right" if (self.status, self.output) == (unmoved.status, unmoved.output) else "wrong"
-
-
-def _lines(output: bytes) -> set[bytes]:
-    return {line for line in output.splitlines() if _REPEATED not in line}
 
 
 class Jobs:
@@ -67,6 +61,7 @@ class Jobs:
         self.home = home
         self.running: set[int] = set()
         self._exposed: defaultdict[int, set[int]] = defaultdict(set)
+        self._given_up: set[int] = set()
 
     def note_crash(self) -> None:
         """Remember the processes that each job has now."""
@@ -74,12 +69,17 @@ class Jobs:
             self._exposed[shell] |= {pid for pid, _ in tree_at(self.home, shell)}
 
     def end_struck(self) -> None:
-        """Kill the jobs that have lost a process: a pool would wait for it for ever."""
+        """Kill the jobs that have lost a process, or have one that waits for consent after a crash.
+
+        A pool would wait for ever, and the results of an inexact recovery could not be judged.
+        """
+        self._given_up |= {row["pid"] for row in ask(self.home, "process.list")["processes"] if needs_consent(row)}
         for shell in filter(self._is_struck, sorted(self.running)):
             self.home.run(["kill", "-KILL", "--", f"-{shell}"], check=False)
 
     def _is_struck(self, shell: int) -> bool:
-        return bool(self._exposed[shell] and self._exposed[shell] & reported_losses(self.home).keys())
+        exposed = self._exposed[shell]
+        return bool(exposed and exposed & (self._given_up | reported_losses(self.home).keys()))
 
     def run(self, workload: Workload) -> Result:
         with self._directory() as directory:
