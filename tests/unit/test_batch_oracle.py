@@ -101,6 +101,8 @@ def test_a_status_is_not_invented() -> None:
     assert "status 0" in judged("table", first)
     assert "nothing explains" in judged("table", second, before=(Exit(137, first),))
     assert "nothing explains" in judged("table", second, before=(killed(first)._replace(status=1),))
+    assert "status 125" in judged("table", second, before=(Exit(125, first),))
+    assert not judged("table", second, before=(Exit(125, having("table", "a.out", b"")),))
 
 
 @pytest.mark.parametrize(("kind", "path"), [("table", "a.out"), ("append", "out.csv")])

@@ -8,6 +8,7 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from omlab.node import Node
@@ -16,7 +17,7 @@ from omlab.process import PIPE, NodeProcess
 from omprotocol.errors import MosixError
 from tests.soak.batches.directory import names_in, read_files, write_files
 from tests.soak.batches.kinds import ITEMS, KINDS, WORKERS, Entry, owner_of
-from tests.soak.batches.oracle import Exit, Look, Seen
+from tests.soak.batches.oracle import NOT_STARTED, Exit, Look, Seen
 from tests.soak.batches.plans import BatchPlan
 from tests.support.clusters import ask
 
@@ -98,8 +99,8 @@ class RunningBatch:
                 self._top / "files", lambda path: path == self.kind.shared or owner_of(path) == run.worker
             )
             run.exit = Exit(status, files, frozenset(run.signals))
-            if status in _KILLED and sum(one.worker == run.worker for one in self.runs) < _RUNS_MAX:
-                is_placed = self.plan.rerun == "placed" and self._is_host_up.is_set()
+            if status in (*_KILLED, NOT_STARTED) and sum(one.worker == run.worker for one in self.runs) < _RUNS_MAX:
+                is_placed = self.plan.rerun == "placed" and status in _KILLED and self._is_host_up.is_set()
                 self._start(run.worker, *(("placed", self.plan.pause_s) if is_placed else ("home", 0)))
 
     @property
@@ -120,14 +121,16 @@ class RunningBatch:
     def send_away(self) -> None:
         """Move the workers that are to be moved, and wait for the placed ones.  One that is refused stays at home."""
         for run in self.living:
-            name = self._home.wait_for(lambda run=run: run.pid and f"/proc/{run.pid}/comm", "a start", PATIENCE_S)
-            comm = self._home.path_of(name)
-            self._home.wait_for(lambda comm=comm: comm.read_text() not in ("bash\n", "mosrun\n"), "exec", PATIENCE_S)
+            self._home.wait_for(partial(self._has_started, run), f"the start of {run}", PATIENCE_S)
             if run.way == "moved":
                 with contextlib.suppress(MosixError):  # the counts show how many jobs were away
                     ask(self._home, "migrate", pid=run.pid, to=self._host)
-            elif run.way == "placed":
-                self._home.wait_for(lambda run=run: self._messages or self.is_away(run), "a placement", PATIENCE_S)
+
+    def _has_started(self, run: WorkerRun) -> bool:
+        if run.exit is not None:
+            return True
+        is_loaded = run.pid and self._home.path_of(f"/proc/{run.pid}/comm").read_text() not in ("bash\n", "mosrun\n")
+        return bool(is_loaded and (run.way != "placed" or self._messages or self.is_away(run)))
 
     def open_gate(self, name: str) -> None:
         """Make the file "go" or "end", for which the workers wait."""

@@ -9,6 +9,9 @@ from typing import NamedTuple
 
 from tests.soak.batches.kinds import WORKERS, BatchKind, Files, part_of, states
 
+NOT_STARTED = 125
+"""The status of mosrun when it has not started its program, as when an overloaded daemon does not answer."""
+
 
 class Exit(NamedTuple):
     """The end of one run of a worker."""
@@ -35,7 +38,7 @@ class Look(NamedTuple):
 
 class Seen(NamedTuple):
     exits: Mapping[str, Sequence[Exit]]
-    """For each worker, in order.  A run that was killed is followed by another."""
+    """For each worker, in order.  A run that was killed or not started is followed by another."""
     files: Files
     """At the very end, when the host is back and has no job any more."""
     looks: Sequence[Look] = ()
@@ -46,7 +49,7 @@ class Seen(NamedTuple):
 
 def differences(kind: BatchKind, seen: Seen) -> list[str]:
     """What no undisturbed run could have given; empty if all is right."""
-    found = [f"on standard error: {line}" for line in seen.messages if not line.startswith("mosrun: warning: ")]
+    found = [f"on standard error: {line}" for line in seen.messages if not line.startswith("mosrun: ")]
     histories = {}
     for worker in ("", *WORKERS):
         try:
@@ -74,10 +77,12 @@ def _history(kind: BatchKind, worker: str, exits: Sequence[Exit]) -> list[Files]
     history = [part_of(kind, worker, kind.first_files)]
     for run, one in enumerate(exits, 1):
         which = f"run {run} of {worker}, status {one.status}"
-        if one.status and one.status - 128 not in one.signals:
+        if one.status not in (0, NOT_STARTED) and one.status - 128 not in one.signals:
             raise _Impossible(f"{which}: nothing explains that status")
         possible, left = list(states(kind, worker, run, history[-1])), part_of(kind, worker, one.files)
-        allowed = possible if one.status else possible[-1:]
+        allowed = {0: possible[-1:], NOT_STARTED: [possible[1 if kind.name == "table" else 0]]}.get(
+            one.status, possible
+        )
         if left not in allowed:
             nearest = min((_changes(state, left) for state in allowed), key=lambda changes: len("".join(changes)))
             raise _Impossible(f"{which}: {'; '.join(nearest)}")

@@ -97,6 +97,7 @@ class Round:
             stack.callback(batch.close)
             self._batches.append(batch)
             batch.start("placed", "moved", "home")
+        for batch in self._batches:
             batch.send_away()
         for batch in self._batches:
             batch.open_gate("go")
