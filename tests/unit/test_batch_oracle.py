@@ -115,6 +115,13 @@ def test_nobody_sees_a_file_go_back(kind: str, path: str) -> None:
     assert judged(kind, files, Look("cp", rows(2) + NOTICE))
 
 
+def test_a_job_may_be_killed_in_any_rewrite_of_its_file() -> None:
+    before = (killed(having("checkpoint", "a.out", b"")),)
+    last, looks = having("checkpoint", "a.out", b"a-16,2\n"), (Look("cp", b"a-03,1\n"), Look("cp", b"a-01,2\n"))
+    assert not judged("checkpoint", last, *looks, before=before)
+    assert judged("checkpoint", last, *looks[::-1], before=before)
+
+
 def test_tail_sees_each_row_once() -> None:
     files = having("append", "out.csv", rows())
     assert not judged("append", files, Look("cp", rows(9)), Look("tail", rows(5)))

@@ -8,7 +8,6 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from pathlib import Path
 
 from omlab.node import Node
@@ -22,7 +21,6 @@ from tests.soak.batches.plans import BatchPlan
 from tests.support.clusters import ask
 
 WORKER = Path(__file__).with_name("worker.pl")
-PATIENCE_S = 180.0
 _KILLED = 128 + signal.SIGKILL, 128 + signal.SIGTERM
 _RUNS_MAX = 9
 """So that rows have one length, and a reader cannot get parts of two."""
@@ -118,19 +116,23 @@ class RunningBatch:
                 raise
             return False
 
-    def send_away(self) -> None:
-        """Move the workers that are to be moved, and wait for the placed ones.  One that is refused stays at home."""
-        for run in self.living:
-            self._home.wait_for(partial(self._has_started, run), f"the start of {run}", PATIENCE_S)
-            if run.way == "moved":
-                with contextlib.suppress(MosixError):  # the counts show how many jobs were away
-                    ask(self._home, "migrate", pid=run.pid, to=self._host)
+    def has_started(self) -> bool:
+        """Whether each worker runs its program: on the host if it is to be placed, unless mosrun has said otherwise."""
+        return all(map(self._has_started, self.living))
 
     def _has_started(self, run: WorkerRun) -> bool:
-        if run.exit is not None:
-            return True
-        is_loaded = run.pid and self._home.path_of(f"/proc/{run.pid}/comm").read_text() not in ("bash\n", "mosrun\n")
-        return bool(is_loaded and (run.way != "placed" or self._messages or self.is_away(run)))
+        try:
+            is_loaded = self._home.path_of(f"/proc/{run.pid}/comm").read_text() not in ("bash\n", "mosrun\n")
+        except (FileNotFoundError, ProcessLookupError):  # the shell has yet to tell its PID, or its exit
+            return False
+        return is_loaded and (run.way != "placed" or bool(self._messages) or self.is_away(run))
+
+    def move_away(self) -> None:
+        """Move the workers that are to be moved.  One that is refused stays at home, as the counts then show."""
+        for run in self.living:
+            if run.way == "moved":
+                with contextlib.suppress(MosixError):
+                    ask(self._home, "migrate", pid=run.pid, to=self._host)
 
     def open_gate(self, name: str) -> None:
         """Make the file "go" or "end", for which the workers wait."""

@@ -86,7 +86,7 @@ def _history(kind: BatchKind, worker: str, exits: Sequence[Exit]) -> list[Files]
         if left not in allowed:
             nearest = min((_changes(state, left) for state in allowed), key=lambda changes: len("".join(changes)))
             raise _Impossible(f"{which}: {'; '.join(nearest)}")
-        history += possible[: possible.index(left) + 1]
+        history += possible[: len(possible) - possible[::-1].index(left)]  # a rewritten file is empty many times
     return history
 
 

@@ -18,14 +18,15 @@ from typing import Any, NamedTuple
 from omlab.node import DAEMON_LOG, Node
 from omlab.node_root import CHECKOUT, ORDINARY_HOME
 from omprotocol.errors import MosixError
-from tests.soak.batches.batch import PATIENCE_S, RunningBatch, WorkerRun
+from tests.soak.batches.batch import RunningBatch, WorkerRun
 from tests.soak.batches.oracle import differences
 from tests.soak.batches.plans import RoundPlan, Step
 from tests.support.clusters import ask, map_states
 from tests.support.placed_lab import processes_named, send_signal
 from tests.support.recovery_lab import crash, needs_consent
 
-_POLL_S = 0.25
+_PATIENCE_S = 180.0
+_FIRST_POLL_S, _LAST_POLL_S = 0.05, 1.0
 _KEPT = CHECKOUT / "build" / "batches"
 _numbers = itertools.count(1)
 
@@ -98,11 +99,12 @@ class Round:
             self._batches.append(batch)
             batch.start("placed", "moved", "home")
         for batch in self._batches:
-            batch.send_away()
+            self._until(batch.has_started, "the start of the workers")
+            batch.move_away()
         for batch in self._batches:
             batch.open_gate("go")
         for batch in self._batches:
-            self._home.wait_for(batch.has_output, "the first output", PATIENCE_S)
+            self._home.wait_for(batch.has_output, "the first output", _PATIENCE_S)
 
     def _take_steps(self) -> None:
         now_s = 0.0
@@ -172,7 +174,7 @@ class Round:
             run.signals.add(number := signal.Signals[f"SIG{step.action}"])
             send_signal(self._home, run.pid, number)
             if step.action == "KILL":  # SIGTERM may have to wait for the host
-                self._home.wait_for(lambda run=run: run.exit, f"the exit of {run.pid} after SIGKILL", PATIENCE_S)
+                self._home.wait_for(lambda run=run: run.exit, f"the exit of {run.pid} after SIGKILL", _PATIENCE_S)
 
     def _count(self, action: str, hit: set[RunningBatch]) -> None:
         self.tally.injected[action] += 1
@@ -214,11 +216,11 @@ class Round:
 
     def _until(self, holds: Callable[[], bool], what: str) -> None:
         """Unlike `Node.wait_for`, it asks seldom, lets errors through, and acts as the jobs' user meanwhile."""
-        end = time.monotonic() + PATIENCE_S
+        end, pause_s = time.monotonic() + _PATIENCE_S, _FIRST_POLL_S
         while not holds():
             if time.monotonic() > end:
-                raise TimeoutError(f"waited {PATIENCE_S:g} s for {what}")
-            time.sleep(_POLL_S)
+                raise TimeoutError(f"waited {_PATIENCE_S:g} s for {what}")
+            time.sleep(pause_s := min(1.3 * pause_s, _LAST_POLL_S))
             self._give_up_crashed_jobs()
 
     def _log(self, node: Node) -> str:
