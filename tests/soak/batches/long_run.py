@@ -17,7 +17,7 @@ from tests.support.clusters import configure, own_cluster, start_daemons, wait_f
 
 SETTINGS = '[balancing]\npolicy = "none"\n'
 """Only the plan sends jobs away."""
-_BATCHES_PER_ROUND = 6
+_BATCHES_PER_ROUND = 8
 _RECOVER_AFTER_S = 60.0
 _STAGGER_S = 5.0
 """Between the first rounds of two hosts, since the start of a round takes most of its processor time."""
