@@ -84,9 +84,8 @@ def fork_fuse_proxy(
     device = os.open("/dev/fuse", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     mounted, tell_mounted = os.pipe()
     order = RequestOrder()
-    held = None if jobs is None else HeldRequests()
-    keep = {listener.fileno(), device, mounted, *order.for_proxy, *([held.proxys_end.fileno()] if held else [])}
-    roots = JobRoots()
+    held, roots = HeldRequests(), JobRoots()
+    keep = {listener.fileno(), device, mounted, *order.for_proxy, held.proxys_end.fileno()}
     run = partial(_run_fuse_proxy, spec, listener, device, mounted, order, jobs, held, roots)
     proxy = fork_child("files", keep, run)
     os.close(mounted)
@@ -183,7 +182,7 @@ def _run_fuse_proxy(
     mounted: int,
     order: Order,
     jobs: JobNumbers | None,
-    held: HeldRequests | None,
+    held: HeldRequests,
     roots: JobRoots,
 ) -> int:
     hello = hello_of(spec)

@@ -48,7 +48,7 @@ async def report(event: JailEvent, guest: GuestState) -> int | None:
             await link.send(BodyEnded(how="signal", status=signal.SIGKILL, offsets={}))
             return 0
         case NeverRan():
-            await link.send(Failed(event.message))
+            await link.send(Failed(event.message, event.causes))
             return 0
         case RequestRefused():
             _log.warning("guest.refused", extra={"why": event.message})

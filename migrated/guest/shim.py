@@ -7,10 +7,12 @@ It owns the jail, the host's ends of the relays and the lease, and takes the gue
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 
 from migrated.core.lease import GuestLease
+from migrated.core.reasons.staying import Why
 from migrated.guest.body import BodyMaker, begin_body, complete_body
 from migrated.guest.commit import start_body, wait_for_commit
 from migrated.guest.connections import until_given_up
@@ -21,6 +23,8 @@ from migrated.guest.state import GuestState
 from migrated.guest.supervise import GuestSupervisor
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.jail.messages import JailReady
+from migrated.mfs.client.held_requests import HeldRequests
+from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Arrival
 from migrated.wire.link import Link, ReservationCancelled
 from migrated.wire.messages import (
@@ -44,10 +48,13 @@ class GuestShim:
         self._maker = maker
         self._calls = GuestCalls(guest)
         self.departures = GuestDepartures(guest, self._calls, pages)
+        self._has_arrived = self._needs_second_mount = False
 
     async def run(self) -> None:
         """Serve the guest from home's first message to its end, and then clean up."""
         spec, link = self._guest.spec, self._guest.link
+        if (held := self._guest.root.held) is not None:
+            asyncio.get_running_loop().add_reader(held.shims_end, self._recall_held, held)
         try:
             heartbeat = asyncio.create_task(send_heartbeats(link), name="signs of life")
             try:
@@ -71,10 +78,12 @@ class GuestShim:
         try:
             arrival, decision = await self._make_body(prepare)
         except (MosixError, OSError, ValueError, KeyError, TimeoutError) as error:
-            why = f"Node {spec.node} could not restore process {spec.pid}: {str(error) or TOO_SLOW}"
-            await link.send(Failed.by(error, why))
+            cause = Stays(Why.TWO_MOUNTS()) if self._needs_second_mount else error
+            why = f"Node {spec.node} could not restore process {spec.pid}: {str(cause) or TOO_SLOW}"
+            await link.send(Failed.by(cause, why))
             await until_hung_up(link, _CLOSE_TIMEOUT_S)
             return None
+        self._has_arrived = True
         lease = await wait_for_commit(guest, arrival, decision)
         if lease is not None:
             assert isinstance(link, Link)
@@ -120,6 +129,12 @@ class GuestShim:
             in_background(guest.descendants.watch(guest.link.post)),
         ):
             await supervisor.run()
+
+    def _recall_held(self, held: HeldRequests) -> None:
+        for request in held.take():
+            if not (self._has_arrived and self._guest.recall_for(request)):
+                self._needs_second_mount = True
+                request.end(errno.EREMOTE)
 
     def _clean_up(self) -> None:
         guest = self._guest

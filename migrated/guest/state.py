@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
+from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Rule
 from migrated.core.syscall_table import entry_for, entry_without_exec_for
@@ -21,6 +22,8 @@ from migrated.jail.messages import (
 )
 from migrated.linux.procfs import innermost_id
 from migrated.linux.seccomp_notify import InterceptedCall
+from migrated.mfs.client.held_requests import HeldRequest
+from migrated.probe.maps import read_status, read_threads
 from migrated.probe.status import state_of
 from migrated.processors.on_host import GuestTracing
 from migrated.relay.guest_table import GuestRelays
@@ -112,6 +115,20 @@ class GuestState:
 
     def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
         self.recalls.hold(listener, call, cause, name)
+
+    def recall_for(self, request: HeldRequest, namespace: int = -1) -> bool:
+        """Ask for a recall if the request comes from the guest.  Returns whether it does.
+
+        `namespace`: the index, among a thread's IDs, of the one in the PID namespace that has mounted the root.
+        """
+        for pid in self.jail.pids():
+            with contextlib.suppress(ProcessGone):
+                for tid in read_threads(pid):
+                    with contextlib.suppress(ProcessGone):
+                        if int(read_status(tid)["NSpid"].split()[namespace]) == request.thread:
+                            self.recalls.enter_mount(tid, request.end, request.what, Cause.SYSTEM_CALL)
+                            return True
+        return False
 
     def create_tracing(self, *, is_placed: bool) -> GuestTracing:
         """Set `tracing`, which is not attached yet."""

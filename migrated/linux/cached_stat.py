@@ -15,7 +15,9 @@ from migrated.linux.libc import libc
 
 _AT_FDCWD = -100
 _AT_STATX_DONT_SYNC = 0x4000
-_BASIC_STATS = 0x7FF
+_AT_SYMLINK_NOFOLLOW, _AT_NO_AUTOMOUNT, _AT_EMPTY_PATH = 0x100, 0x800, 0x1000
+_BASIC_STATS, _MNT_ID = 0x7FF, 0x1000
+_MOUNT_ID = struct.Struct("=144xQ")
 _STATX = struct.Struct("=16x3IH2xQQ64xqI4x4I112x")
 
 
@@ -42,6 +44,16 @@ def stat_cached(path: str) -> FileStatus:
     links, uid, gid, mode, inode, size, seconds, rest, *devices = _STATX.unpack(buffer.raw)
     special, device = os.makedev(*devices[:2]), os.makedev(*devices[2:])
     return FileStatus(links, uid, gid, mode, inode, special, device, size, seconds * 10**9 + rest)
+
+
+def mount_id_at(fd: int, name: bytes = b"") -> int:
+    """The id of the mount that has `name` in the directory `fd`, or without a name `fd` itself.  Raises OSError."""
+    buffer = ctypes.create_string_buffer(_STATX.size)
+    flags = _AT_STATX_DONT_SYNC | _AT_SYMLINK_NOFOLLOW | _AT_NO_AUTOMOUNT | _AT_EMPTY_PATH
+    if libc.statx(fd, name, flags, _MNT_ID, buffer):
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code), name)
+    return int(_MOUNT_ID.unpack_from(buffer)[0])
 
 
 def size_and_mtime(status: FileStatus | os.stat_result) -> tuple[int, int]:

@@ -131,6 +131,36 @@ def test_a_fifo_recalls_the_compiler_with_its_temporary_file(lab: PlacedLab, pro
     lab.home.wait_for(lambda: "about to use a FIFO" in lab.home.log()[logged:], "the recall")
 
 
+@pytest.mark.parametrize("program", ["gcc -c -xc empty", "sh -c ./bin/as"])
+def test_jobs_in_two_mounts_of_a_directory_keep_their_parents(lab: PlacedLab, project: Project, program: str) -> None:
+    """The first job runs in one/lib.  Then one starts in two/lib, and one goes there."""
+    project.sh("mkdir one/lib two/lib one/lib/bin; touch one/lib/empty; echo one > one/name; echo two > two/name")
+    script = project.directory / "one/lib/bin/as"
+    script.write_text(f'#!/bin/sh\ncd "$GOES"; {WHERE}; test -e waits || {{ {WAIT}; }}; cat ../name\n')
+    script.chmod(0o755)
+    top = f"/var/tmp/{project.directory.name}"
+    lab.home.run(["mount", "--bind", "one/lib", "two/lib"], directory=top)
+    command = f"COMPILER_PATH=$PWD/bin exec mosrun -2 {program}"
+
+    def start(directory: str, goes: str = ".") -> NodeProcess:
+        return lab.home.popen(["sh", "-c", f"cd {top}/{directory}; GOES={goes} {command}"], user=USER, stdout=PIPE)
+
+    try:
+        lab.home.wait_for(
+            lambda: project.sh(f"touch one/lib/waits; cd one/lib; GOES=. {command}") == "away\none\n", "a jail"
+        )
+        project.sh("rm one/lib/waits")
+        with start("one/lib") as first:
+            lab.home.wait_for((project.directory / "one/lib/waits").exists, "the job's wait")
+            for directory, goes in (("two/lib", "."), ("one/lib", "../../two/lib")):
+                with start(directory, goes) as other:
+                    assert other.communicate(b"", 60)[0] == b"home\ntwo\n"
+            project.sh("touch one/lib/go")
+            assert first.communicate(b"", 60)[0] == b"away\none\n"
+    finally:
+        lab.home.run(["umount", "-l", f"{top}/two/lib"])
+
+
 def test_a_lock_recalls_the_job(project: Project) -> None:
     project.before_assembling(f"{WHERE}; flock -n lock true; {WHERE}")
     with project.start() as job:

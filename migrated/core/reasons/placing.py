@@ -38,6 +38,10 @@ class NotPlaced(Catalog):
     # Its program.
     START_BY_DESCRIPTOR = "its program was started by descriptor, or from /proc"
     START_FILE_CHANGED = "its program or directory was removed or replaced"
+    START_SECOND_MOUNT = (
+        "its program or directory is mounted twice, and other jobs on that node have used the other mount",
+        "Use the same path in all jobs.",
+    )
     START_INTERPRETER = "its program needs binfmt_misc, or a script as its interpreter"
     START_ONLY_LINKS = "it only links, and serving a linker's reads and writes costs home more than running it"
     START_NATIVE = (

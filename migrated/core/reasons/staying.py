@@ -130,6 +130,10 @@ class Why(Catalog):
         "Raise its limit with prlimit --pid {pid} --nofile.",
     )
     NOT_MOUNTED = "descriptor {fd} is a POSIX message queue, or was opened in another mount namespace", _CLOSE
+    TWO_MOUNTS = (
+        "it uses one directory or file through two mounts, as with a bind mount",
+        "It can move if it uses only one of the two paths.",
+    )
     ROOT_DENIED = (
         "root may not access {path} ({file_system})",
         "It can move if root may search the directories on that path and read its programs.",

@@ -16,6 +16,14 @@ _PF_FORKNOEXEC: Final = 0x40
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.05
 
 
+def is_running(body: int) -> bool:
+    """Whether the body has left the spawner's code, or has ended."""
+    try:
+        return not int(stat_fields(body)[_FLAGS]) & _PF_FORKNOEXEC
+    except (ProcessVanished, OSError):
+        return True
+
+
 async def until_running(body: int) -> None:
     """Return once the body has left the spawner's code.  Raises ProcessVanished, OSError."""
     pause_s = _FIRST_PAUSE_S

@@ -6,7 +6,6 @@ Whatever fails before the program runs is answered with Failed, and home runs th
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import socket
 from collections.abc import Callable
@@ -14,11 +13,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from migrated.core.errors import ProcessGone
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.guest.body import begin_body, complete_body
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.root import GuestRoot
+from migrated.guest.standing.exec_report import is_running
 from migrated.guest.standing.fork import ForkBodyMaker
 from migrated.guest.standing.temporaries import JailTemporaries
 from migrated.guest.state import BARRIER_TIMEOUT_S, GuestState
@@ -28,9 +27,9 @@ from migrated.guest.usage import usage_of
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.standing.standing_jail import StandingJail
 from migrated.jail.standing.syscalls import entries_of
+from migrated.mfs.client.held_requests import HeldRequest
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.client.job_roots import JobRoots
-from migrated.probe.maps import read_status, read_threads
 from migrated.resources.interface.guest_side import Arrival
 from migrated.resources.interface.standing_site import JobSides
 from migrated.wire.link import LinkLost
@@ -109,7 +108,10 @@ class StandingJob:
             if not isinstance(error, MosixError | OSError | ValueError):
                 _log.exception("standing.start_failed", extra={"pid": guest.spec.pid})
             why = NotPlaced.START_HOST_FAILED(node=node, error=str(error) or "it took too long")
-            why = error.reason if isinstance(error, StaysHome) else why
+            if isinstance(error, StaysHome):
+                why = error.reason
+            elif isinstance(error, MosixError) and NotPlaced.START_SECOND_MOUNT.is_among(error.causes):
+                why = NotPlaced.START_SECOND_MOUNT()
             guest.link.post(Failed(str(why), [why.to_wire()]))
             return False
         return True
@@ -132,14 +134,11 @@ class StandingJob:
         """Whether this process of this machine belongs to the running job."""
         return self._supervisor is not None and pid in self.guest.jail.pids()
 
-    def find_thread(self, jail_tid: int) -> int | None:
-        """The ID on this machine of the running job's thread that has this ID in the standing jail."""
-        for pid in self.guest.jail.pids() if self._supervisor is not None else ():
-            with contextlib.suppress(ProcessGone):
-                for tid in read_threads(pid):
-                    if int(read_status(tid)["NSpid"].split()[-2]) == jail_tid:  # the job's namespace is the innermost
-                        return tid
-        return None
+    def recall_for(self, request: HeldRequest) -> bool:
+        """Ask for a recall if the request comes from the job's program.  Returns whether it does."""
+        if self._supervisor is None or not is_running(self.guest.body):
+            return False
+        return self.guest.recall_for(request, namespace=-2)  # the job's own is inside the standing jail's
 
     def tick(self) -> None:
         """Between two lease renewals: report the job's usage, or end it if nothing is left of it."""

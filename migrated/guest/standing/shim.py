@@ -228,13 +228,9 @@ class StandingShim:
         end(errno.ENOENT)
 
     def _recall_held(self, held: HeldRequests) -> None:
-        for jail_tid, end in held.take():
-            for job in self._jobs:
-                if (tid := job.find_thread(jail_tid)) is not None:
-                    job.guest.recalls.enter_mount(tid, end, "a FIFO, or a program on a noexec mount", Cause.SYSTEM_CALL)
-                    break
-            else:
-                end(errno.EREMOTE)  # as for the shim's own threads, and a job that has not started
+        for request in held.take():
+            if not any(job.recall_for(request) for job in self._jobs):
+                request.end(errno.EREMOTE)  # as for the shim's own threads, and a job that has not started
 
     async def _clean_up(self) -> None:
         if self._jobs and self._jail is not None:

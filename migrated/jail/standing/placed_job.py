@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import array
 import contextlib
+import errno
 import os
 import signal
 import socket
@@ -14,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from migrated.core.reasons.placing import NotPlaced
 from migrated.images.processes import sender_uid, signal_number
 from migrated.jail.messages import (
     DeliverSignal,
@@ -56,6 +58,7 @@ from migrated.linux.procfs import innermost_id
 from migrated.probe.sched_attributes import Attributes, change_attributes
 from migrated.probe.status import ProcessVanished, descendants
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
+from omprotocol.reason import Reason
 from omprotocol.timeouts import scaled
 
 _EVENT_BYTES: Final = 8192
@@ -194,7 +197,10 @@ class PlacedJob:
     def _translate(self, event: SpawnerEvent) -> JailEvent:
         match event.kind:
             case SpawnerNews.NEVER_RAN:
-                return self._report_never_ran(f"{event.tail.decode(errors='replace')}: {os.strerror(event.value)}")
+                why = f"{event.tail.decode(errors='replace')}: {os.strerror(event.value)}"
+                if event.value == errno.EREMOTE:  # see HeldRequests
+                    return self._report_never_ran(why, NotPlaced.START_SECOND_MOUNT())
+                return self._report_never_ran(why)
             case SpawnerNews.TOLD:
                 return GroupSignaled()
             case SpawnerNews.LAST_ID:
@@ -219,9 +225,9 @@ class PlacedJob:
         others = sorted(_by_inner_pid(self.pids()))
         return root_ended(status, offsets, event.user_us / 1e6, event.system_us / 1e6, others)
 
-    def _report_never_ran(self, why: str) -> JailEvent:
+    def _report_never_ran(self, why: str, *causes: Reason) -> JailEvent:
         self._never_ran = True
-        return NeverRan(why)
+        return NeverRan(why, causes=[cause.to_wire() for cause in causes])
 
     def _gone(self) -> MosixError:
         return MosixError("guest-gone", f"The jail of process {self.spec.pid} has ended.")

@@ -21,6 +21,7 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
+from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_roots import JobRoots
 from migrated.mfs.client.proxy_modes import ProxyMode
@@ -28,8 +29,8 @@ from migrated.mfs.protocol.content_digests import CONTENT
 from migrated.mfs.protocol.dir_leases import ABSENCE, AMENDMENT, CACHE_MISSING, DIR_LEASE, DirLeaseCache
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS, XattrCache
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, Notify, Opcode
-from migrated.mfs.protocol.fuse_init import HAS_COPIES, ask_for_tags, offer_extensions
-from migrated.mfs.protocol.fuse_structs import WRITE_IN, WRITE_OUT
+from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_STAND_INS, ask_for_tags, offer_extensions
+from migrated.mfs.protocol.fuse_structs import HEADER, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
     NO_ANSWER,
@@ -43,6 +44,7 @@ from migrated.mfs.protocol.invalidation_order import ECHO, FORGET_WANTED, STALE_
 from migrated.mfs.protocol.local_close import LOCAL_CLOSE
 from migrated.mfs.protocol.prefetched_replies import PREFETCH, PrefetchCache
 from migrated.mfs.protocol.request_order import RequestOrder
+from migrated.mfs.protocol.second_mounts import STAND_IN
 from migrated.mfs.protocol.sequence import Counts
 from migrated.mfs.protocol.write_behind import CREDIT, DONE, LATE_BYTES, LATE_S, MAX_MERGED_BYTES, WriteBehind
 
@@ -91,6 +93,7 @@ class ProxyConnection:
     home because root sees more names than others. `copies` enables reading equal files from the host's disk.
     `modes` need a RequestOrder. Home chooses one of them by a message whose code is its key.
     `roots` marks the changes that the root of a job asks for.
+    `held` takes the requests for stand-ins (see second_mounts).
     """
 
     def __init__(
@@ -104,6 +107,7 @@ class ProxyConnection:
         copies: HostCopies | None = None,
         modes: Mapping[int, ProxyMode] | None = None,
         roots: JobRoots | None = None,
+        held: HeldRequests | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -112,6 +116,7 @@ class ProxyConnection:
         self._stream = stream
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
         self._write_blocking = slowly
+        self._held = held
         self._out = buffer(BATCH_BYTES)
         self._out_start = self._out_end = self._out_retry = self._lazy_bytes = 0
         self._inbox = buffer(BATCH_BYTES)
@@ -184,6 +189,9 @@ class ProxyConnection:
         now, write_behind, mode = time.monotonic(), self._write_behind, self._mode
         self.requests += 1
         self.more_soon = False
+        if node_id & STAND_IN and self._held is not None and opcode not in UNANSWERED:
+            self._hold(self._held, unique, HEADER.unpack(request).pid)
+            return True
         if opcode in _ENDS_COPY and self._copies is not None:
             self._copies.forget(node_id)
         if answer := self._local_reply(opcode, unique, node_id, request, now):
@@ -205,7 +213,8 @@ class ProxyConnection:
         if opcode == Opcode.INIT:
             ask_for_tags(request[HEADER_BYTES:])
             modes = sum(one.extensions for one in self._modes.values())
-            offer_extensions(request[HEADER_BYTES:], modes | (0 if self._copies is None else HAS_COPIES))
+            others = (0 if self._copies is None else HAS_COPIES) | (0 if self._held is None else HOLDS_STAND_INS)
+            offer_extensions(request[HEADER_BYTES:], modes | others)
         elif opcode == Opcode.OPEN and mode.has_unused():
             # How home opens a file depends on its other handles, so the releases go first.
             both = mode.give_back() + request
@@ -243,6 +252,12 @@ class ProxyConnection:
         self._mode.complete(opcode, unique, node_id, request)
         if self._roots is not None and changes_something(opcode, request[HEADER_BYTES:]):
             self._roots.mark(request, thread, _CALLER.unpack_from(request)[0] if self._mode.numbers_jobs else 0)
+
+    def _hold(self, held: HeldRequests, unique: int, thread: int) -> None:
+        if thread:
+            held.hold(unique, thread, is_second_mount=True)
+        else:  # it is outside the jail, and may be the shim's loop itself
+            self._write(error_reply(unique, errno.EREMOTE))
 
     def _queue_acknowledged(self, write_behind: WriteBehind, node_id: int, write: memoryview, now: float) -> None:
         self._mode.acknowledged(node_id, write)

@@ -1,4 +1,4 @@
-"""The FUSE requests that the proxy of a compiler jail leaves to the standing shim, which recalls their jobs."""
+"""The FUSE requests that the proxy leaves to its shim, which recalls their jobs."""
 
 from __future__ import annotations
 
@@ -9,23 +9,38 @@ import socket
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, error_reply
 
-_HELD: Final = struct.Struct("=QI")
+_HELD: Final = struct.Struct("=QI?")
+
+
+class HeldRequest(NamedTuple):
+    """`thread`: the caller's ID in the jail.  `end` ends its system call with an errno."""
+
+    thread: int
+    end: Callable[[int], None]
+    is_second_mount: bool
+
+    @property
+    def what(self) -> str:
+        """What the caller was about to use."""
+        if self.is_second_mount:
+            return "a second mount of a directory or file that is in use on its host"
+        return "a FIFO, or a program on a noexec mount"
 
 
 class HeldRequests:
-    """The standing shim creates this object, and forks the proxy with `proxys_end`.  Each side polls its own end."""
+    """The shim creates this object, and forks the proxy with `proxys_end`.  Each side polls its own end."""
 
     def __init__(self) -> None:
         self.shims_end, self.proxys_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
 
-    def hold(self, unique: int, thread: int) -> None:
-        """In the proxy: leave the reply to the shim.  `thread` is the caller's ID in the standing jail."""
+    def hold(self, unique: int, thread: int, *, is_second_mount: bool = False) -> None:
+        """In the proxy: leave the reply to the shim.  `thread` is the caller's ID in the jail."""
         with contextlib.suppress(ConnectionError):  # the shim has ended, and so will the proxy
-            self.proxys_end.send(_HELD.pack(unique, thread))
+            self.proxys_end.send(_HELD.pack(unique, thread, is_second_mount))
 
     def pass_reply(self, fuse_fd: int) -> bool:
         """In the proxy, when its end is readable: give the kernel the shim's reply.  False if the shim has ended."""
@@ -37,12 +52,12 @@ class HeldRequests:
             os.write(fuse_fd, message)
         return bool(message)
 
-    def take(self) -> Iterator[tuple[int, Callable[[int], None]]]:
-        """In the shim: each newly held thread, and a function that ends its system call with an errno."""
+    def take(self) -> Iterator[HeldRequest]:
+        """In the shim: the newly held requests."""
         with contextlib.suppress(BlockingIOError):
             while packet := self.shims_end.recv(_HELD.size, socket.MSG_DONTWAIT):
-                unique, thread = _HELD.unpack(packet)
-                yield thread, partial(self._fail, unique)
+                unique, thread, is_second_mount = _HELD.unpack(packet)
+                yield HeldRequest(thread, partial(self._fail, unique), is_second_mount)
 
     def _fail(self, unique: int, error: int) -> None:
         self.shims_end.send(error_reply(unique, error or errno.EREMOTE))  # the call cannot succeed on the host

@@ -70,7 +70,7 @@ def run_proxy(
       RequestOrder the closes too.
     * `copies` lets it read system files from the host's disk if they are equal to home's.
     * `jobs` tells the server of a standing connection which job has made a request.
-    * `held`, together with `jobs`, lets the connection be that of a compiler jail.
+    * `held` takes the requests that need a recall. With `jobs`, it lets the connection be that of a compiler jail.
     * `roots` tells the server which changes the root of a job has asked for.
 
     Network errors are reported in the result, not raised.
@@ -86,7 +86,9 @@ def run_proxy(
         modes: dict[int, ProxyMode] = {} if flushes is None else {LATE_WRITES: StandingMode(jobs)}
         if modes and jobs is not None and held is not None:
             modes[NO_OPENS] = CompilerMode(jobs, held, dropper)
-        connection = ProxyConnection(fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes, roots=roots)
+        connection = ProxyConnection(
+            fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes, roots=roots, held=held
+        )
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held)
         except Ended as end:

@@ -154,11 +154,7 @@ class AttrLeases:
         directory, name = slot
         if self.nodes.known(lease.node.id) is None:
             return False
-        try:
-            status = os.stat(name, dir_fd=self.nodes.get(directory).fd, follow_symlinks=False)
-        except OSError:  # the kernel's own lookup will get the error
-            status = None
-        if status is None or not lease.node.is_like(status):
+        if (status := self.nodes.status_at(directory, name, lease.node)) is None:
             self._invalidations += self.expiry.message(directory, name, lease.node.id)
             self._invalidate_attributes(lease)
             return False
@@ -196,7 +192,4 @@ class NameExpiry:
         node = self._nodes.known(node_id)
         if node is None or not (node.handles or node.kind == stat.S_IFDIR):
             return False
-        try:
-            return node.is_like(os.stat(name, dir_fd=self._nodes.get(directory).fd, follow_symlinks=False))
-        except OSError:  # the kernel's own lookup would fail as well
-            return False
+        return self._nodes.status_at(directory, name, node) is not None

@@ -17,6 +17,7 @@ from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import (
     HAS_COPIES,
+    HOLDS_STAND_INS,
     KNOWS_NO_OPENS,
     KNOWS_STANDING,
     REPORTS_OPENS,
@@ -339,6 +340,7 @@ class ServedConnection:
             flags |= InitFlag.POSIX_LOCKS | InitFlag.FLOCK_LOCKS
         offer = parse_init(body)
         self.session.tags_devices = options.may_tag_devices and asks_for_tags(body)
+        self.session.nodes.keeps_mounts_apart = bool(offered_extensions(body) & HOLDS_STAND_INS)
         if not offered_extensions(body) & HAS_COPIES:
             self.session.offers = None
         if options.is_standing:

@@ -18,8 +18,10 @@ from collections.abc import Callable, Collection
 from itertools import chain
 from typing import Final
 
+from migrated.linux.cached_stat import mount_id_at
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
 from migrated.mfs.protocol.inode import Inode, Key
+from migrated.mfs.protocol.second_mounts import SecondMount
 from migrated.mfs.server.open_fd_access import Grants
 
 MAX_NODES: Final = 2_000_000
@@ -61,6 +63,8 @@ class NodeTable:
         self._next = self.root.id + 1
         self._making_room = False
         self.grants = Grants()
+        self.keeps_mounts_apart = False
+        """Whether a lookup raises SecondMount, which needs a host that can recall the job."""
         self.on_forget: Callable[[int], None] = lambda node_id: None
         self.contested: deque[tuple[int, bytes]] = deque(maxlen=_CONTESTED_MAX)
         """Directory and name of the latest files that were replaced at home between their lookup and their use."""
@@ -122,6 +126,8 @@ class NodeTable:
             if kind == _DIRECTORY or slot in self._closed_names:
                 return self.hold(parent, name)
             return self._add_closed(key, kind, parent, name), status
+        if mount_id := self.second_mount(node, parent, name):
+            raise SecondMount(node.id, mount_id, status)
         node.refs += 1
         if node is self.root or name in _DOTS:
             return node, status
@@ -134,7 +140,44 @@ class NodeTable:
 
     def hold(self, parent: Inode, name: bytes) -> tuple[Inode, os.stat_result]:
         """Like `lookup`, but opens the node, so that it stays usable if the name changes."""
-        return self._adopt(self._open_path(name, parent.fd), parent, name)
+        fd = self._open_path(name, parent.fd)
+        try:
+            status = os.stat(fd)
+            node = self._by_key.get((status.st_dev, status.st_ino))
+            if node is not None and (mount_id := self.second_mount(node, parent, name)):
+                raise SecondMount(node.id, mount_id, status)
+        except OSError:
+            os.close(fd)
+            raise
+        return self._adopt(fd, parent, name)
+
+    def second_mount(self, node: Inode, parent: Inode, name: bytes) -> int:
+        """The id of the mount through which `name` in the open `parent` leads to `node`; 0 if it is the node's own."""
+        if not self.keeps_mounts_apart or name in _DOTS:
+            return 0
+        if node.fd < 0 and node.parent is parent and node.name == name:
+            return 0
+        try:
+            found = mount_id_at(parent.fd, name)
+            if (fd := max(node.fd, node.used_fd)) >= 0:
+                return 0 if found == mount_id_at(fd) else found
+            if node.parent is None:
+                return 0
+            above = self.get(node.parent.id).fd
+            is_same = found == mount_id_at(above, node.name)
+            return 0 if is_same or not node.is_like(os.lstat(node.name, dir_fd=above)) else found
+        except OSError:  # one of the two names is gone
+            return 0
+
+    def status_at(self, directory: int, name: bytes, node: Inode) -> os.stat_result | None:
+        """The attributes of `node` if this name still leads to it, otherwise None."""
+        try:
+            parent = self.get(directory)
+            status = os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
+        except OSError:  # the kernel's own lookup will get the error
+            return None
+        is_covered = node.kind == _DIRECTORY and self.second_mount(node, parent, name)  # mounted on itself
+        return status if node.is_like(status) and not is_covered else None
 
     def status(self, number: int) -> os.stat_result:
         """Attributes of the node, without opening it for that; raises OSError."""
@@ -221,7 +264,7 @@ class NodeTable:
         with contextlib.suppress(OSError):  # it is gone again
             status = os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
             node = self._by_key.get((status.st_dev, status.st_ino))
-            if node is not None and node.id in self._open:
+            if node is not None and node.id in self._open and not self.second_mount(node, parent, name):
                 node.parent, node.name = parent, name
 
     def held_at(self, slots: Collection[tuple[int, bytes]] | None) -> list[Inode]:

@@ -17,6 +17,7 @@ import msgspec
 from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
 from migrated.mfs.protocol.fuse_structs import GETXATTR_IN, OPEN_OUT, RENAME_IN, Header
 from migrated.mfs.protocol.fuse_wire import changed_names, name_at, pack_attr_out, pack_entry
+from migrated.mfs.protocol.second_mounts import SecondMount
 from migrated.mfs.server import ops_attributes
 from migrated.mfs.server.inotify_log import InotifyLog
 from migrated.mfs.server.session import DIRECTORY, REGULAR, FuseOperation, ServerSession, checked_name
@@ -58,7 +59,7 @@ class ReplayOperations:
         if name == b".":  # open by handle, of a node that the kernel has forgotten
             raise OSError(errno.ESTALE, "nobody watches it")
         if header.nodeid < _PHANTOM and not header.gid & (FORCE_PHANTOM | ABSENT):
-            with contextlib.suppress(FileNotFoundError):
+            with contextlib.suppress(FileNotFoundError, SecondMount):
                 return session.entry(*session.nodes.lookup(session.nodes.get(header.nodeid), name))
         if header.gid & ABSENT:
             raise OSError(errno.ENOENT, "it is about to be made")

@@ -13,8 +13,9 @@ from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, Opcode
 from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKNOD_IN, RENAME2_IN, RENAME_IN, Header
-from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at
+from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at, pack_entry
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
+from migrated.mfs.protocol.second_mounts import SecondMount
 from migrated.mfs.server.lookup_prefetch import prefetch_target
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession, checked_name
 from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
@@ -47,6 +48,8 @@ def lookup(session: ServerSession, header: Header, body: memoryview) -> bytes:
     is_contested = (parent.id, name) in nodes.contested  # after ESTALE the kernel retries only once
     try:
         node, status = nodes.hold(parent, name) if is_contested else nodes.lookup(parent, name)
+    except SecondMount as second:  # not cached, so that any use of it makes a request
+        return pack_entry(second.stand_in, *(0,) * 5, *session.attributes(second.status))
     except FileNotFoundError:
         for file in session.common.values() if name.endswith(DELETED.encode()) else ():
             if file.is_called(name):

@@ -312,11 +312,7 @@ class StandingLeases:
             if node.has_open_lease:
                 self._invalidate(node)
             return False
-        try:
-            status = os.stat(slot[1], dir_fd=self.nodes.get(slot[0]).fd, follow_symlinks=False)
-        except OSError:  # the kernel's own lookup will get the error
-            status = None
-        if status is not None and node.is_like(status):
+        if (status := self.nodes.status_at(*slot, node)) is not None:
             if name.ctime_ns != status.st_ctime_ns:
                 name.ctime_ns = status.st_ctime_ns
                 self.on_change(node.key)

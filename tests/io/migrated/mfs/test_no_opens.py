@@ -186,7 +186,7 @@ def test_a_file_that_only_home_can_open_is_left_to_the_shim(tmp_path: Path, scri
         with without_opens(held=(held := HeldRequests())):
             with subprocess.Popen(["sh", "-c", script], cwd=AWAY, stderr=subprocess.PIPE, text=True) as job:
                 assert select.select([held.shims_end], [], [], LIMIT_S)[0]
-                ((_, end),) = held.take()
+                ((_, end, _),) = held.take()
                 (AWAY / "other").touch()  # the held thread locks no directory
                 end(errno.EXDEV)
                 assert os.strerror(errno.EXDEV) in job.communicate()[1]
