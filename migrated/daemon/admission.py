@@ -66,6 +66,15 @@ async def has_other_account(offer: dict[str, Any], own: Profile) -> bool:
     return bool(await asyncio.to_thread(account_conflict, msgspec.convert(offer, _Conditions).users, 0, 0))
 
 
+async def local_account(offer: dict[str, Any]) -> str:
+    """The name that the first of an offer's users has here, or "".  Tolerates a malformed offer."""
+    try:
+        users = msgspec.convert(offer.get("users"), OfferedUsers)
+    except msgspec.ValidationError:
+        return ""
+    return await asyncio.to_thread(account_name, users[0][0]) if users else ""
+
+
 def offered_uids(offer: Mapping[str, Any]) -> list[object]:
     """Return the real, effective, saved and file system uids in an offer.  Tolerates a malformed offer."""
     users = offer.get("users")

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from migrated.daemon.admission import has_other_account, obstacle_to_offer
+from migrated.daemon.admission import has_other_account, local_account, obstacle_to_offer
 from migrated.daemon.cleanup import end_cgroups
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.jail.placed_processes import PlacedGuest, jobs_of_jail
@@ -110,6 +110,7 @@ class StandingJails:
     async def accept(self, home: int, fields: dict[str, Any], home_address: str) -> dict[str, Any]:
         """Start a standing shim for the StandingOffer of node `home`, and return its ports.  Raises MosixError."""
         node = self._node
+        account = await local_account(fields)  # first, so that the shim notices any change during the checks
         if why := await obstacle_to_offer(fields, home, node.number, node.profile):
             raise MosixError("incompatible", f"Node {node.number} cannot start programs of node {home}: {why}.", 255)
         is_other_account = await has_other_account(fields, node.profile)
@@ -127,6 +128,7 @@ class StandingJails:
             token=offer.token,
             protocol=offer.protocol,
             owner=offer.owner,
+            account=account,
             silence_s=offer.silence_s,
             home=home,
             home_address=home_address,

@@ -17,6 +17,7 @@ from migrated.catch.compilations import runs_compilation
 from migrated.catch.held import HeldProcess
 from migrated.catch.intake import Intake
 from migrated.core.reasons.placing import NotPlaced
+from migrated.linux.credentials import account_name
 from migrated.mfs.mount_point import recorded_settings
 from migrated.placer.host_table import HostTable
 from migrated.placer.job import JobAtHome, at_home_error
@@ -63,6 +64,7 @@ class PlacerShim:
         """Serve until idle.  Calls `on_ready` once the request socket accepts connections."""
         server = await serve_placer_requests(self._site.records.directory, self._answer)
         searching = self._tasks.create_task(self._search.run(), name="mapped files")
+        following = self._tasks.create_task(self._follow_account(), name="account")
         try:
             on_ready()
             idle_s = 0.0
@@ -72,9 +74,21 @@ class PlacerShim:
                 idle_s = 0.0 if self._hosts or self._running else idle_s + _POLL_S
         finally:
             searching.cancel()
+            following.cancel()
             server.close()
             self._intake.close()
             self._site.records.close()
+
+    async def _follow_account(self) -> None:
+        """The hosts have admitted the uid under its name here, so another name needs new jails."""
+        uid = self._spec.owner.uid
+        known = await asyncio.to_thread(account_name, uid)
+        while True:
+            await next_beat(_POLL_S)
+            if (name := await asyncio.to_thread(account_name, uid)) != known:
+                known = name
+                _log.info("placer.new_account", extra={"uid": uid, "account": name})
+                self._hosts.renew(self._spec)
 
     def _caught(self, held: HeldProcess) -> None:
         self._running += 1

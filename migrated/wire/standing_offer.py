@@ -38,12 +38,16 @@ class StandingOffer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """What the host's daemon tells a new standing shim.  The fields that GuestSpec has too mean the same."""
+    """What the host's daemon tells a new standing shim.  The fields that GuestSpec has too mean the same.
+
+    `account`: the name that the owner's uid had on the host when the offer was admitted.
+    """
 
     migration_id: str
     token: str
     protocol: int
     owner: JobOwner
+    account: str
     silence_s: float
     home: int
     home_address: str

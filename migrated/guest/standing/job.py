@@ -17,6 +17,7 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.guest.body import begin_body, complete_body
 from migrated.guest.departures import GuestDepartures
 from migrated.guest.root import GuestRoot
+from migrated.guest.standing.admitted_account import AdmittedAccount
 from migrated.guest.standing.exec_report import is_running
 from migrated.guest.standing.fork import ForkBodyMaker
 from migrated.guest.standing.temporaries import JailTemporaries
@@ -55,6 +56,7 @@ class JobSite(NamedTuple):
     numbers: JobNumbers
     roots: JobRoots | None
     temporaries: JailTemporaries | None
+    account: AdmittedAccount
 
 
 class StandingJob:
@@ -121,6 +123,8 @@ class StandingJob:
         full = StaysHome(NotPlaced.START_HOST_FULL(node=guest.spec.node))
         if not site.records.is_open():
             raise full
+        if change := await site.account.check():
+            raise StaysHome(NotPlaced.START_HOST_FAILED(node=guest.spec.node, error=change))
         arrival = Arrival(enclosed_prepare(self._order.prepare), [], is_compilation=site.jail.spec.for_compilers)
         begin_body(guest, self._calls, self._maker, arrival)
         await complete_body(guest, self._calls, self._maker, arrival)

@@ -15,6 +15,7 @@ from migrated.guest.connections import Listeners, accepting_home, admit_strays, 
 from migrated.guest.main import set_up_shim
 from migrated.guest.migrate_in import in_background
 from migrated.guest.root import GuestRoot
+from migrated.guest.standing.admitted_account import AdmittedAccount
 from migrated.guest.standing.shim import StandingShim
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.process_title import set_title
@@ -55,11 +56,12 @@ async def _serve(
         if link is None:
             root.end()
         else:
-            await StandingShim(spec, standing.owner, link, root, records, ports.pages).run()
+            account = AdmittedAccount(standing.owner.uid, standing.account)
+            await StandingShim(spec, standing.owner, account, link, root, records, ports.pages).run()
 
 
 def _guest_spec(standing: StandingSpec) -> GuestSpec:
     """What all jobs have in common.  PID 0 stands for the jail."""
     shared = msgspec.structs.asdict(standing)
-    del shared["owner"]
+    del shared["owner"], shared["account"]
     return GuestSpec(**shared, root="mfs", pages_from=standing.home, uid=standing.owner.uid, pid=0, command="")

@@ -26,6 +26,7 @@ from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.lease import LeaseKeeper
 from migrated.guest.migrate_in import in_background, until_hung_up
 from migrated.guest.root import GuestRoot
+from migrated.guest.standing.admitted_account import AdmittedAccount
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.guest.standing.temporaries import JailTemporaries
 from migrated.jail.guest_records import GuestSpec
@@ -59,13 +60,14 @@ class StandingShim:
         self,
         spec: GuestSpec,
         owner: JobOwner,
+        account: AdmittedAccount,
         link: Link,
         root: GuestRoot,
         records: StandingRecords,
         pages: socket.socket,
     ) -> None:
         self._spec = spec
-        self._owner = owner
+        self._owner, self._account = owner, account
         self._link = link
         assert root.jobs is not None
         self._root, self._numbers = root, root.jobs
@@ -158,12 +160,13 @@ class StandingShim:
             self._numbers,
             self._root.roots,
             self._temporaries,
+            self._account,
         )
 
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):
-                if self._is_outdated(jail):
-                    self._refuse(message)
+                if why := self._why_outdated(jail):
+                    self._refuse(message, why)
                 else:
                     self._start(StandingJob(site, message, self._links.open(message.job)))
             elif isinstance(message, NewDirectoryName):
@@ -183,11 +186,11 @@ class StandingShim:
         self._jobs[job] = task = asyncio.create_task(job.run(), name="job")
         task.add_done_callback(lambda _: self._jobs.pop(job))
 
-    def _refuse(self, order: StartJob) -> None:
+    def _refuse(self, order: StartJob, outdated: str) -> None:
         """Home keeps the job.  If the jail is idle, the link ends, and home asks for a new jail."""
         if not self._jobs:
-            raise LinkLost("its jail has an old /mfs")
-        why = NotPlaced.START_HOST_FAILED(node=self._spec.node, error="its [mfs] settings have changed")
+            raise LinkLost(outdated)
+        why = NotPlaced.START_HOST_FAILED(node=self._spec.node, error=outdated)
         link = self._links.open(order.job)
         link.post(Failed(str(why), [why.to_wire()]))
         link.close()
@@ -203,11 +206,14 @@ class StandingShim:
             return False
         return True
 
-    def _is_outdated(self, jail: StandingJail) -> bool:
-        """Whether [mfs] has changed, or the jail is idle and its /mfs is dead, as after a restart of the daemon."""
+    def _why_outdated(self, jail: StandingJail) -> str:
+        """Why the next job needs a new jail, or "".  /mfs is dead after a restart of the daemon."""
+        if self._account.change:
+            return self._account.change
         if recorded_settings(Path(self._spec.run_dir)) != self._mfs_settings:
-            return True
-        return not self._jobs and jail.spec.mfs is not None and device_at(jail.spec.mfs) != self._mfs_device
+            return "its [mfs] settings have changed"
+        is_dead = not self._jobs and jail.spec.mfs is not None and device_at(jail.spec.mfs) != self._mfs_device
+        return "its jail has an old /mfs" if is_dead else ""
 
     def _for_each_job(self, act: Callable[[StandingJob], None]) -> None:
         """A job for which `act` fails is killed, since it might run without a lease.  The others are not affected."""

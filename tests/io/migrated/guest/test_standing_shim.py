@@ -24,7 +24,7 @@ from migrated.catch.description import ProgramStart
 from migrated.core.compatibility import FIRST_PROTOCOL, REVISION
 from migrated.core.reasons.placing import NotPlaced
 from migrated.linux.clock import uptimes_ns
-from migrated.linux.credentials import Credentials
+from migrated.linux.credentials import Credentials, account_name
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server.export import Export
 from migrated.registry import table  # noqa: F401 - defines the messages of all kinds
@@ -141,6 +141,7 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
     spec = StandingSpec(
         **msgspec.structs.asdict(hello),
         owner=OWNER,
+        account=account_name(OWNER.uid),
         silence_s=LIMIT_S,
         home=1,
         home_address=ADDRESS,
