@@ -33,6 +33,7 @@ from migrated.mfs.protocol.mount import detach, mount_fuse, open_device, show_in
 from migrated.mfs.protocol.request_order import RequestOrder
 from migrated.mfs.protocol.sequence import Order
 from migrated.mfs.server.export import Export
+from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
@@ -80,6 +81,7 @@ class Lab:
         held: HeldRequests | None = None,
         lookups: LookupJournal | None = None,
         fence: FileFence | None = None,
+        old_events: InotifyBacklog | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
@@ -90,7 +92,18 @@ class Lab:
         self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
         self.server_pid = fork_server(
-            at_home, view, options, locks, socket_files, self.news, run_dir, self.inherited, undo, lookups, fence
+            at_home,
+            view,
+            options,
+            locks,
+            socket_files,
+            self.news,
+            run_dir,
+            self.inherited,
+            undo,
+            lookups,
+            fence,
+            old_events,
         )
         at_home.close()
         fuse_fd = open_device()

@@ -43,6 +43,11 @@ class ReplayState:
         return bool(self._flags[_HAS_LOST])
 
     @property
+    def is_left_to_home(self) -> bool:
+        """Whether the process is to read all further events from the deputies' queues."""
+        return self.needs_recall and not self.has_lost
+
+    @property
     def has_only_copy(self) -> bool:
         """Whether events that were taken from the deputies' queues may still be unread on the host."""
         return bool(self._flags[_HAS_ONLY_COPY])
@@ -74,10 +79,13 @@ class InotifyBacklog:
 
     def __init__(self) -> None:
         self._noted_bytes: dict[int, int] = {}
+        self._unconfirmed_bytes: dict[int, int] = {}
         self._inodes: dict[tuple[int, int], int] = {}  # by inotify descriptor and watch descriptor
         self._looked_s = 0.0
         self.inodes: set[int] = set()
         """The inode numbers of the watched files."""
+        self.ended: set[int] = set()
+        """Those whose watch the host's kernel has ended, and has reported that itself."""
         self.kinds = 0
         """The union of the watches' masks."""
         self.state = ReplayState()
@@ -116,13 +124,22 @@ class InotifyBacklog:
 
     def note(self) -> None:
         """Record the current length of each queue for `drop_noted`."""
-        self._noted_bytes = {fd: fs_syscalls.waiting_bytes(fd) for fd in self._noted_bytes}
+        for fd, noted_bytes in self._noted_bytes.items():
+            self._noted_bytes[fd] = fs_syscalls.waiting_bytes(fd)
+            self._unconfirmed_bytes[fd] = self._noted_bytes[fd] - noted_bytes
+
+    def take_back_note(self) -> None:
+        """Keep the events that the last `note` has added.  Does nothing after `drop_noted`."""
+        while self._unconfirmed_bytes:
+            fd, size_bytes = self._unconfirmed_bytes.popitem()
+            self._noted_bytes[fd] -= size_bytes
 
     def drop_noted(self, kept_bytes: int = 0, replayed: Container[int] | None = None) -> None:
         """Discard the events that were queued at the last `note`, except any within the last `kept_bytes` of those.
 
         `replayed`: the inode numbers whose events the host has had. Discarding any other event is recorded as a loss.
         """
+        self._unconfirmed_bytes.clear()
         for fd, noted_bytes in self._noted_bytes.items():
             if (size := min(noted_bytes, fs_syscalls.waiting_bytes(fd)) - kept_bytes) > 0:
                 try:
@@ -133,7 +150,8 @@ class InotifyBacklog:
                     continue
                 self._noted_bytes[fd] -= len(data)
                 for number, mask, _, _ in fs_syscalls.inotify_events_in(data) if replayed is not None else ():
-                    if not mask & REPLAYED or self._inodes.get((fd, number), 0) not in (replayed or ()):
+                    inode = self._inodes.get((fd, number), 0)
+                    if inode not in self.ended and not (mask & REPLAYED and inode in (replayed or ())):
                         self.state.lose()
 
     def look(self, now_s: float, *, is_served: bool) -> None:

@@ -25,7 +25,7 @@ EVENTS_MAX: Final = 1 << 16
 """With more events than this waiting, the process is recalled."""
 FETCH_MAX: Final = 200
 """Events per fetch: as many as fit into an extended attribute."""
-_MOVE_SELF, _OVERFLOW = 0x800, 0x4000
+_DELETE_SELF, _MOVE_SELF, _OVERFLOW = 0x400, 0x800, 0x4000
 _LOOK_S: Final = 0.5
 
 _IsOwn = Callable[[Inode | None, int, bytes], bool]
@@ -46,7 +46,7 @@ class InotifyLog:
         self._watched: dict[int, Inode] = {}  # by watch descriptor
         self._events: list[InotifyEvent] = []  # files identified by node id
         self._inherited: list[InotifyEvent] | None = []  # files identified by inode number
-        self._has_read = False
+        self._has_read = self._gave_only_copy = False
         self._is_handed_over = False
         """Whether the host has fetched all events that came from `old`."""
         self._looked_s = 0.0
@@ -64,12 +64,15 @@ class InotifyLog:
 
     def watch(self, node_id: int, *, is_late: bool) -> None:
         """Start logging a node's events. `is_late` means that the guest's watch began earlier. Raises OSError."""
-        node = self._nodes.get(node_id)
-        if self._fd < 0:
-            self._fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._watched[fs_syscalls.inotify_add_watch(self._fd, str(node.fd), REPLAYED | self.old.kinds & _MOVE_SELF)] = (
-            node
-        )
+        mask = REPLAYED | _DELETE_SELF | self.old.kinds & _MOVE_SELF
+        try:
+            node = self._nodes.get(node_id)
+            if self._fd < 0:
+                self._fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
+            self._watched[fs_syscalls.inotify_add_watch(self._fd, str(node.fd), mask)] = node
+        except OSError:
+            self.old.state.recall()
+            raise
         is_inherited = self._inherited is not None and node.key[1] in self.old.inodes
         if is_late and node.kind == stat.S_IFREG and not is_inherited:
             self._events.append((node.id, MODIFY, 0, b""))  # a spurious event is better than a missed one
@@ -77,7 +80,7 @@ class InotifyLog:
     def forget(self, node_id: int) -> None:
         """Stop logging a node's events. Raises OSError."""
         for number in [number for number, node in self._watched.items() if node.id == node_id]:
-            del self._watched[number]
+            self.old.ended.add(self._watched.pop(number).key[1])
             fs_syscalls.inotify_rm_watch(self._fd, number)
 
     def fetch(self, unread_bytes: int) -> list[InotifyEvent]:
@@ -86,27 +89,42 @@ class InotifyLog:
         if state.is_stopped:
             return []
         by_inode = {node.key[1]: node.id for node in self._watched.values()}
+        self._look_for_removals()
         if self._inherited is not None:
             self.collect()
+            if state.is_left_to_home:
+                return []
             if any(event[0] not in by_inode for event in self._inherited):
                 state.lose()
             self._events += [(by_inode[event[0]], *event[1:]) for event in self._inherited if event[0] in by_inode]
             self._inherited = None
         self.collect()
-        self._look_for_removals()
         # The kernel may have merged the last noted event with an identical later one.
         self.old.drop_noted(max(unread_bytes, self._has_read), by_inode)
         if self._is_handed_over and not unread_bytes:
             state.has_only_copy = False
-        if state.needs_recall and not state.has_lost:
-            return []  # the deputies' queues keep the rest
-        if len(self._events) <= FETCH_MAX:
+        if len(self._events) <= FETCH_MAX and not state.is_left_to_home:
             self.old.note()
             self._has_read = False
             self.collect()
+        if state.is_left_to_home:
+            self.old.take_back_note()
+            return []
         some, self._events = self._events[:FETCH_MAX], self._events[FETCH_MAX:]
+        self._gave_only_copy = state.has_only_copy and not self._is_handed_over
         self._is_handed_over |= not self._events
         return some[:1] + [event for before, event in pairwise(some) if not self._is_same(before, event)]
+
+    def not_replayed(self) -> None:
+        """The host could not replay the events of the last `fetch`.
+
+        The deputies' queues still have them, unless they were taken from there.
+        """
+        self.old.take_back_note()
+        if self._gave_only_copy:
+            self.old.state.lose()
+        else:
+            self.old.state.recall()
 
     def collect(self, is_own: _IsOwn = lambda *_: False) -> None:
         """Append pending events to the log, except those for which `is_own` is true."""
@@ -119,7 +137,7 @@ class InotifyLog:
                     self.old.state.recall()
             elif node is not None and not is_inherited and not is_own(node, mask, name):
                 self._add(self._events, (node.id, mask, cookie, name))
-        if self._inherited is not None:
+        if self._inherited is not None and not self.old.state.is_left_to_home:
             for event in self.old.events():
                 if not is_own(None, event[1], event[3]):
                     self._add(self._inherited, event)

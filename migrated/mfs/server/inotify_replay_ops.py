@@ -29,11 +29,11 @@ OF_DIRECTORY, FORCE_PHANTOM, ABSENT, FAIL_CREATE = 1, 2, 4, 8
 CONTROL_XATTR_PREFIX: Final = "trusted."
 """Prefix of a phantom's xattrs `watch.NODE.IS_LATE`, `forget.NODE.0`, `lose.0.0` and `fetch.0.UNREAD_BYTES`.
 
-Reading one calls the method of that name on the inotify log or its state.
+Reading one calls the inotify log's method of that name; `lose` calls `not_replayed`.
 """
 _PHANTOM: Final = 1 << 62
 _FOR_LONG_S: Final = 1 << 20
-_MTIME_S: Final = 4
+_MTIME_S, _LINKS = 4, 10
 
 
 class ReplayOperations:
@@ -92,7 +92,7 @@ class ReplayOperations:
             case ["forget", node_id, _]:
                 self._chronicle.forget(int(node_id))
             case ["lose", _, _]:
-                self._chronicle.old.state.lose()
+                self._chronicle.not_replayed()
             case ["fetch", _, unread_bytes]:
                 return msgspec.msgpack.encode(self._chronicle.fetch(int(unread_bytes)))
             case _:
@@ -103,11 +103,14 @@ class ReplayOperations:
 def _attributes(session: ServerSession, header: Header, body: memoryview) -> bytes:
     if header.nodeid >= _PHANTOM:
         return pack_attr_out(_FOR_LONG_S, 0, *_attributes_of_phantom(header.nodeid))
-    if header.opcode == Opcode.GETATTR:
+    status = session.nodes.status(header.nodeid)
+    if header.opcode == Opcode.GETATTR and status.st_nlink:
         return ops_attributes.getattr_(session, header, body)
-    # Given the real mtime, the kernel would attribute it to this call and keep stale pages. Make it ask again.
-    attributes = list(session.attributes(session.nodes.status(header.nodeid)))
-    attributes[_MTIME_S] = 0
+    attributes = list(session.attributes(status))
+    attributes[_LINKS] = status.st_nlink or 1  # or both kernels would report the removal
+    if header.opcode != Opcode.GETATTR:
+        # Given the real mtime, the kernel would attribute it to this call and keep stale pages. Make it ask again.
+        attributes[_MTIME_S] = 0
     return pack_attr_out(0, 0, *attributes)
 
 

@@ -16,7 +16,7 @@ import re
 import stat
 import struct
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -103,16 +103,16 @@ class EventReplayer:
         `unread_bytes` is the current size of the guest's event queue.
         """
         events = msgspec.msgpack.decode(self._control("fetch", 0, unread_bytes), type=list[InotifyEvent])
-        arrivals = {event[2]: event for event in events if event[1] & MOVED_TO}
-        departures = {event[2] for event in events if event[1] & MOVED_FROM}
-        for event in events:
-            if not (event[1] & MOVED_TO and event[2] in departures) and not _CRIU_LINK.fullmatch(event[3]):
-                self._try_to_replay(event, arrivals.get(event[2]))
+        try:
+            self._replay_batch(events)
+        except OSError:
+            with contextlib.suppress(OSError):  # home has release 0.2.0
+                self._control("lose", 0)
         return bool(events)
 
     def _watch(self, kind: int, handle: bytes, *, is_late: bool) -> None:
         self._handles[_node_of(handle)] = kind, handle
-        with contextlib.suppress(OSError):  # the file is gone or access is denied: home notices the missing events
+        with contextlib.suppress(OSError):  # the file is gone or access is denied: home recalls the guest
             self._control("watch", _node_of(handle), is_late)
 
     def _control(self, what: str, node: int, how: int = 0) -> bytes:
@@ -121,47 +121,48 @@ class EventReplayer:
             f"/proc/self/fd/{self._elsewhere}", f"{CONTROL_XATTR_PREFIX}{what}.{node}.{how:d}"
         )
 
-    @contextlib.contextmanager
-    def _opened(self, node: int) -> Iterator[int]:
-        if node not in self._handles:
-            raise OSError(errno.ESTALE, "it is not watched")
-        fd = fs_syscalls.open_by_handle(*self._handles[node])
-        try:
-            yield fd
-        finally:
-            os.close(fd)
+    def _replay_batch(self, events: list[InotifyEvent]) -> None:
+        """Open the watched files first: if one has just been removed, home then has all events, and the guest none."""
+        arrivals = {event[2]: event for event in events if event[1] & MOVED_TO}
+        departures = {event[2] for event in events if event[1] & MOVED_FROM}
+        with contextlib.ExitStack() as held:
+            fds = {}
+            for node in {event[0] for event in events}:
+                if node not in self._handles:
+                    raise OSError(errno.ESTALE, "it is not watched")
+                fds[node] = fs_syscalls.open_by_handle(*self._handles[node])
+                held.callback(os.close, fds[node])
+            for event in events:
+                if not (event[1] & MOVED_TO and event[2] in departures) and not _CRIU_LINK.fullmatch(event[3]):
+                    self._replay_patiently(event, arrivals.get(event[2]), fds)
 
-    def _try_to_replay(self, event: InotifyEvent, arrival: InotifyEvent | None) -> None:
-        for _ in range(_TRIES):
+    def _replay_patiently(self, event: InotifyEvent, arrival: InotifyEvent | None, fds: Mapping[int, int]) -> None:
+        for tries_left in reversed(range(_TRIES)):
             try:
-                self._replay_event(event, arrival)
+                self._replay_event(event, arrival, fds)
             except OSError as error:
-                if error.errno == errno.EBUSY:  # the guest has just looked the name up
-                    continue
-                break
-            return
-        with contextlib.suppress(OSError):  # home has release 0.2.0
-            self._control("lose", 0)
+                if error.errno != errno.EBUSY or not tries_left:  # EBUSY: the guest has just looked the name up
+                    raise
+            else:
+                return
 
-    def _replay_event(self, event: InotifyEvent, arrival: InotifyEvent | None) -> None:
+    def _replay_event(self, event: InotifyEvent, arrival: InotifyEvent | None, fds: Mapping[int, int]) -> None:
         node, mask, _, name = event
-        kind = OF_DIRECTORY if mask & IS_DIRECTORY else 0
+        fd, kind = fds[node], OF_DIRECTORY if mask & IS_DIRECTORY else 0
         _set_replay_flags(kind)
-        with self._opened(node) as fd:
-            if mask & (MODIFY | ATTRIB | CLOSE_WRITE):
-                _change((fd, name), mask)
-            elif mask & MOVED_FROM and arrival is not None:
-                with self._opened(arrival[0]) as target:
-                    _rename((fd, name), (target, arrival[3]), kind)
-            elif mask & MOVED_FROM:
-                _rename((fd, name), (self._elsewhere, name), kind)
-            elif mask & MOVED_TO:
-                _rename((self._elsewhere, name), (fd, name), kind)
-            elif mask & CREATE:
-                _make((fd, name), kind)
-            elif mask & DELETE:
-                with _as_phantoms(kind, (fd, name)):
-                    (os.rmdir if kind else os.unlink)(name, dir_fd=fd)
+        if mask & (MODIFY | ATTRIB | CLOSE_WRITE):
+            _change((fd, name), mask)
+        elif mask & MOVED_FROM and arrival is not None:
+            _rename((fd, name), (fds[arrival[0]], arrival[3]), kind)
+        elif mask & MOVED_FROM:
+            _rename((fd, name), (self._elsewhere, name), kind)
+        elif mask & MOVED_TO:
+            _rename((self._elsewhere, name), (fd, name), kind)
+        elif mask & CREATE:
+            _make((fd, name), kind)
+        elif mask & DELETE:
+            with _as_phantoms(kind, (fd, name)):
+                (os.rmdir if kind else os.unlink)(name, dir_fd=fd)
 
 
 def _node_of(handle: bytes) -> int:
