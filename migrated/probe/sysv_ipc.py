@@ -37,12 +37,14 @@ class IpcIds(msgspec.Struct, frozen=True):
     """The ids of a tree's semaphore sets or message queues.
 
     `certain`: the tree used them last, so they move with it.  `likely`: their last user has ended, so the tree gets a
-    copy.  `reasons`: why other objects keep the tree at home.
+    copy.  `reasons`: why other objects keep the tree at home.  `doubts`: the same for objects without a living user,
+    of which it can get no copy.  Nothing shows that it knows their ids, and it is recalled if it uses one.
     """
 
     certain: list[int] = []
     likely: list[int] = []
     reasons: list[Reason] = []
+    doubts: list[Reason] = []
 
     @property
     def all(self) -> list[int]:
@@ -67,7 +69,7 @@ def own_queues(tree: Collection[ProcessStatus]) -> IpcIds:
 def _own(
     tree: Collection[ProcessStatus], rows: list[dict[str, int]], name: str, users: dict[int, set[int]], what: str
 ) -> IpcIds:
-    found = IpcIds([], [], [])
+    found = IpcIds([], [], [], [])
     if not rows:
         return found
     members = {one.pid for one in tree}
@@ -79,10 +81,11 @@ def _own(
         is_likely = not living and row["cuid"] in root.uids and row["ctime"] >= began_s and row["perms"] != 0
         if not is_likely and not living & (members | relatives.keys()):
             continue
+        reasons = found.doubts if is_likely else found.reasons
         if row["key"]:
-            found.reasons.append(Why.KEYED_IPC(what=what))
+            reasons.append(Why.KEYED_IPC(what=what))
         elif relatives or any(is_outside(pid, members) for pid in living):
-            found.reasons.append(Why.SHARED_IPC(what=what))
+            reasons.append(Why.SHARED_IPC(what=what))
         else:
             (found.likely if is_likely else found.certain).append(row[name])
     return found

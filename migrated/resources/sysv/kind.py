@@ -6,7 +6,7 @@ a section.  For a restore in place, the host describes the objects and the deput
 
 from __future__ import annotations
 
-from migrated.probe.sysv_ipc import own_queues, own_semaphores, shared_memory_reasons
+from migrated.probe.sysv_ipc import attached_segments, own_queues, own_semaphores, shared_memory_reasons
 from migrated.probe.tree import Survey
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
@@ -18,7 +18,13 @@ from omprotocol.reason import Reason
 class SystemVCheck(Check):
     def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
         facts = [one.facts for one in tree]
-        return [*shared_memory_reasons(self.pids), *own_semaphores(facts).reasons, *own_queues(facts).reasons]
+        semaphores, queues = own_semaphores(facts), own_queues(facts)
+        reasons = [*shared_memory_reasons(self.pids), *semaphores.reasons, *queues.reasons]
+        doubts = semaphores.doubts + queues.doubts
+        # As a local guest, a tree with objects of its own would not see home's.
+        if doubts and (semaphores.all or queues.all or attached_segments(self.pids)):
+            reasons += doubts
+        return reasons
 
 
 SYSTEM_V = Resource("sysv", SystemVCheck, HomeSystemV, GuestSystemV)

@@ -243,6 +243,19 @@ def test_system_v_semaphores_travel_unless_others_may_use_them() -> None:
         assert survey(children(pid)[0]).reasons == ["System V semaphores shared with others"]
 
 
+@pytest.mark.parametrize("kind", ["msg", "sem"])
+def test_another_programs_unused_object_with_a_key_keeps_no_bystander_at_home(kind: str) -> None:
+    arguments = f"{os.getpid()}, {'1, ' * (kind == 'sem')}0o1600"
+    maker = f"import ctypes; libc = ctypes.CDLL(None); made = libc.{kind}get({arguments}); assert made >= 0"
+    with (
+        program("pass") as bystander,
+        program(SEMAPHORE.format(key=0), at_end="libc.semctl(identifier, 0, 0)") as with_own,
+        program(maker, at_end=f"libc.{kind}ctl(made, 0, 0)"),
+    ):
+        assert survey(bystander).reasons == []
+        assert [reason.code for reason in survey(with_own).reasons] == ["keyed-ipc"]
+
+
 @pytest.mark.root
 def test_what_its_user_may_not_open_again_is_granted(tmp_path: Path) -> None:
     for directory in (tmp_path, *tmp_path.parents[:3]):
