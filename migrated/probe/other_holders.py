@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from migrated.linux.cached_stat import stat_cached
 from migrated.probe.fds import open_flags
 from migrated.probe.relatives import is_outside
+from migrated.probe.status import ProcessVanished, parent_of
 
 
 def identity(path: str) -> tuple[int, int]:
@@ -38,23 +39,54 @@ def is_read_elsewhere(pids: set[int], wanted: set[str], files: set[tuple[int, in
 
 def held_elsewhere(pids: set[int], wanted: set[str]) -> set[str]:
     """The /proc link texts in `wanted` for which a process outside the tree has a descriptor too."""
-    return {link for link, _ in descriptors_elsewhere(pids, wanted)}
+    held = set()
+    for link, _ in descriptors_elsewhere(pids, wanted):
+        held.add(link)
+        if len(held) == len(wanted):
+            break
+    return held
 
 
 def descriptors_elsewhere(
     pids: set[int], wanted: set[str], files: set[tuple[int, int]] | None = None
 ) -> Iterator[tuple[str, tuple[int, int]]]:
-    """Yield (link text, (PID, fd)) of each matching descriptor outside the tree.  See `is_held_elsewhere`."""
-    for name in os.listdir("/proc"):
-        if not name.isdigit() or int(name) in pids:
-            continue
-        try:
-            numbers = os.listdir(f"/proc/{name}/fd")
-        except OSError:
-            continue  # gone meanwhile, or a kernel thread
-        for number in numbers:
-            path = f"/proc/{name}/fd/{number}"
-            with contextlib.suppress(OSError):
-                link = os.readlink(path)
-                if link in wanted and (files is None or identity(path) in files) and is_outside(int(name), pids):
-                    yield link, (int(name), int(number))
+    """Yield (link text, (PID, fd)) of each matching descriptor outside the tree.  See `is_held_elsewhere`.
+
+    The N workers of a forked pool have N * N descriptors, so stop as soon as the answer is certain.
+    """
+    for pid in _parents_first(pids):
+        is_checked = False
+        for number, link in _links(pid):
+            if link in wanted and (files is None or identity(f"/proc/{pid}/fd/{number}") in files):
+                if not (is_checked := is_checked or is_outside(pid, pids)):
+                    break
+                yield link, (pid, int(number))
+
+
+def _parents_first(pids: set[int]) -> Iterator[int]:
+    """All other processes.  A tree shares most with the one that has forked it."""
+    parents = set()
+    for pid in pids:
+        with contextlib.suppress(ProcessVanished):
+            parents.add(parent_of(pid))
+    yield from parents - pids
+    seen = parents | pids
+    yield from (int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) not in seen)
+
+
+def _links(pid: int) -> Iterator[tuple[str, str]]:
+    """The number and link text of each descriptor of a process; none if it has ended."""
+    try:
+        directory = os.open(f"/proc/{pid}/fd", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    except OSError:
+        return
+    try:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            for number in os.listdir(directory):
+                try:
+                    link = os.readlink(number, dir_fd=directory)
+                except OSError:
+                    continue  # closed meanwhile
+                yield number, link
+    finally:
+        os.close(directory)
