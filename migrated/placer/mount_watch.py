@@ -1,6 +1,7 @@
 """Notices mounts and unmounts at home, and whether they have reached a file server.
 
 The server has its own copy of the mounts.  Changes propagate to it only below shared mounts, as all are under systemd.
+A change of a mount's flags never does, and `mount --bind -o ro` sets them afterwards.
 
 If a change has not reached the server, the jobs of its host are recalled and the link is replaced.
 """
@@ -13,6 +14,7 @@ from migrated.linux.procfs import open_own_mountinfo, read_mounts
 from migrated.mfs.server.export import HIDDEN_TYPES
 
 _HOSTS_OWN = ("/proc/", "/sys/")
+_FLAGS = frozenset({"ro", "noexec"})
 
 
 class MountWatch:
@@ -34,7 +36,7 @@ class MountWatch:
         return bool(self._events.poll(0))
 
     def has_missed_any(self, server: int) -> bool:
-        """Whether the server with this PID lacks a new mount, or still has an old one.  Raises OSError."""
+        """Whether the server with this PID lacks a new mount or flag, or still has an old one.  Raises OSError."""
         mounts = _exported("self")
         return bool((mounts ^ self._at_first) & (mounts ^ _exported(server)))
 
@@ -44,6 +46,7 @@ class MountWatch:
         self._mountinfo.close()
 
 
-def _exported(task: int | str) -> set[tuple[str, int, str]]:
+def _exported(task: int | str) -> set[tuple[str, int, str, frozenset[str]]]:
     mounts = (one for one in read_mounts(task) if one.kind not in HIDDEN_TYPES)
-    return {(one.point, one.device, one.root) for one in mounts if not one.point.startswith(_HOSTS_OWN)}
+    served = (one for one in mounts if not one.point.startswith(_HOSTS_OWN))
+    return {(one.point, one.device, one.root, _FLAGS.intersection(one.options)) for one in served}
