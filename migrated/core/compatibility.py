@@ -14,7 +14,7 @@ PROTOCOL: Final = 2
 
 Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
-REVISION: Final = 6
+REVISION: Final = 7
 """Counts the additions to PROTOCOL that a shim may use only if its peer knows them.  Release 0.2.0 has revision 0."""
 POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
@@ -32,6 +32,10 @@ ATTACHMENTS_REVISION: Final = 6
 """The first revision that takes a Captured of any size, with attachments, and restores System V objects in place."""
 LISTENERS_REVISION: Final = 6
 """The first revision that restores in place a listener with clients from outside, and one that does not listen yet."""
+TERMINALS_REVISION: Final = 7
+"""The first revision that carries the unread bytes of a tree's own pseudo terminals from one host to the next."""
+WATCHES_REVISION: Final = 7
+"""The first revision that knows Cause.SHARED_WATCH, and restores an epoll entry for a closed terminal."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

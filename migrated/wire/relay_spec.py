@@ -10,7 +10,7 @@ import msgspec
 from migrated.probe.fd_kinds import DescriptorKind
 
 if TYPE_CHECKING:
-    RelayKind = DescriptorKind | Literal["semaphore"]
+    RelayKind = DescriptorKind | Literal["semaphore", "terminal-contents"]
 else:  # any word decodes, so that a host can name the kind of a later release when it refuses the process
     RelayKind = str
 

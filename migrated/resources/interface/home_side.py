@@ -25,7 +25,7 @@ class HomeDump:
     """A dump of the originals that is about to begin.  `conditions` stay entered while CRIU runs."""
 
     request: DumpRequest
-    conditions: list[AbstractContextManager[None]] = field(default_factory=list)
+    conditions: list[AbstractContextManager[object]] = field(default_factory=list)
 
 
 @dataclass

@@ -9,6 +9,7 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 
+from migrated.core.compatibility import TERMINALS_REVISION
 from migrated.jail.messages import (
     SetForeground,
 )
@@ -21,14 +22,16 @@ from migrated.resources.interface.guest_side import Arrival, Departure, Guest, G
 from migrated.resources.tty.controlling import take_terminal
 from migrated.resources.tty.internal_ptys import (
     MASTERS,
-    fill_internal_terminals,
-    take_internal_terminals,
+    emptied_terminals,
+    read_internal_terminals,
+    refill_terminals,
     terminals_of_leaders,
 )
 from migrated.resources.tty.messages import (
-    InternalTerminal,
+    CONTENTS_KIND,
     InternalTerminals,
     RelayedTerminal,
+    TerminalContents,
     TerminalFlags,
     TerminalSet,
 )
@@ -40,14 +43,12 @@ from omprotocol.errors import MosixError
 
 class GuestTerminal(GuestSide):
     handles = (TerminalSet, EndOfInput, Broken)
-    relayed = ("tty",)
+    relayed = ("tty", CONTENTS_KIND)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._relays = guest.relays
         self._terminal: RelayTerminal | None = None
-        self._emptied: dict[str, InternalTerminal] = {}
-        self._emptied_of: list[int] = []
         specs = [spec for spec in arrival.prepare.relays if spec.kind == "tty"]
         arrival.needs.terminal_keys = [spec.key for spec in specs]
         if arrival.prepare.section(TerminalFlags).terminal_flags:
@@ -67,6 +68,7 @@ class GuestTerminal(GuestSide):
         jail.terminal_fd = self._relays.master
 
     def at_barrier(self, arrival: Arrival) -> None:
+        refill_terminals(arrival.host_pids, arrival.prepare.section(TerminalContents))
         state = arrival.prepare.section(RelayedTerminal).terminal
         if state is not None and self._terminal is not None:
             self._terminal.set_modes(state)
@@ -79,12 +81,6 @@ class GuestTerminal(GuestSide):
             os.fchown(self._relays.slave, spec.uid, -1)
             for pid, flags in unusual.items():
                 reopen_terminal(held[arrival.host_pids[pid]][0], flags)
-
-    def resume(self) -> None:
-        emptied, self._emptied = self._emptied, {}
-        for pid in self._emptied_of if emptied else ():
-            with contextlib.suppress(MosixError, OSError):  # it loses the terminal's contents, but runs on
-                fill_internal_terminals(pid, emptied)
 
     def handle(self, message: Message) -> None:
         terminal, master = self._terminal, self._relays.master
@@ -102,21 +98,24 @@ class GuestTerminal(GuestSide):
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
-        if departure.states is not None:
-            self._save_for_return(departure)
-        else:
-            for relay in self._relays:
-                if relay.spec.kind == "tty":
-                    departure.answer.add(TerminalFlags(unusual_flags(departure.tree, relay.identity)))
-        yield
+        with contextlib.ExitStack() as during_dump:
+            if departure.states is not None:
+                self._save_for_return(departure)
+            else:
+                for relay in self._relays:
+                    if relay.spec.kind == "tty":
+                        departure.answer.add(TerminalFlags(unusual_flags(departure.tree, relay.identity)))
+                if self.guest.home_revision >= TERMINALS_REVISION:
+                    departure.answer.add(during_dump.enter_context(emptied_terminals(departure.tree)))
+            yield
 
     def _save_for_return(self, departure: Departure) -> None:
         groups = {os.getpgid(pid): own_id(read_status(pid), "NSpgid") for pid in departure.pids}
         holders = [pid for pid, files in departure.files.items() if any(file.link in MASTERS for file in files)]
-        self._emptied, self._emptied_of = take_internal_terminals(holders, groups), departure.pids
+        terminals = read_internal_terminals(holders, groups)
         master = self._relays.master
         foreground = groups.get(os.tcgetpgrp(master), 0) if master >= 0 else 0
-        departure.answer.add(InternalTerminals(self._emptied, foreground, terminals_of_leaders(departure.pids)))
+        departure.answer.add(InternalTerminals(terminals, foreground, terminals_of_leaders(departure.pids)))
 
     def _adopt(self, arrival: Arrival, master: int, slave: int) -> None:
         """Use this pseudo terminal, which is in packet mode, as the relay terminal.  Owns both descriptors."""

@@ -25,12 +25,21 @@ from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.resources.tty.home_input import HomeTerminalSource
+from migrated.resources.tty.internal_ptys import emptied_terminals
 from migrated.resources.tty.job_control import TerminalJobControl
-from migrated.resources.tty.messages import ModesChanged, RelayedTerminal, TerminalFlags, TerminalSet
+from migrated.resources.tty.messages import (
+    CONTENTS_KIND,
+    ModesChanged,
+    RelayedTerminal,
+    TerminalContents,
+    TerminalFlags,
+    TerminalSet,
+)
 from migrated.resources.tty.other_readers import reader_elsewhere
 from migrated.resources.tty.return_side import ReturningTerminals
 from migrated.resources.tty.status_flags import unusual_flags
 from migrated.wire.messages import Message, Prepare
+from migrated.wire.relay_spec import LAST_NEW, RelaySpec
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
@@ -74,6 +83,21 @@ class HomeTerminal(HomeSide):
             prepare.add(move.dumped.section(TerminalFlags))
         elif (relay := self.home.relays.terminal) is not None:
             prepare.add(TerminalFlags(unusual_flags({pid: pid for pid in relay.numbers}, relay.key)))
+        prepare.add(contents := self._contents(move))
+        if contents.terminal_contents:
+            prepare.relays.append(RelaySpec(LAST_NEW, "", CONTENTS_KIND, inward=False, outward=False))
+
+    def _contents(self, move: Move) -> TerminalContents:
+        """The unread bytes of the tree's own pseudo terminals.  The originals keep theirs, except while CRIU runs."""
+        if move.dump is None:
+            return TerminalContents() if move.dumped is None else move.dumped.section(TerminalContents)
+        tree = self.home.tree.all_processes
+        if not any(entry.kind == "master" for one in tree for entry in one.descriptors):
+            return TerminalContents()
+        pids = {one.facts.pid: one.facts.pid for one in tree}
+        move.dump.conditions.append(emptied_terminals(pids))
+        with emptied_terminals(pids) as contents:
+            return contents
 
     def _index(self) -> int | None:
         """The number of the terminal in /dev/pts, if a jail can give its own the same."""

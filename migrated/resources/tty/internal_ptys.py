@@ -1,6 +1,7 @@
 """Internal pseudo terminals, whose master the tree holds.  They move with the tree, but sessions on them do not.
 
 The deputies keep theirs, so a restore in place only copies the modes, the size and the unread data from the body's.
+CRIU would translate and echo that data again, so it dumps empty terminals, and the shims carry the data.
 Ends are matched by descriptor number and name: a descriptor must be the same end at home.
 
 They keep their numbers, up to 512.  A tree that has started a session on one while away can only come home.
@@ -9,28 +10,24 @@ They keep their numbers, up to 512.  A tree that has started a session on one wh
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-import struct
-import termios
 from collections.abc import Iterable, Iterator, Mapping
 
+from migrated.linux.poll import readable
 from migrated.linux.procfs import innermost_id
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, read_descriptors
 from migrated.probe.status import read_facts
 from migrated.ptrace.process_state import OpenFile
-from migrated.relay.termios import peer_of, push_input, read_state, take_input, write_modes, write_size
-from migrated.resources.tty.messages import InternalTerminal
+from migrated.relay.termios import peer_of, push_input, read_state, write_modes, write_size
+from migrated.resources.tty.messages import InternalTerminal, TerminalContents, UnreadBytes
+from migrated.resources.tty.unread_bytes import put_unread, take_unread
 
 MASTERS = ("/dev/ptmx", "/dev/pts/ptmx")
-_TIOCPKT, _TIOCGPKT = 0x5420, 0x80045438
-_OFLAG = 1
-_READ_BYTES = 65536
 
 
-def take_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> dict[str, InternalTerminal]:
-    """Empty the terminals whose masters the stopped `pids` hold, and return their states by slave path.
+def read_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> dict[str, InternalTerminal]:
+    """The states of the terminals whose masters the stopped `pids` hold, by slave path.
 
     `groups`: process group ID on this machine -> ID in the jail.  Raises ProcessVanished, OSError.
     """
@@ -40,8 +37,36 @@ def take_internal_terminals(pids: Iterable[int], groups: Mapping[int, int]) -> d
             if entry.kind == "master" and entry.terminal not in found:
                 with _ends(pid, entry.fd) as (master, slave):
                     state, group = read_state(slave), groups.get(os.tcgetpgrp(master), 0)
-                    found[entry.terminal] = InternalTerminal(state, group, _take_output(master), take_input(slave))
+                    put_unread(master, slave, unread := take_unread(master, slave))
+                    typed = b"".join((*unread.lines, unread.rest, unread.backlog))
+                    found[entry.terminal] = InternalTerminal(state, group, unread.output, typed, unread)
     return found
+
+
+@contextlib.contextmanager
+def emptied_terminals(pids: Mapping[int, int]) -> Iterator[TerminalContents]:
+    """Keep the internal terminals of a stopped tree empty, and yield what they held.  Raises ProcessVanished, OSError.
+
+    `pids`: PID in the tree -> PID on this machine.
+    """
+    entries = [(name, entry) for name, pid in pids.items() for entry in read_descriptors(pid)]
+    masters = {entry.terminal: (name, entry.fd) for name, entry in entries if entry.kind == "master"}
+    contents = []
+    with contextlib.ExitStack() as held:
+        for path, (name, fd) in masters.items():
+            if any(entry.target == path for _, entry in entries) or _is_readable(pids[name], fd):
+                master, slave = held.enter_context(_ends(pids[name], fd))
+                if (unread := take_unread(master, slave)) != UnreadBytes():
+                    held.callback(put_unread, master, slave, unread)
+                    contents.append((name, fd, unread))
+        yield TerminalContents(contents)
+
+
+def refill_terminals(pids: Mapping[int, int], contents: TerminalContents) -> None:
+    """Give the restored copy of a tree what `emptied_terminals` has yielded.  Raises OSError."""
+    for name, fd, unread in contents.terminal_contents:
+        with _ends(pids[name], fd) as (master, slave):
+            put_unread(master, slave, unread)
 
 
 def terminals_of_leaders(pids: Iterable[int]) -> dict[int, str]:
@@ -51,20 +76,18 @@ def terminals_of_leaders(pids: Iterable[int]) -> dict[int, str]:
 
 
 def fill_internal_terminals(pid: int, terminals: Mapping[str, InternalTerminal]) -> None:
-    """Write saved states into the terminals whose masters `pid` holds.  Raises MosixError, OSError."""
+    """Replace the states of the terminals whose masters `pid` holds.  Raises MosixError, OSError."""
     for entry in read_descriptors(pid):
         own = terminals.get(entry.terminal) if entry.kind == "master" else None
         if own is None:
             continue
         with _ends(pid, entry.fd) as (master, slave):
             write_size(master, own.state.size)
-            if own.output:
-                attributes = termios.tcgetattr(slave)
-                attributes[_OFLAG] &= ~termios.OPOST
-                termios.tcsetattr(slave, termios.TCSANOW, attributes)
-                os.write(slave, own.output)
-            push_input(slave, own.input)
+            take_unread(master, slave)  # the body has had a copy
             write_modes(slave, own.state)
+            put_unread(master, slave, own.unread or UnreadBytes(own.output))
+            if own.unread is None:
+                push_input(slave, own.input)
 
 
 def pair_internal_terminals(at_home: Iterable[Descriptor], body: list[OpenFile], own: Iterable[str]) -> dict[str, int]:
@@ -94,18 +117,10 @@ def _ends(pid: int, number: int) -> Iterator[tuple[int, int]]:
         os.close(master)
 
 
-def _take_output(master: int) -> bytes:
-    """What was written to the slave and not read from the master."""
-    (packets,) = struct.unpack("i", fcntl.ioctl(master, _TIOCGPKT, b"\0" * 4))
-    waits = os.get_blocking(master)
-    fcntl.ioctl(master, _TIOCPKT, struct.pack("i", 0))
-    os.set_blocking(master, False)
-    parts = []
+def _is_readable(pid: int, number: int) -> bool:
+    """False for a master whose slave has never been opened.  To open and close that would look like a hangup."""
+    master = copy_descriptor(pid, number)
     try:
-        with contextlib.suppress(BlockingIOError):
-            while part := os.read(master, _READ_BYTES):
-                parts.append(part)
+        return bool(readable([master], 0))
     finally:
-        os.set_blocking(master, waits)
-        fcntl.ioctl(master, _TIOCPKT, struct.pack("i", packets))
-    return b"".join(parts)
+        os.close(master)

@@ -2,22 +2,42 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from migrated.relay.termios import TerminalState
 from migrated.wire.messages import Captured, Dumped, Message, Prepare, Section
 
+CONTENTS_KIND: Final = "terminal-contents"
+"""The kind of a RelaySpec that accompanies TerminalContents, so that a host which would drop them refuses the tree."""
+
+
+class UnreadBytes(msgspec.Struct):
+    """What waits in a pseudo terminal.
+
+    `output`: for the master.  For the slave, in this order: `lines`, each the result of one read in canonical mode;
+    the `rest` of what the line discipline has taken in; and the `backlog`, which it has yet to edit and echo.
+    """
+
+    output: bytes = b""
+    lines: list[bytes] = []
+    rest: bytes = b""
+    backlog: bytes = b""
+
 
 class InternalTerminal(msgspec.Struct):
     """The state of an internal pseudo terminal.
 
-    `foreground`: its foreground process group, 0 if unknown.  `output`, `input`: unread data at master and slave.
+    `foreground`: its foreground process group, 0 if unknown.  `output`, `input`: the data of `unread` at master and
+    slave, for a peer up to c0c5855f.
     """
 
     state: TerminalState
     foreground: int
     output: bytes
     input: bytes
+    unread: UnreadBytes | None = None
 
 
 class TerminalSet(Message, tag="TerminalSet"):
@@ -47,6 +67,13 @@ class TerminalFlags(Section):
 
     carriers = (Prepare, Dumped)
     terminal_flags: dict[int, dict[int, int]] = {}
+
+
+class TerminalContents(Section):
+    """For a dump: the PID and descriptor of each internal master whose terminal holds bytes, and those bytes."""
+
+    carriers = (Prepare, Dumped)
+    terminal_contents: list[tuple[int, int, UnreadBytes]] = []
 
 
 class InternalTerminals(Section):
