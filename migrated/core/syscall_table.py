@@ -216,8 +216,8 @@ _FCNTL: Final = ByArgument(
     {
         (1, 2, 3, 0, 1030): ANYWHERE,  # GETFD, SETFD, GETFL, DUPFD, DUPFD_CLOEXEC
         (4,): _if_any(2, _O_ASYNC, _SIGNAL_DRIVEN, ANYWHERE),  # SETFL
-        (5, 36): AT_HOME,  # GETLK, OFD_GETLK
-        (6, 7): ByOption(LOCAL_OPTION, AT_HOME),  # SETLK, SETLKW
+        (5, 36): EMULATED,  # GETLK, OFD_GETLK
+        (6, 7): EMULATED,  # SETLK, SETLKW
         (37, 38): Recall(Cause.SYSTEM_CALL, "use an OFD lock"),  # the next move would make the process its owner
         (9, 11, 16, 1027, 1028): ANYWHERE,  # GETOWN, GETSIG, GETOWN_EX, DUPFD_QUERY, CREATED_QUERY
         (1031, 1032, 1033, 1034): ANYWHERE,  # set and get: PIPE_SZ, SEALS

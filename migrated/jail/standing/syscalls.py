@@ -20,7 +20,7 @@ from migrated.core.syscall_table import AFTER_VFORK, ANYWHERE, AT_HOME, EMULATED
 _RULES: Final = dict(TABLE.values())
 _MAP_SHARED_ANONYMOUS, _AF_UNIX = 0x21, 1
 PR_SET_NAME: Final = 15
-_F_SETLK, _F_SETLKW = 6, 7
+_F_GETLK, _F_SETLK, _F_SETLKW, _F_OFD_GETLK = 5, 6, 7, 36
 _MAP_SHARED, _PROT_READ = 1, 1
 _CLONE_PIDFD, _CLONE_THREAD, _CLONE3 = 0x1000, 0x10000, 435
 _SOCK_DGRAM, _SOCK_RAW, _SOCK_TYPE = 2, 3, 0xF
@@ -66,6 +66,7 @@ def _open(flags: int) -> Rule:
 
 
 _LOCK: Final = _recall("lock a file")
+_LOCK_TEST: Final = _recall("ask which process holds a lock")
 _SYSTEM_V: Final = _recall("create or look up a System V object")
 _SHARED_MEMORY: Final = ByArgument(4, {(SCRATCH_MARK,): ANYWHERE}, _precaution("create shared memory"))
 _SERVER: Final = _recall("give a socket a name")
@@ -86,7 +87,7 @@ _CHANGED: Final[dict[str, Rule]] = {
     "semget": _SYSTEM_V,
     "msgget": _SYSTEM_V,
     "flock": _LOCK,
-    "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK}),
+    "fcntl": _except("fcntl", {(_F_SETLK, _F_SETLKW): _LOCK, (_F_GETLK, _F_OFD_GETLK): _LOCK_TEST}),
     "pidfd_open": _recall(_PIDFD),
     "clone": _unless_flagged("clone", _CLONE_PIDFD, _precaution(_PIDFD)),
     "timer_create": _precaution("create a POSIX timer"),

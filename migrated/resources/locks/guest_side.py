@@ -2,7 +2,7 @@
 
 A restore in place cannot take a record lock over from a local guest.  Nor can it give a deputy the open file that holds
 an flock(2) without releasing its record locks on that file, or find a local guest's flock(2) on a file that is only in
-flight.  A precaution precedes each of these.
+flight.  A precaution precedes each of these, and most record locks (see `unnamed_locks`).
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.locks.flock_holders import add_unlocked
 from migrated.resources.locks.messages import LockedInodes, LocksAtHome
+from migrated.resources.locks.unnamed_locks import TESTS, action_of, involves_pid
+
+_CHANGES = (fcntl.F_SETLK, fcntl.F_SETLKW)
 
 
 class GuestLocks(GuestSide):
@@ -45,19 +48,20 @@ class GuestLocks(GuestSide):
             arrival.needs.adjusting = True
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if is_held := self._prevents_return(call):
-            self.guest.recall(listener, call, Cause.PRECAUTION, "lock a file")
+        if is_held := self._needs_home(call):
+            self.guest.recall(listener, call, Cause.PRECAUTION, action_of(call))
         return is_held
 
-    def _prevents_return(self, call: InterceptedCall) -> bool:
+    def _needs_home(self, call: InterceptedCall) -> bool:
+        is_local = self.guest.spec.root == "local"
         with contextlib.suppress(OSError, OverflowError):  # a bad argument, which the kernel reports
             if call.number == Call.FLOCK:
                 inode = stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}").st_ino
-                is_local = self.guest.spec.root == "local"
                 may_be_in_flight = is_local and any(map(sockets_with_descriptors, self.guest.jail.pids()))
                 return (may_be_in_flight or inode in self._record_locked) and not call.integer(1) & fcntl.LOCK_UN
-            if call.integer(1) in (fcntl.F_SETLK, fcntl.F_SETLKW):
+            if is_local and call.integer(1) in _CHANGES:
                 return read_memory(call.tid, call.words[2], 2) != struct.pack("=h", NONE)
+            return call.integer(1) in (*_CHANGES, *TESTS) and involves_pid(call)
         return False
 
     @contextlib.asynccontextmanager

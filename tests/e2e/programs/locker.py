@@ -21,7 +21,7 @@ for line in sys.stdin:
             print(len(os.listdir("/proc/self/fd")), flush=True)
             continue
         elif word == "byte":
-            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1)
+            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 1 << 30)  # as SQLite does
         else:
             getattr(fcntl, word)(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         print("done", flush=True)

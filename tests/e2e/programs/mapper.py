@@ -30,7 +30,7 @@ def mapped(path: str, *, writable: bool = True) -> mmap.mmap:
 
 
 def lock_byte(fd: int) -> None:
-    fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 100)
+    fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 1 << 30)  # as SQLite does
 
 
 def compete(fd: int) -> int:

@@ -31,7 +31,7 @@ def do(turn):
     elif DEED == "lockf for reading":
         with open("file") as file:
             kept.append(os.dup(file.fileno()))
-            fcntl.lockf(file, fcntl.LOCK_SH)
+            fcntl.lockf(file, fcntl.LOCK_SH, 1, 1 << 30)  # like SQLite, which is not recalled
     else:
         with open("file", "r+") as file:
             fcntl.flock(file, fcntl.LOCK_EX)

@@ -163,7 +163,7 @@ def deleted_in_vfork() -> None:
 def locked_in_vfork() -> None:
     """The parent keeps its record lock on a file that the child has opened too."""
     begin()
-    fcntl.lockf(fd := os.open("locked", os.O_RDWR | os.O_CREAT), fcntl.LOCK_SH)
-    spawn("true", (7, "locked", os.O_RDONLY))
+    fcntl.lockf(fd := os.open("locked.gcda", os.O_RDWR | os.O_CREAT), fcntl.LOCK_SH)
+    spawn("true", (7, "locked.gcda", os.O_RDONLY))
     os.waitpid(fork("child", lambda: fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)), 0)
     need_place()
