@@ -49,6 +49,8 @@ class Cause(enum.StrEnum):
     """Of a local guest only, whose /proc and /dev/pts are its own."""
     NATIVE = "native"
     """The name is the argument of the new program."""
+    SHARED_WATCH = "shared-watch"
+    """The name is the number of a relay, for home to judge."""
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -106,6 +108,12 @@ RULES: Final = {
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
     Cause.HOME_PATH: RecallRule("it was about to {name}", RUNS_AWAY, False, needs_place=True),
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
+    Cause.SHARED_WATCH: RecallRule(
+        "it was about to watch with epoll a descriptor that a process at home shares",
+        RUNS_AWAY,
+        is_optional=True,
+        needs_place=True,
+    ),
 }
 RUNS_32_BIT: Final = Why.STARTED_32_BIT()
 """A reason why a host cannot capture a process for a restore in place."""

@@ -12,7 +12,7 @@ import socket
 import sys
 from functools import partial
 
-from migrated.core.compatibility import ATTACHMENTS_REVISION, QUEUES_REVISION
+from migrated.core.compatibility import ATTACHMENTS_REVISION, QUEUES_REVISION, WATCHES_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.reasons.losing import WhyLost
@@ -118,7 +118,8 @@ class GuestCapture:
             departure.room_bytes, departure.attachments = sys.maxsize, attachments
         await self._guest.detach(departure)
         find_shared(states)
-        find_displaced(departure.files, {pid: state.pid for pid, state in states.items()})
+        terminal = self._guest.relays.slave if self._guest.home_revision >= WATCHES_REVISION else -1
+        find_displaced(departure.files, {pid: state.pid for pid, state in states.items()}, terminal)
         answer.state, *answer.members = map(encode_state, states.values())
         answer.links = self._guest.relays.links(file for state in states.values() for file in state.files)
         answer.offsets = offsets_of(departure.pids[0])

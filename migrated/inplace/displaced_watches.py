@@ -34,24 +34,36 @@ _KCMP_EPOLL_TFD: Final = 7
 _CLONE_VM_AND_SIGHAND: Final = 0x900
 """A watched signalfd reports the signals of the tasks that share their handlers with the one that has added it."""
 _Holder = tuple[int, int]
+TERMINAL: Final = -1
+"""Stands for the relayed terminal among the files in flight."""
 
 
-def find_displaced(files: Mapping[int, list[OpenFile]], own_pids: Mapping[int, int]) -> None:
+def find_displaced(files: Mapping[int, list[OpenFile]], own_pids: Mapping[int, int], terminal: int = -1) -> None:
     """Set `displaced` for each epoll set of a stopped tree.  Raises ProcessGone.
 
     `files`: by PID on this machine.  `own_pids`: that PID -> the one in the tree, except for the files in flight.
+    `terminal`: this process's descriptor for the tree's relayed terminal, or -1.
     """
     by_inode: dict[int, dict[_Holder, OpenFile]] = defaultdict(dict)
     for pid, own in files.items():
         for file in own:
             by_inode[file.inode][pid, file.fd] = file
+    terminal_inode = os.fstat(terminal).st_ino if terminal >= 0 else None
     for pid, own in files.items():
         for file in (one for one in own if one.link == SET):
             file.displaced = []
-            for (fd, events, data), holder in _entries(pid, file.fd, by_inode):
+            for (fd, events, data), inode, holder in _entries(pid, file.fd, by_inode):
                 if holder != (pid, fd):
                     in_tree = None if holder is None else (own_pids.get(holder[0], 0), holder[1])
+                    if holder is None and inode == terminal_inode:  # the jail keeps it open
+                        in_tree = 0, TERMINAL
                     file.displaced.append(DisplacedWatch(fd, events, data, in_tree))
+
+
+def displaced_numbers(pid: int, epoll: int) -> list[int]:
+    """The numbers of the displaced entries of one set, whose process may be running.  Raises OSError."""
+    found = {(entry[0], inode) for entry, inode, slot in _slots(pid, epoll) if not _is_own(pid, entry[0], inode, slot)}
+    return sorted(entry[0] for entry, inode, _ in (_slots(pid, epoll) if found else ()) if (entry[0], inode) in found)
 
 
 def add_displaced(
@@ -77,23 +89,39 @@ def add_displaced(
                 add_watch(child, epoll, watch.fd, (watch.events, watch.data), deputy.stack)
 
 
+def _slots(pid: int, epoll: int) -> list[tuple[tuple[int, int, int], int, bytes]]:
+    """Each entry of a set, the inode number of its file, and what names it for kcmp(2).  Raises OSError."""
+    lines = [line for line in fdinfo_lines(pid, epoll) if line.startswith("tfd:")]
+    earlier: Counter[int] = Counter()
+    slots = []
+    for line, entry in zip(lines, epoll_targets(lines), strict=True):
+        inode = int(line.partition("ino:")[2].split()[0], 16)
+        slots.append((entry, inode, struct.pack("3I", epoll, entry[0], earlier[entry[0]])))
+        earlier[entry[0]] += 1
+    return slots
+
+
+def _is_own(pid: int, fd: int, inode: int, slot: bytes) -> bool:
+    try:
+        return os.readlink(f"/proc/{pid}/fd/{fd}") == f"socket:[{inode}]" or _is_watched((pid, fd), pid, slot)
+    except OSError:  # the descriptor is closed
+        return False
+
+
 def _entries(
     pid: int, epoll: int, by_inode: Mapping[int, Mapping[_Holder, OpenFile]]
-) -> Iterator[tuple[tuple[int, int, int], _Holder | None]]:
-    """Each entry of a set, and a descriptor of its file.  One with the entry's number is preferred."""
+) -> Iterator[tuple[tuple[int, int, int], int, _Holder | None]]:
+    """Each entry of a set, with the inode and a descriptor of its file.  One with the entry's number is preferred."""
     with as_process_gone(pid):
-        lines = [line for line in fdinfo_lines(pid, epoll) if line.startswith("tfd:")]
-    earlier: Counter[int] = Counter()
-    for line, entry in zip(lines, epoll_targets(lines), strict=True):
-        fd, same_inode = entry[0], by_inode.get(int(line.partition("ino:")[2].split()[0], 16), {})
-        slot = struct.pack("3I", epoll, fd, earlier[fd])
-        earlier[fd] += 1
+        slots = _slots(pid, epoll)
+    for entry, inode, slot in slots:
+        fd, same_inode = entry[0], by_inode.get(inode, {})
         own = same_inode.get((pid, fd))
         if own is not None and (own.kind == "socket" or _is_watched((pid, fd), pid, slot)):  # kcmp searches the set
-            yield entry, (pid, fd)
+            yield entry, inode, (pid, fd)
         else:
             candidates = sorted(same_inode, key=lambda holder: holder[1] != fd)
-            yield entry, next((holder for holder in candidates if _is_watched(holder, pid, slot)), None)
+            yield entry, inode, next((holder for holder in candidates if _is_watched(holder, pid, slot)), None)
 
 
 def _is_watched(holder: _Holder, pid: int, slot: bytes) -> bool:

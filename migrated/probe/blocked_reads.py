@@ -21,7 +21,7 @@ _RECVFROM, _RECVMSG, _RECVMMSG = 45, 47, 299
 _POLLS = (7, 271, 219)  # poll, ppoll, and restart_syscall for a poll
 _SELECTS = (23, 270)
 _EPOLLS = (232, 281, 441)
-_POLLIN = 0x41
+_POLLIN, _MSG_PEEK = 0x41, 0x2
 _POLLFD = struct.Struct("=ihh")
 _IOVEC = struct.Struct("=QQ")
 _MAX_BYTES = 64 << 10
@@ -35,11 +35,12 @@ OWN_TERMINAL = os.makedev(5, 0)
 def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = False, with_polls: bool = True) -> int:
     """The largest read for which a thread of `pid` waits on `pipe` (device, inode); 0 if none waits.
 
-    With `or_own_terminal`, reads from /dev/tty count too.  Without `with_polls`, waits for readiness do not.
+    With `or_own_terminal`, reads from /dev/tty count too.  Without `with_polls`, only calls that take all that they
+    ask for do.
     """
     most = 0
     for _, call in syscalls_of_threads(pid):
-        if not call.is_in_call or (not with_polls and call.number in (*_POLLS, *_SELECTS, *_EPOLLS)):
+        if not call.is_in_call or (not with_polls and _may_leave_input(call.number, call.arguments)):
             continue
         with contextlib.suppress(OSError, ValueError, struct.error):  # it has left the call meanwhile
             for descriptor, count in _awaited_reads(pid, call.number, call.arguments):
@@ -47,6 +48,12 @@ def wanted_bytes(pid: int, pipe: tuple[int, int], *, or_own_terminal: bool = Fal
                 if (status.st_dev, status.st_ino) == pipe or (or_own_terminal and status.st_rdev == OWN_TERMINAL):
                     most = max(most, min(count, _MAX_BYTES))
     return most
+
+
+def _may_leave_input(number: int, arguments: list[int]) -> bool:
+    if number in (_RECVFROM, _RECVMSG):
+        return bool(arguments[3 if number == _RECVFROM else 2] & _MSG_PEEK)
+    return number in (*_POLLS, *_SELECTS, *_EPOLLS, _RECVMMSG)
 
 
 def awaited_files(tid: int, number: int, arguments: list[int]) -> set[tuple[int, int]]:

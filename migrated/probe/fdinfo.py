@@ -12,6 +12,7 @@ from migrated.core.file_locks import FLOCK, OPEN_FILE, POSIX, READ, TO_THE_END, 
 from migrated.linux.procfs import fdinfo_lines
 
 _LOCK_TYPES: Final = {"READ": READ, "WRITE": WRITE}
+EPOLL_CTL_ADD = 1
 
 
 def epoll_targets(lines: Iterable[str]) -> Iterator[tuple[int, int, int]]:

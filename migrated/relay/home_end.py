@@ -154,11 +154,13 @@ class HomeRelay:
 
     @property
     def must_not_read_ahead(self) -> bool:
-        """Whether other processes probably want what a polling body would leave, and it could not be put back."""
-        if not self.is_shared or self.descriptor.flags & os.O_CLOEXEC or self.fd < 0:
+        """Whether other processes may want what a polling body would leave, and it could not be put back."""
+        if not self.is_shared or self.fd < 0:
             return False
         if self.is_socket:
-            return not listens(self.fd)
+            return True
+        if self.descriptor.flags & os.O_CLOEXEC:
+            return False
         return isinstance(self.source, PeekAheadSource) and not (hung_up(self.fd) or self._is_body_sole_reader())
 
     def take_back(self, data: bytes) -> None:
@@ -237,6 +239,11 @@ class HomeRelay:
     def is_socket(self) -> bool:
         """Whether it is a unix socket."""
         return self.descriptor.kind == "unix"
+
+    @property
+    def is_listener(self) -> bool:
+        """Whether it is a listening socket."""
+        return self.is_socket and self.fd >= 0 and listens(self.fd)
 
     @property
     def is_fifo(self) -> bool:

@@ -113,7 +113,7 @@ class HomeRelays:
             case InputWanted() | PeekedInputRead() | TerminalInputUnread() | TerminalInputFlushed():
                 relay = self.find(message.relay)
                 if relay is not None and isinstance(relay.source, OnDemand):
-                    is_polling = isinstance(message, InputWanted) and message.is_polling
+                    is_polling = isinstance(message, InputWanted) and (message.is_polling or relay.is_listener)
                     if is_polling and relay.must_not_read_ahead and self.request_recall():
                         relay.source.put_off()
                     else:

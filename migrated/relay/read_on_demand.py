@@ -4,9 +4,9 @@ In `while read file; do gzip $file; done` each gzip inherits the list as its inp
 parent's connections.  Home must not consume such input unless the body reads it.  So home announces that input is
 available, the guest shim watches for a process that blocks on it, and home then reads only as much as that asks for.
 
-A body that waits in poll(2) or select(2) may read less than it is given.  If it has inherited the descriptor across
-execve(2), the others probably want the rest, so it is recalled.  Otherwise it is given up to 4 KiB, or one token of
-make's jobserver.
+A body that waits in poll(2) or select(2), or only peeks, may read less than it is given.  Nothing can be put back into
+a socket, so it is recalled.  The same goes for a pipe that it has inherited across execve(2), since the others probably
+want the rest.  Of any other pipe it is given up to 4 KiB, or one token of make's jobserver.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from functools import partial
 from typing import NamedTuple
 
 from migrated.linux.queues import unread_bytes
-from migrated.probe.blocked_reads import ONCE_READABLE_BYTES, wanted_bytes
+from migrated.probe.blocked_reads import wanted_bytes
 from migrated.probe.socket_state import polled
 from migrated.relay.ends import Post, Source, hung_up
 from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
@@ -138,6 +138,13 @@ class SplitPipeSource(SharedSource):
 class SharedSocketSource(OnDemand, SocketSource):
     """Reads a unix socket on demand."""
 
+    def handle_reply(self, answer: InputAnswer) -> None:
+        """A request lapses if another process was faster: the body may no longer wait when the next input comes."""
+        if self.fd >= 0 and not polled(self._sock, select.POLLIN):
+            self._announce_again()
+        else:
+            super().handle_reply(answer)
+
     def _has_input(self) -> bool:
         return unread_bytes(self.fd) > 0 or not self._is_over()  # an empty packet
 
@@ -207,8 +214,8 @@ class SharedInput:
             elif not one.is_filled() and (count := one.wanted_bytes(pids())):
                 del self._waiting[key]
                 request = one.answer(count)
-                if hasattr(request, "is_polling") and count == ONCE_READABLE_BYTES:
-                    request.is_polling = not any(wanted_bytes(pid, one.file, with_polls=False) for pid in pids())
+                if hasattr(request, "is_polling"):
+                    request.is_polling = all(wanted_bytes(pid, one.file, with_polls=False) < count for pid in pids())
                 post(request)
 
 

@@ -238,21 +238,9 @@ CASES = {
         "s.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)",
         python("socket.socket(fileno=copy(PID, 9)).getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)"),
     ],
-    "shared-datagrams": [
-        "parent (s := socket.socket(type=socket.SOCK_DGRAM)).bind(('', 20000 + os.getpid())), share(s)",
-        "0",
-        python("socket.socket(type=socket.SOCK_DGRAM).sendto(b'!', ('127.0.0.1', 20000 + PARENT))"),
-        "bool(select.select([9], [], [], 3)[0])",
-    ],
     "edge-repeated": [
         "(poll := select.epoll()).register(os.eventfd(1), select.EPOLLIN | select.EPOLLET), poll.poll(0)",
         "not poll.poll(0)",
-    ],
-    "closed-watch": [
-        "parent share(os.pipe()[1])",
-        "(poll := select.epoll()).register(9, select.EPOLLOUT)",
-        "os.close(9), libc.inotify_init()",
-        "bool(poll.poll(0))",
     ],
     "reserved-unit": [
         f"parent {SEMAPHORE}",
@@ -302,7 +290,6 @@ NOT_AWAY_AT_THE_END = {
     "lost-time",
     "killed-children",
     "closed-file",
-    "closed-watch",
     "lost-input",
     "passed-descriptor",
     "spanning-mremap",

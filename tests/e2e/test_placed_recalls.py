@@ -201,3 +201,22 @@ def test_a_named_connection_is_relayed_until_the_job_asks_for_its_address(home: 
     )
     output = recalled(home, shlex.join([PYTHON, "-c", program]), "ask for the address of a socket")
     assert output == "hello\naway\nname\n 0\n"
+
+
+def test_a_job_comes_home_to_ask_for_the_holder_of_a_lock(home: Node) -> None:
+    asks = "print(struct.unpack('hhqqi4x', fcntl.fcntl(open('f'), fcntl.F_GETLK, struct.pack('h30x', 1)))[4])"
+    holds = "fcntl.lockf(f := open('f', 'w'), fcntl.LOCK_EX); print(os.getpid(), flush=True); os.system(sys.argv[1])"
+    job = shlex.join(["sh", "-c", '"$@"; exit', "sh", "mosrun", "-2", PYTHON, "-ISc", f"import fcntl, struct; {asks}"])
+    script = shlex.join([PYTHON, "-ISc", f"import fcntl, os, sys; {holds}", job])
+    holder, named = recalled(home, script, "ask which process holds a lock").split()
+    assert named == holder
+
+
+def test_a_job_comes_home_to_watch_only_a_pipe_that_others_share(home: Node) -> None:
+    program = (
+        "import os, select; (watches := select.epoll()).register({0}); os.close({0}); "
+        "print(len(watches.poll(0)), 'Seccomp:\\t2' in open('/proc/self/status').read())"
+    )
+    own, shared = (f"mosrun -2 {shlex.join([PYTHON, '-ISc', program.format(fd)])}" for fd in (0, 2))
+    assert shell(home, f"echo | {own}") == "0 True\n"
+    assert recalled(home, f"{shared}; exit", "watch with epoll") == "1 False\n"

@@ -7,10 +7,19 @@ import os
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.procfs import fdinfo_lines, fields_of
-from migrated.probe.fds import Descriptor
-from migrated.probe.status import ProcessVanished, children, parent_of, read_facts
+from migrated.probe.fds import SET, Descriptor
+from migrated.probe.status import ProcessStatus, ProcessVanished, children, parent_of, read_facts
+from migrated.probe.tree import Survey
+from migrated.resources.anonfd.shared_watches import (
+    GuestWatches,
+    HomeWatches,
+    PlacerWatches,
+    closed_watch_reasons,
+    shared_watch_reasons,
+)
 from migrated.resources.interface.check import Check
 from migrated.resources.interface.resource import Resource
+from migrated.resources.interface.standing_site import per_job
 from omprotocol.reason import Reason
 
 _EVENTFD, _PIDFD = "[eventfd]", "[pidfd]"
@@ -87,13 +96,21 @@ def _fields(pid: int, fd: int) -> dict[str, str]:
 
 
 class AnonymousCheck(Check):
-    """CRIU and the in-place restorer rebuild these descriptors themselves, so this kind only refuses."""
+    """CRIU and the in-place restorer rebuild these descriptors themselves, so this kind only refuses and recalls."""
 
     def descriptor_reasons(self, pid: int, entry: Descriptor) -> list[Reason] | None:
         return anonymous_reasons(pid, entry.fd, entry.target, self.pids) if entry.kind == "anon" else None
 
+    def process_reasons(self, facts: ProcessStatus, descriptors: list[Descriptor]) -> list[Reason]:
+        return closed_watch_reasons(facts.pid) if any(entry.target == SET for entry in descriptors) else []
+
+    def tree_reasons(self, tree: list[Survey]) -> list[Reason]:
+        return shared_watch_reasons(tree)
+
     def acquired_reasons(self, pid: int) -> list[Reason]:
-        return unsupported_descriptors(pid)
+        return unsupported_descriptors(pid) + closed_watch_reasons(pid)
 
 
-ANONYMOUS = Resource("anonfd", check=AnonymousCheck)
+ANONYMOUS = Resource(
+    "anonfd", AnonymousCheck, HomeWatches, GuestWatches, placer=[PlacerWatches], placed=per_job(GuestWatches)
+)

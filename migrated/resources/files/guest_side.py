@@ -63,11 +63,13 @@ class GuestFiles(GuestSide):
         elif call.number == FSTATFS:
             self._file_systems.take(listener, call)
         elif self.guest.spec.root != "mfs":
-            answer(listener, call, None)
+            return False
         elif watches_mounts(call):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "watch the mount table")
+        elif (error := epoll_error(call, self._file_systems.kinds)) is not None:
+            answer(listener, call, error)
         else:
-            answer(listener, call, epoll_error(call, self._file_systems.kinds))
+            return False
         return True
 
     def updates(self) -> Iterable[Message]:

@@ -223,22 +223,27 @@ class BoundPorts:
         if self._is_paused or bound.is_taking or (key[0] == TCP and self._holding is not None):
             return
         for sock, is_shared in bound.with_sharing:
-            # A shared socket is left to the processes at home if it is UDP, or if it is blocking: accept(2) would hang
-            # whenever they are faster.
-            if not (is_shared and (key[0] == UDP or os.get_blocking(sock.fileno()))):
-                action = self._receive if key[0] == UDP else self._announce_client if is_shared else self._accept
-                asyncio.get_running_loop().add_reader(sock.fileno(), action, key, sock)
+            action = self._announce_client if is_shared else self._receive if key[0] == UDP else self._accept
+            asyncio.get_running_loop().add_reader(sock.fileno(), action, key, sock)
+
+    def announce_again(self, local: Address) -> None:
+        """Go on watching the shared sockets with this address."""
+        for key in {(TCP, *local), (UDP, *local)} & self._ports.keys():
+            self._watch(key)
 
     def accept_wanted(self, local: Address) -> None:
-        """Accept one client, if any, on a shared listener on which the body waits."""
+        """Accept one client, if any, on a shared listener on which the body waits, and which it cannot be recalled to.
+
+        A blocking one is left to the processes at home: accept(2) would hang whenever they are faster.
+        """
         key = (TCP, *local)
-        if key in self._ports and not self._is_paused:
+        if key in self._ports and not (self._is_paused or os.get_blocking(self._ports[key].sock.fileno())):
             for sock in readable(self._ports[key].socks, 0)[:1]:
                 self._accept(key, sock)
             self._watch(key)
 
-    def _announce_client(self, key: _Key, _sock: socket.socket) -> None:
-        self._ports[key].stop()
+    def _announce_client(self, key: _Key, sock: socket.socket) -> None:
+        asyncio.get_running_loop().remove_reader(sock.fileno())
         self._announce((key[1], key[2]))
 
     def _accept(self, key: _Key, sock: socket.socket) -> None:

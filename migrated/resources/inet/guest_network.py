@@ -276,12 +276,13 @@ class GuestNetwork:
 
         for found in self._sockets(connections=True):
             is_it = (normalize_address(found.local), normalize_address(found.remote)) == (there.local, there.remote)
-            if found.protocol == TCP and found.inode and (is_it or self._is_server(found, there)):
+            if found.inode and ((found.protocol == TCP and is_it) or self._is_server(found, there)):
                 return AnnouncedInput(file_of_socket(found.inode), lambda: False, lambda: False, answer)
         return None
 
     def _is_server(self, found: InetSocket, there: SocketInputReady) -> bool:
-        return not there.remote[1] and found.state == LISTENS and normalize_address(found.local) == there.local
+        has_clients = found.protocol == UDP or found.state == LISTENS
+        return not there.remote[1] and has_clients and normalize_address(found.local) == there.local
 
     def prepare_port_report(self) -> None:
         """Prepare the first report of bound ports.  An empty one is not sent: home would count it as an effect."""

@@ -10,16 +10,18 @@ from msgspec.structs import replace
 
 from migrated.core.compatibility import LISTENERS_REVISION, ORPHANS_REVISION
 from migrated.core.reasons.staying import Why
+from migrated.core.recall import Cause
 from migrated.images.tcp import uses_network
-from migrated.linux.seccomp_notify import BIND, LISTEN, InterceptedCall
+from migrated.linux.seccomp_notify import BIND, EPOLL_CTL, LISTEN, InterceptedCall
 from migrated.linux.socket_options import read_options
+from migrated.probe.fdinfo import EPOLL_CTL_ADD
 from migrated.probe.pending_connects import has_pending_connections, has_pending_self_connect
 from migrated.probe.socket_state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.home_interfaces import IOCTL, SOCKET, answer_for_home
-from migrated.resources.inet.inherited import SharedConnections
+from migrated.resources.inet.inherited import SharedConnections, is_shared_socket
 from migrated.resources.inet.messages import (
     ConnectionEnds,
     Frame,
@@ -41,7 +43,7 @@ from omprotocol.rhythm import BEAT_S, next_beat
 
 class GuestInet(GuestSide):
     handles: ClassVar[tuple[type[Message], ...]] = (Frame, PortReply, SocketInputReady)
-    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN, SOCKET, IOCTL)
+    syscalls: ClassVar[Collection[int]] = (BIND, LISTEN, SOCKET, IOCTL, EPOLL_CTL)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
@@ -53,6 +55,7 @@ class GuestInet(GuestSide):
             self._configured = arrival.in_background(lambda: self._network.configure(guest.jail.init_pid, addresses))
         self._shared = SharedConnections(addresses.shared_connections if addresses else (), guest.link.post)
         guest.cleanup.callback(self._shared.close)
+        self._shared_ports = set(addresses.shared if addresses else ())
 
     async def before_body(self, arrival: Arrival) -> None:
         """Only the restore of a socket has to wait for the interfaces."""
@@ -83,11 +86,23 @@ class GuestInet(GuestSide):
                 self.guest.relays.shared_input.told((message.local, message.remote), awaited)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
+        if call.number == EPOLL_CTL:
+            return self._holds_watch(listener, call)
         if call.number in (SOCKET, IOCTL):
             is_at_home = self.guest.spec.home == self.guest.spec.node
             return is_at_home and answer_for_home(listener, call, self.guest.jail.init_pid)
         take = self._ports.take if call.number == BIND else self._ports.take_listen
         return take(listener, call, self.guest.jail.pids())
+
+    def _holds_watch(self, listener: int, call: InterceptedCall) -> bool:
+        """An epoll entry for a shared socket would outlive its descriptor only at home."""
+        if call.integer(1) != EPOLL_CTL_ADD or not self._shared_ports:
+            return False
+        if is_held := is_shared_socket(call.tid, call.integer(2), self._shared_ports, self._shared.held):
+            self.guest.recall(
+                listener, call, Cause.PRECAUTION, "watch with epoll a socket that a process at home shares"
+            )
+        return is_held
 
     def updates(self) -> Iterable[Message]:
         self._network.report_ports_before_output()  # the next message may say that the body has closed a port

@@ -236,16 +236,18 @@ class HomeNetwork:
         self._incoming.withdraw()
 
     def wanted(self, asked: SocketInputWanted) -> None:
-        """Accept or read on a shared socket, because the body waits for the announced input.
+        """The body waits for the announced input of a shared socket.
 
-        See `migrated.relay.read_on_demand` for when it is recalled instead.
+        Only a read of a connection is served.  For anything else it is recalled; see `migrated.relay.read_on_demand`.
         """
         if not asked.remote[1]:
-            self._ports.accept_wanted(asked.local)
+            if self._request_recall():
+                self._loop.call_later(RECALL_PAUSE_S, self._ports.announce_again, asked.local)
+            else:
+                self._ports.accept_wanted(asked.local)
         for stream in self._streams:
             if stream.ends == (asked.remote, asked.local):
-                is_inheritable = stream.kept is not None and stream.kept.is_inheritable
-                if asked.is_polling and is_inheritable and self._request_recall():
+                if asked.is_polling and self._request_recall():
                     self._loop.call_later(RECALL_PAUSE_S, stream.want, 0)
                 else:
                     stream.want(asked.count)

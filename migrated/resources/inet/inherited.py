@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
+from migrated.core.errors import ProcessGone
 from migrated.core.ip_packets import UDP, Address
 from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.fds import socket_links
+from migrated.probe.maps import read_status
 from migrated.probe.other_holders import held_elsewhere
 from migrated.probe.socket_state import OpenSocket, copy_socket, describe
 from migrated.probe.tree import Survey
@@ -25,7 +28,7 @@ class InheritedSocket:
     """The shim's duplicate of one such socket.
 
     `numbers`: its descriptors in each process of the tree, by PID.  `is_shared`: processes outside the tree have it
-    too, so its input may be for them.  `is_inheritable`: it lacks O_CLOEXEC.  `options`: its options at departure.
+    too, so its input may be for them.  `options`: its options at departure.
     `told_arrivals`, `told_errors`: the process's own settings of IP_PKTINFO and IP_RECVERR, which the proxy overrides.
     """
 
@@ -37,7 +40,6 @@ class InheritedSocket:
     told_arrivals: bool = False
     told_errors: bool = False
     options: list[Option] = field(default_factory=list)
-    is_inheritable: bool = False
 
     def apply_options(self, options: list[Option]) -> None:
         """Apply those of the body's `options` that it has changed while away.  Raises OSError."""
@@ -63,13 +65,25 @@ def take_sockets(found: Survey) -> list[InheritedSocket]:
                     continue
                 taken[entry.inode] = InheritedSocket(what, sock, options=read_options(sock))
             taken[entry.inode].numbers.setdefault(one.facts.pid, []).append(entry.fd)
-            taken[entry.inode].is_inheritable |= not entry.flags & os.O_CLOEXEC
     if taken:
         pids = {one.facts.pid for one in found.all_processes} | {os.getpid()}
         shared = held_elsewhere(pids, {f"socket:[{inode}]" for inode in taken})
         for inode, kept in taken.items():
             kept.is_shared = f"socket:[{inode}]" in shared
     return list(taken.values())
+
+
+def is_shared_socket(tid: int, fd: int, ports: Collection[tuple[int, str, int]], connections: Collection[str]) -> bool:
+    """On the host: whether processes at home share the socket at this descriptor.
+
+    `ports`: protocol, host and port of all shared sockets.  `connections`: the links of those that are TCP connections.
+    """
+    with contextlib.suppress(OSError, ProcessGone):  # it is no socket, or not open
+        with copy_socket(int(read_status(tid)["Tgid"]), fd) as sock:
+            if (found := describe(sock)) is not None and (found.protocol == UDP or not found.remote[1]):
+                return bool(found.local[1]) and (found.protocol, *normalize_address(found.local)) in ports
+        return os.readlink(f"/proc/{tid}/fd/{fd}") in connections
+    return False
 
 
 class SharedConnections:

@@ -14,6 +14,7 @@ import struct
 from collections.abc import Callable
 
 from migrated.core.ip_packets import Address
+from migrated.linux.poll import readable
 from migrated.linux.queues import disconnect_socket, unread_bytes, unsent_bytes
 from migrated.resources.inet.inherited import InheritedSocket
 from migrated.resources.inet.proxy_namespace import normalize_address
@@ -144,7 +145,7 @@ class OnDemandSplice(OneWaySplice):
 
     def want(self, count: int) -> None:
         """Read up to `count` bytes, if they are still there."""
-        self._wanted_bytes = count
+        self._wanted_bytes = count if readable([self._source], 0) else 0
         if not (self._paused or self._waiting or self._ended):
             self._watch_source(True)
 

@@ -12,6 +12,7 @@ from functools import partial
 
 from migrated.core.x86 import Call
 from migrated.deputy.remote_calls import run_in_deputy
+from migrated.inplace.displaced_watches import TERMINAL
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.inplace.sessions import has_terminal, join_group_or_session
 from migrated.linux.syscalls import copy_descriptor
@@ -44,6 +45,11 @@ class ReturningTerminals(ReturnSide):
         }
         self._slaves: dict[tuple[int, int], int] = {}
         """Those opened for the tree, by PID and lowest descriptor."""
+        relay = home.relays.terminal
+        self._terminal = -1 if relay is None else relay.fd
+        for watch in (one for state in back.states for file in state.files for one in file.displaced):
+            if watch.holder == (0, TERMINAL) and self._terminal < 0:
+                watch.holder = None
         self._kin = back.states[0].kin
         for pid, path in self._internal.leaders.items():
             if (deputy := home.deputies.get(pid)) is None or os.getsid(pid) != pid or not has_terminal(pid):
@@ -75,6 +81,7 @@ class ReturningTerminals(ReturnSide):
         return self._slaves[key]
 
     def fill(self, restore: TreeRestore, groups: Collection[int]) -> None:
+        restore.in_flight[TERMINAL] = self._terminal
         for pid, path in self._internal.leaders.items():
             if self._kin[pid].new_terminal:
                 join_group_or_session(restore.held[pid], self._kin[pid])

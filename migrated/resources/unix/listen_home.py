@@ -59,14 +59,14 @@ class HomeListener(Source):
 
 
 class SharedListener(OnDemand, HomeListener):
-    """A listener that other processes at home share: accepts a connection only when the body waits for one.
+    """A listener that other processes at home share.  A body that waits for a connection is recalled.
 
-    If the socket is blocking, all connections are left to the others: one of them could be faster, and accept(2) would
-    then block the shim.
+    If that fails, one connection is accepted for it, unless the socket is blocking: one of the others could be faster,
+    and accept(2) would then block the shim.
     """
 
     def _may_read(self) -> bool:
-        return super()._may_read() and not os.get_blocking(self.fd)
+        return super()._may_read() and not (self._wanted_bytes and os.get_blocking(self.fd))
 
     def _has_input(self) -> bool:
         return True
