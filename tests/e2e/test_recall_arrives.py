@@ -209,7 +209,7 @@ def test_sockets_come_home_with_all_that_waits_in_them(home: Node, state: str) -
     logged, expected = len(home.log()), outcome(home, state, "at home")
     assert expected[1] == 0
     assert outcome(home, state, "moved") == expected, home.log()[logged:]
-    assert ("home.returned_changed" in home.log()[logged:]) == (state in ("overfull_datagrams", "shared_datagrams"))
+    assert ("home.returned_changed" in home.log()[logged:]) == (state == "overfull_datagrams")
 
 
 @pytest.mark.parametrize(

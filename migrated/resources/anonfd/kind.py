@@ -11,9 +11,9 @@ from migrated.probe.fds import SET, Descriptor
 from migrated.probe.status import ProcessStatus, ProcessVanished, children, parent_of, read_facts
 from migrated.probe.tree import Survey
 from migrated.resources.anonfd.shared_watches import (
-    GuestWatches,
-    HomeWatches,
-    PlacerWatches,
+    GuestEpollWatches,
+    HomeEpollWatches,
+    PlacerEpollWatches,
     closed_watch_reasons,
     shared_watch_reasons,
 )
@@ -112,5 +112,10 @@ class AnonymousCheck(Check):
 
 
 ANONYMOUS = Resource(
-    "anonfd", AnonymousCheck, HomeWatches, GuestWatches, placer=[PlacerWatches], placed=per_job(GuestWatches)
+    "anonfd",
+    AnonymousCheck,
+    HomeEpollWatches,
+    GuestEpollWatches,
+    placer=[PlacerEpollWatches],
+    placed=per_job(GuestEpollWatches),
 )

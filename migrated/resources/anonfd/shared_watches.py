@@ -90,7 +90,7 @@ def _find_shared(links: dict[_Holder, str], pids: Collection[int]) -> tuple[_Hol
     return None
 
 
-class GuestWatches(GuestSide):
+class GuestEpollWatches(GuestSide):
     """Asks home before the first watch on each relay that the tree has brought along."""
 
     syscalls = (EPOLL_CTL,)
@@ -118,7 +118,7 @@ class GuestWatches(GuestSide):
         return None
 
 
-class HomeWatches(HomeSide):
+class HomeEpollWatches(HomeSide):
     """Lets the process stay away if the file behind that relay is only the tree's."""
 
     def __init__(self, home: Home) -> None:
@@ -136,5 +136,5 @@ class HomeWatches(HomeSide):
         """The watch is added on the host."""
 
 
-class PlacerWatches(PlacerSide, HomeWatches):
+class PlacerEpollWatches(PlacerSide, HomeEpollWatches):
     """The same for a placed job."""

@@ -135,7 +135,7 @@ static void *nothing(void *unused) { return unused; }
 int main(int count, char **arguments) {
     char line[32];
     pthread_t thread;
-    snprintf(own_file, sizeof own_file, "/tmp/interrupted-%d", getpid());
+    snprintf(own_file, sizeof own_file, "/tmp/interrupted-%d.gcda", getpid()); /* a record lock on it needs no recall */
     sigaction(SIGALRM, &(struct sigaction){.sa_handler = ignore}, 0);
     for (printf("ready\n"); fflush(stdout), fgets(line, sizeof line, stdin); printf("\n")) {
         if (!strcmp(line, "again\n")) execv(arguments[0], arguments);
