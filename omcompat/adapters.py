@@ -30,6 +30,8 @@ from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
+from migrated.mfs.server.invalidation import Invalidator
+from migrated.mfs.server.standing.leases import Leases
 from migrated.survey import retry
 from migrated.wire.request_socket import lines_from_shim
 from omprotocol.alias_finder import AliasFinder
@@ -192,3 +194,11 @@ class GrantOptions(Protocol):
     entry_timeout_s: float = 1.0
     attr_timeout_s: float = 1.0
     posix_acl: bool = True
+
+
+def watch_if_possible(believed_s: float, promises: Leases) -> Invalidator | None:
+    """Create an Invalidator, or return None if there is no inotify instance."""
+    try:
+        return Invalidator(believed_s, promises)
+    except OSError:
+        return None

@@ -490,6 +490,7 @@ NAMES: dict[str, dict[str, str]] = {
     "mfs.teller": {"Teller": "EventReplayer"},
     "mfs.view": {"View": "Export"},
     "mfs.walks": {"Made": "PrefetchedListing", "Walk": "TreeWalk"},
+    "mfs.server.invalidation": {"watch": "omcompat.adapters.watch_if_possible"},
     "mfs.watch": {
         "ATTRIB": "linux.fs_syscalls.ATTRIB",
         "CREATE": "linux.fs_syscalls.CREATE",

@@ -16,6 +16,7 @@ from migrated.linux import kernel_features
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.kernel_features import Feature
 from migrated.linux.libc import libc
+from migrated.linux.notify_account import fanotify_group
 
 OPEN, OPEN_PERM, OPEN_EXEC_PERM = 0x20, 0x10000, 0x40000
 _PERMISSIONS: Final = OPEN_PERM | OPEN_EXEC_PERM
@@ -41,7 +42,7 @@ class FanotifyGroup:
         if not kernel_features.has(Feature.OPEN_PERMISSION):
             raise OSError(errno.ENOSYS, "the kernel has no fanotify permission events")
         flags = _CLOEXEC | _NONBLOCK | _CLASS_CONTENT | _UNLIMITED_QUEUE | _REPORT_TID
-        self.fd = _checked(libc.fanotify_init(flags, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
+        self.fd = fanotify_group(flags, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
 
     def mark(self, fd: int, events: int) -> None:
         """Report these events too for the file that `fd`, which may be an O_PATH one, refers to.  Raises OSError."""
@@ -89,5 +90,5 @@ def open_to_mark(link: str, file: tuple[int, int]) -> int:
 
 def _checked(result: int) -> int:
     if result < 0:
-        raise OSError(ctypes.get_errno(), f"fanotify: {os.strerror(ctypes.get_errno())}")
+        raise OSError(ctypes.get_errno(), f"no fanotify mark could be set: {os.strerror(ctypes.get_errno())}")
     return result

@@ -205,8 +205,8 @@ def _userfaultfd(features: int) -> bool:
 
 def _open_permission() -> bool:
     fd = libc.fanotify_init(_FAN_CLOEXEC | _FAN_CLASS_CONTENT, os.O_RDONLY)
-    if fd < 0:  # the kernel lacks fanotify, or a container forbids it
-        return False
+    if fd < 0:  # the kernel lacks fanotify, or a container forbids it, or root has no group to spare
+        return ctypes.get_errno() in (errno.EMFILE, errno.ENOMEM)
     try:
         libc.fanotify_mark(fd, _FAN_MARK_REMOVE, _FAN_OPEN_PERM, -1, b"/")
         return ctypes.get_errno() == errno.ENOENT  # there is no such mark; an unknown event gives EINVAL

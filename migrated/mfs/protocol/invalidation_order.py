@@ -10,13 +10,13 @@ On a standing connection, the shim can also have the server look for the changes
 
 from __future__ import annotations
 
-import contextlib
 import mmap
 import os
 import select
 import struct
 from typing import Final
 
+from migrated.linux.shortage import is_shortage
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode
@@ -78,11 +78,14 @@ class InvalidationOrder(Order):
 
         Events pass from the inotify queue to the server, so the two are checked in that order.
         """
+        is_unknown = False
         if self._watch_fd < 0 <= self._shared[_WATCH_FD]:
-            with contextlib.suppress(OSError):  # the server has exited, and the guest will follow
+            try:
                 self._watch_fd = copy_descriptor(self.server_pid, self._shared[_WATCH_FD])
                 self._poller.register(self._watch_fd, select.POLLIN)
-        if self._watch_fd >= 0 and (self._poller.poll(0) or self._shared[_IS_UNSETTLED]):
+            except OSError as error:
+                is_unknown = is_shortage(error)  # otherwise the server has exited, and the guest will follow
+        if is_unknown or (self._watch_fd >= 0 and (self._poller.poll(0) or self._shared[_IS_UNSETTLED])):
             self.begins(1)
             os.eventfd_write(self.asked, 1)
 

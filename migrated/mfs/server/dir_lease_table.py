@@ -8,33 +8,28 @@ the system call that causes it. So if the server reads the events after preparin
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import select
 from typing import Final, NamedTuple
 
-from migrated.linux import fs_syscalls, syscalls
+from migrated.linux import fs_syscalls
+from migrated.linux.notify_account import inotify_instance
 from migrated.mfs.protocol.dir_leases import absence, amendment, revocation
 from migrated.mfs.protocol.inode import Inode
 
+_log = logging.getLogger(__name__)
 MAX_DIR_LEASES: Final = 256
 _OF_NAMES: Final = 0x20000184  # IN_MASK_ADD; IN_ATTRIB, IN_MOVED_TO, IN_CREATE
 _OF_FILES: Final = _OF_NAMES | 0x242  # IN_MODIFY, IN_MOVED_FROM, IN_DELETE
-_NOBODY: Final = 65534
 
 
-@syscalls.keeping_parent_death_signal()
 def multi_user_table(held_s: float) -> DirLeaseTable | None:
-    """Create a table with its own inotify instance, or return None if none is available. The caller must be root.
-
-    The instance is charged to the user nobody: root may have only 128, and every other node needs a file server.
-    """
+    """Create a table with its own inotify instance. Without one, return None: every lookup then comes to this node."""
     try:
-        os.seteuid(_NOBODY)
-        try:
-            return DirLeaseTable(fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC), held_s, owns_fd=True)
-        finally:
-            os.seteuid(0)
-    except OSError:
+        return DirLeaseTable(inotify_instance(), held_s, owns_fd=True)
+    except OSError as error:
+        _log.warning("mfs.no_directory_leases", extra={"why": error.strerror})
         return None
 
 

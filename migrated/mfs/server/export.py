@@ -15,6 +15,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.linux.notify_account import NO_ACCOUNT, charged_uids
 from migrated.linux.procfs import open_own_mountinfo, parse_mounts
 
 HIDDEN_TYPES: Final = frozenset(
@@ -53,8 +54,6 @@ _FOR_EVERYBODY: Final = 0b11011111
 
 setfsuid(2) drops and restores the first five.
 """
-_NO_ACCOUNT: Final = 65535
-"""No account has this uid, which is -1 in 16 bits."""
 _ROUNDS: Final = 64
 """Mounts can be stacked on one path; at most this many layers are removed."""
 
@@ -182,4 +181,7 @@ def _become(credentials: Credentials | None) -> None:
         fs_syscalls.prctl(fs_syscalls.PR_SET_SECUREBITS, fs_syscalls.SECBIT_NO_SETUID_FIXUP)
     elif credentials is not None:
         # kill(2) goes by the real and the saved uid: the user must not be able to end the server of a running job.
-        os.setresuid(_NO_ACCOUNT, credentials.uid, _NO_ACCOUNT)
+        try:
+            os.setresuid(NO_ACCOUNT, credentials.uid, charged_uids()[0])
+        except OSError:  # the user namespace of a container lacks that uid
+            os.setresuid(NO_ACCOUNT, credentials.uid, NO_ACCOUNT)

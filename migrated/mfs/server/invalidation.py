@@ -1,13 +1,15 @@
 """Invalidates the host kernel's cache when files change at home.
 
 inotify watches the directories that the guest uses. A change produces an invalidation only if the kernel may still have
-the entry cached and the guest did not make the change itself. In a directory that cannot be watched, changes show when
-the cache times out.
+the entry cached and the guest did not make the change itself. In a directory that the user may not read, changes show
+when the cache times out. If no watch is left for a directory, the host caches nothing of it.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
+import logging
 import os
 import time
 from collections import deque
@@ -16,10 +18,12 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
+from migrated.linux.notify_account import inotify_instance
+from migrated.linux.shortage import is_shortage
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server.attr_leases import MISSING
+from migrated.mfs.server.attr_leases import MISSING, slot_of
 from migrated.mfs.server.coherence.data_files import DataFiles
 from migrated.mfs.server.coherence.removed_nodes import RemovedNodes
 from migrated.mfs.server.dir_lease_table import DirLeaseTable
@@ -29,7 +33,8 @@ from migrated.mfs.server.standing.mapped_files import SearchingOrder
 from migrated.mfs.server.standing.order import StandingOrder
 from migrated.mfs.server.standing.reported_names import ReportedNames
 
-MAX_DIRECTORIES: Final = 8192
+_log = logging.getLogger(__name__)
+MAX_DIRECTORIES: Final = 1 << 16
 MAX_CHANGED_FILES: Final = 4096
 """Limit on the files remembered as changed since the last lock, whose cached pages the next lock drops."""
 _RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
@@ -37,25 +42,22 @@ _RENAMED_MAX: Final = 64
 _IGNORED: Final = 0x8000
 
 
-def watch(believed_s: float, promises: Leases) -> Invalidator | None:
-    """Create an Invalidator, or return None if the user has reached the limit on inotify instances."""
-    try:
-        return Invalidator(believed_s, promises)
-    except OSError:
-        return None
-
-
 class Invalidator:
-    """The invalidations of one connection. `believed_s` is the cache timeout of entries without an attribute lease."""
+    """The invalidations of one connection. `believed_s` is the cache timeout of entries without an attribute lease.
+
+    The constructor raises OSError if there is no inotify instance.
+    """
 
     def __init__(self, believed_s: float, promises: Leases) -> None:
-        self.fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
+        self.fd = inotify_instance()
         self._cache_s = believed_s
         self._attr_leases = promises
         self._standing = promises if isinstance(promises, StandingLeases) else None
         self._events = DIRECTORY_EVENTS | (CLOSE_WRITE if self._standing else 0)
         self._directories: dict[int, int] = {}
         self._watched: dict[int, int] = {}  # by node id: the watch descriptor, or 0 if adding the watch failed
+        self._lacking: set[int] = set()  # the directories for which no watch was left
+        self._known: set[int] = set()  # the nodes that the kernel has been sent, and has not forgotten
         self._sent: dict[tuple[int, bytes], int] = {}
         self._sent_before: dict[tuple[int, bytes], int] = {}
         self._prefetched: dict[tuple[int, bytes], int] = {}
@@ -134,12 +136,19 @@ class Invalidator:
         if parent.id not in self._watched:
             self._add(parent)
         self._sent[parent.id, node.name] = node.id
+        self._known.add(node.id)
 
     def enter(self, directory: Inode) -> bool:
         """Watch a directory before its contents are sent to the host. Returns whether it is watched."""
         if directory.id not in self._watched:
             self._add(directory)
         return bool(self._watched.get(directory.id))
+
+    def lacks_watch(self, node: Inode) -> bool:
+        """Whether no watch is left for this directory or for the node's parent, so that the host must not cache it."""
+        if node.parent is not None and node.parent.id not in self._watched:
+            self._add(node.parent)
+        return node.id in self._lacking or (node.parent is not None and node.parent.id in self._lacking)
 
     def listed(self, told: dict[tuple[int, bytes], int]) -> None:
         """Record that directory entries were sent to the kernel. Call `enter` for their directory first.
@@ -148,6 +157,7 @@ class Invalidator:
         """
         self._written.difference_update(told.values())
         self._sent.update(told)
+        self._known.update(told.values())
 
     def awaits(self, directory: Inode, name: bytes) -> bool:
         """Record a failed lookup. Returns whether the name will be invalidated when it appears."""
@@ -241,6 +251,7 @@ class Invalidator:
         leases = self._standing
         if number < 0:
             self.removed.lost(None)
+            self._expire_all(stale)
             if leases is not None:
                 leases.lost_events()
         elif (directory := self._directories.pop(number, None)) is not None:
@@ -253,8 +264,23 @@ class Invalidator:
             leases.distrust_pages(node_id)
             stale.add(node_id)
 
+    def _expire_all(self, stale: set[int]) -> None:
+        """Events are lost, so any cached name may have changed. Standing leases compare theirs instead."""
+        cached = self._prefetched | self._sent_before | self._sent
+        if self._standing is None:
+            nodes = filter(None, map(self._attr_leases.nodes.known, self._known))
+            cached |= {slot_of(node): node.id for node in nodes if node.parent is not None}
+        for (directory, name), node_id in cached.items():
+            self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
+            stale.add(directory)
+            if node_id != MISSING:
+                stale.add(node_id)
+                self._mark_changed(node_id)
+
     def _forget(self, node_id: int) -> None:
         """The kernel has forgotten the node, which needs no watch any more."""
+        self._known.discard(node_id)
+        self._lacking.discard(node_id)
         if self._standing is not None:
             self._standing.uncover(node_id)
         if (number := self._watched.pop(node_id, 0)) and self._directories.get(number) == node_id:
@@ -303,12 +329,17 @@ class Invalidator:
         if directory.fd < 0:
             return
         self._watched[directory.id] = 0
-        if len(self._directories) >= MAX_DIRECTORIES:
-            return
         try:
+            if len(self._directories) >= MAX_DIRECTORIES:
+                raise OSError(errno.ENOSPC, f"it watches {MAX_DIRECTORIES} directories")
             number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), self._events)
-        except OSError:
-            return  # not readable for this user, or no watches left
+        except OSError as error:
+            if is_shortage(error):  # otherwise the user may not read it
+                if not self._lacking:
+                    _log.warning("mfs.no_watch_left", extra={"why": error.strerror, "watches": len(self._directories)})
+                self._lacking.add(directory.id)
+                self._add_invalidations(invalidate_attributes(directory.id))
+            return
         self._directories[number], self._watched[directory.id] = directory.id, number
 
     def _rotate(self) -> None:

@@ -31,10 +31,11 @@ def look_up_all(
     parts: list[bytes] = []
     ids, nodes, statuses = {}, [], []
     is_crowded = table.crowded
+    is_unwatched = session.watch is not None and not session.watch.enter(directory) and session.lacks_watch(directory)
     for ino, position, kind, name in entries:
         slot = directory.id, name
         try:
-            found = None if is_crowded or name in _DOTS or slot in ids else lookup(directory, name)
+            found = None if is_crowded or is_unwatched or name in _DOTS or slot in ids else lookup(directory, name)
         except OSError:
             found = None
         if found is None:
@@ -42,7 +43,9 @@ def look_up_all(
             continue
         node, status = found
         is_uncached = node.kind == stat.S_IFSOCK or node.key in session.uncached_names  # see Session.entry
-        if lease(node, status, slot if may_promise and not is_uncached else None, now):
+        if node.kind == stat.S_IFDIR and session.lacks_watch(node):
+            times = 0, 0, 0, 0
+        elif lease(node, status, slot if may_promise and not is_uncached else None, now):
             times = _LEASED
         else:
             times = uncached if is_uncached else cached

@@ -33,7 +33,7 @@ from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
 from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.inotify_log import InotifyLog
-from migrated.mfs.server.invalidation import watch
+from migrated.mfs.server.invalidation import Invalidator
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.readdir_prefetch import TreeWalk
 from migrated.mfs.server.shared_descriptions import SharedDescription
@@ -78,6 +78,7 @@ class ServerSession:
     """The state of one connection. Takes ownership of `root_fd`, the exported root.
 
     `asker` is given for a multi-user server. If `locks` is None, the host's kernel handles locking.
+    Raises OSError if the mode needs an inotify instance, and there is none.
     """
 
     def __init__(
@@ -108,9 +109,7 @@ class ServerSession:
         self.standing_leases = StandingLeases(self.nodes, period_s) if options.is_standing else None
         self.standing_opens = None if self.standing_leases is None else StandingOpens(self.standing_leases)
         self.attr_leases: Leases = self.standing_leases or AttrLeases(self.nodes, period_s)
-        self.watch = watch(period_s, self.attr_leases) if options.watches else None
-        if options.is_standing and self.watch is None:
-            raise OSError(errno.EMFILE, "a standing file server needs inotify; raise fs.inotify.max_user_instances")
+        self.watch = Invalidator(period_s, self.attr_leases) if options.watches else None
         self.offers: ContentOffers | None = None
         self.lookups: LookupJournal | None = None
         kept_s = period_s / 2
@@ -301,14 +300,19 @@ class ServerSession:
         """Whether names in the directory may get attribute leases. Home cannot check each access to a leased name."""
         return self.attr_leases.are_enabled and (self.impersonator is None or is_searched_by_mode(directory))
 
+    def lacks_watch(self, node: Inode) -> bool:
+        """Whether the kernel must not cache the node, since no invalidation would come for want of an inotify watch."""
+        return self.watch is not None and self.watch.lacks_watch(node)
+
     def entry(self, node: Inode, st: os.stat_result, slot: Slot | None = None, *, is_passing: bool = False) -> bytes:
         """Build the reply to LOOKUP or to a request that creates a name: the node's id, attributes and cache timeouts.
 
         Pass the directory id and name as `slot` to allow an attribute lease on that name. `is_passing` forbids the
         kernel to cache the name, so that it looks the name up again at the next use.
         """
-        # Every lookup must check whether a socket is bound.
-        if is_passing or node.kind == SOCKET or node.key in self.uncached_names:
+        if self.lacks_watch(node):
+            entry, attr, slot = (0, 0), (0, 0), None
+        elif is_passing or node.kind == SOCKET or node.key in self.uncached_names:  # a socket may be unbound
             entry, attr, slot = (0, 0), self._timeout, None
         elif node.is_inherited:
             entry = attr = 0, 0
@@ -378,6 +382,8 @@ class ServerSession:
 
     def cache_s(self, node: Inode) -> float:
         """How long the kernel may cache what it is sent about `node` now."""
+        if self.lacks_watch(node):
+            return 0.0
         return max(self.options.cache_s, self.attr_leases.left_s(node, time.monotonic()))
 
     def passing_attr_out(self, node: Inode) -> bytes:
@@ -385,11 +391,15 @@ class ServerSession:
         status = os.stat(node.fd)
         if self.standing_leases is not None:
             self.standing_leases.record_unleased(node, status)
-        return self.attr_out(status, node if node.is_inherited else None)
+        return self.attr_out(status, node if node.is_inherited or self.lacks_watch(node) else None)
 
     def attr_out(self, st: os.stat_result, node: Inode | None = None) -> bytes:
         """Build the reply to GETATTR or SETATTR. Pass `node` if its attribute lease may be renewed."""
         if node is not None and node.is_inherited:
+            return pack_attr_out(0, 0, *self.attributes(st))
+        if node is not None and self.lacks_watch(node):
+            if self.standing_leases is not None:
+                self.standing_leases.record_unleased(node, st)
             return pack_attr_out(0, 0, *self.attributes(st))
         if node is not None and self.attr_leases.record_attributes(node, st, time.monotonic()):
             return pack_attr_out(self.attr_leases.lease_s(node), 0, *self.attributes(st))

@@ -12,7 +12,6 @@ import contextlib
 import functools
 import logging
 import os
-import stat
 from collections.abc import Callable
 from typing import Final
 
@@ -20,6 +19,7 @@ from migrated.core.recall import Cause
 from migrated.deputy.fanotify import OPEN_EXEC_PERM, FanotifyGroup, OpenEvent, open_to_mark
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
+from migrated.linux.shortage import is_shortage
 from migrated.mfs.protocol.inode import Key
 from migrated.probe.fds import Descriptor
 from migrated.probe.file_users import descends_from
@@ -29,7 +29,6 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 _WAIT_S: Final = scaled(20.0)
-_STDERR: Final = 2
 
 
 class BusyFiles:
@@ -44,22 +43,18 @@ class BusyFiles:
         self._exiting = -1
         home.recall_judges[Cause.EXECUTED] = self
 
-    def add_descriptor(self, pid: int, entry: Descriptor, *, with_logs: bool = True) -> None:
-        """Watch the file if it is open for writing.
-
-        A log is not executable yet, and is standard output or error or open for appending.
-        """
-        link = f"/proc/{pid}/fd/{entry.fd}"
+    def add_descriptor(self, pid: int, entry: Descriptor) -> None:
+        """Watch the file if it is open for writing.  Raises OSError, like `add`."""
         if entry.kind == "file" and entry.access != os.O_RDONLY:
-            is_left_out = not with_logs and (entry.fd <= _STDERR or entry.flags & os.O_APPEND)
-            if not is_left_out or stat_cached(link).st_mode & (stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH):
-                self.add((entry.device, entry.inode), link, entry.target)
+            self.add((entry.device, entry.inode), f"/proc/{pid}/fd/{entry.fd}", entry.target)
 
     def add(self, key: Key, link: str, name: str) -> None:
-        """Watch the file to which `link` in /proc leads."""
+        """Watch the file to which `link` in /proc leads.  Raises OSError if no fanotify group or mark is left."""
         try:
             _exec_watch(asyncio.get_running_loop()).add(key, link, self)
         except OSError as error:
+            if is_shortage(error):
+                raise
             _log.info("home.exec_not_watched", extra={"pid": self._home.pid, "why": str(error)})
         else:
             self._names[key] = os.fsencode(name).decode(errors="replace")

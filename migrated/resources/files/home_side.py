@@ -31,9 +31,6 @@ from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
 from migrated.wire.messages import BodyEnded, Dumped, Message, Prepare
 
-_LOG_WATCHERS_MAX = 32
-"""Each home shim that watches a file takes one of root's 128 fanotify groups, which locks and mappings need more."""
-
 
 class HomeFiles(HomeSide):
     handles = (OffsetMoved,)
@@ -70,11 +67,10 @@ class HomeFiles(HomeSide):
     def _watch_kept_files(self) -> None:
         """Those that the deputies keep after the body has closed them: the shared and the mapped ones."""
         shared = {file.key for file in self._files}
-        with_logs = bool(shared) and len(os.listdir(self.home.work_dir.parent)) <= _LOG_WATCHERS_MAX
         for process in self.home.tree.all_processes:
             for entry in process.descriptors:
                 if (entry.device, entry.inode) in shared:
-                    self._busy.add_descriptor(process.facts.pid, entry, with_logs=with_logs)
+                    self._busy.add_descriptor(process.facts.pid, entry)
         self._mapped_links = []
         for key, one in mapped_files(process.facts.pid for process in self.home.tree.all_processes).items():
             if one.is_writable and not one.is_semaphore and not one.name.endswith(DELETED):

@@ -2,8 +2,7 @@
 
 Unlike inotify, it tells the server's own accesses from those of others.  It needs no privileges, and delays nobody.
 
-The watch takes one of the user's `fs.fanotify.max_user_groups`.  It does not notice a process that has only seen a name
-or its attributes, or that reads through an older mapping.
+It does not notice a process that has only seen a name or its attributes, or that reads through an older mapping.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from typing import Final, NamedTuple
 
 from migrated.linux import fs_syscalls
 from migrated.linux.libc import libc
+from migrated.linux.notify_account import fanotify_group
 
 _WRITES: Final = 0x2 | 0x4 | 0x8  # FAN_MODIFY, FAN_ATTRIB, FAN_CLOSE_WRITE (which ends a mapping)
 _USES: Final = _WRITES | 0x1 | 0x20  # FAN_ACCESS, FAN_OPEN
@@ -49,7 +49,7 @@ class UseWatch:
         handle, index = fs_syscalls.handle_of(fd)[1], 0
         while True:
             if is_first := index == len(self._groups):
-                self._groups.append(_checked(libc.fanotify_init(_FLAGS, os.O_RDONLY)))
+                self._groups.append(fanotify_group(_FLAGS, os.O_RDONLY))
             try:
                 _checked(libc.fanotify_mark(self._groups[index], _ADD, _USES, _AT_FDCWD, b"%d" % fd))
             except OSError as error:
