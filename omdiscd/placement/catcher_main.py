@@ -14,20 +14,30 @@ from pathlib import Path
 from typing import Final
 
 from migrated.linux.process_title import set_title
+from migrated.linux.shortage import is_shortage
 from omdiscd.placement.catcher import Catcher
 
 EXIT_NO_FANOTIFY: Final = 3
 _DESCRIPTORS: Final = 4096
-"""Far more than the catcher's tables can hold: the kernel fails an exec if it finds no descriptor for the event."""
+"""Far more than the catcher's tables can hold."""
+
+
+def _end_on_error(_loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+    """A callback may have left an exec unanswered.  All go on when this process ends, and the daemon starts another."""
+    try:
+        logging.error("the catcher ends: %s: %r", context["message"], context.get("exception"))
+    finally:
+        os._exit(1)
 
 
 async def _serve(run_dir: Path, connection: socket.socket) -> int:
+    asyncio.get_running_loop().set_exception_handler(_end_on_error)
     async with asyncio.TaskGroup() as tasks:
         try:
             catcher = Catcher(run_dir, connection, tasks)
         except OSError as error:
             logging.error("the catcher cannot start: %s", error)
-            return EXIT_NO_FANOTIFY
+            return 1 if is_shortage(error) else EXIT_NO_FANOTIFY
         await catcher.run()
     return 0
 

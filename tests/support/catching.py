@@ -28,7 +28,7 @@ class MarkedProgram:
             with _on_one_processor(event.tid), stopped_at_exec(self._events, event) as process:
                 return event.tid, leave_waiting(process, wait_s)
         finally:
-            os.close(self._events.fd)
+            self._events.close()
 
 
 @contextlib.contextmanager

@@ -202,7 +202,7 @@ def test_an_exec_does_not_wait_for_that_of_another_process(rig: Rig) -> None:
     rig.send(CatchPrograms([rig.file, markable(str(slow))]))
     rig.load(2, cpus=0.1)
     events = ExecEvents()
-    rig.ends.callback(os.close, events.fd)
+    rig.ends.callback(events.close)
     events.mark([], [markable(str(rig.directory / "loader"))])
     held = rig.keep(subprocess.Popen(["bash", "-c", "./script; true"], cwd=rig.directory, stdout=-1, **AS_USER))
     assert select.select([events.fd], [], [], 20)[0]
