@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, TypeVar, get_args
 
+from migrated.core.commit_states import State
 from migrated.deputy.renice import SettingsWatch
+from migrated.home.recovery.terminal import show
 from migrated.home.state import BodyEvent, HomeState, HostSession
 from migrated.jail.path_answers import answer_about_path
 from migrated.linux.clock import now
@@ -38,6 +42,7 @@ from migrated.wire.messages import (
 from migrated.wire.recall_messages import RecallWanted
 from omprotocol.errors import MosixError
 
+_log = logging.getLogger(__name__)
 _QUEUE_LENGTH = 16
 _BODY_EVENTS = get_args(BodyEvent)
 _Answer = TypeVar("_Answer", bound=Message)
@@ -60,7 +65,7 @@ class HomeDispatcher:
     def __init__(self, home: HomeState, session: HostSession, screen: Callable[[Message], bool] | None = None) -> None:
         self._screen = screen
         self._home = home
-        self._link, self._fence = session.link, session.fence
+        self._session, self._link, self._fence = session, session.link, session.fence
         self._handlers: dict[type[Message], list[Callable[[Any], None]]] = defaultdict(list)
         self._answers: asyncio.Queue[Message | None] = asyncio.Queue(_QUEUE_LENGTH)
         self.lost = asyncio.Event()
@@ -120,7 +125,7 @@ class HomeDispatcher:
         except TimeoutError:
             self.why_lost = f"no sign of life for {self._silence_timeout_s} s"
         except LinkLost as error:
-            self.why_lost = error.why
+            self.why_lost = self.why_lost or error.why
         except BadMessage as error:
             self.why_lost = str(error)
         finally:
@@ -189,6 +194,9 @@ class HomeDispatcher:
 
     def _call_handlers(self, message: Message) -> bool:
         """Returns whether the message has any."""
+        if error := self._session.failed_write():
+            self._give_up_writer(os.strerror(error))
+            return True
         if isinstance(message, RecallWanted) and (answer := answer_about_path(message, self._home.pid)):
             self._link.post(answer)
             return True
@@ -207,6 +215,17 @@ class HomeDispatcher:
     def _admit(self, message: Message) -> None:
         if not self._home.points.intercepts(message, self._deliver):
             self._deliver(message)
+
+    def _give_up_writer(self, error: str) -> None:
+        """The body has gone on from a write that has failed.  It is treated like a lost one, and no longer heard."""
+        if self.why_lost:
+            return
+        home, self.why_lost = self._home, f"one of its writes has failed at home ({error})"
+        _log.error("home.write_failed", extra={"pid": home.pid, "why": error})
+        if home.session is self._session and home.state is not State.HOME:
+            home.is_given_up = True
+            show(home, f"process {home.pid} is ended on node {self._session.node}: {self.why_lost}.")
+        self._link.close()
 
     def _deliver(self, message: Message) -> None:
         for handler in self._handlers[type(message)]:

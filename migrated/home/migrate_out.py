@@ -32,6 +32,7 @@ from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
 from migrated.home.state import HomeState, HostSession
 from migrated.home.stopped_tasks import stopped_of
+from migrated.linux.shortage import check_spare_descriptors
 from migrated.memory.check import flag_reasons, page_table_reasons
 from migrated.memory.layout import can_be_streamed, inspect_memory
 from migrated.memory.rounds import Precopy
@@ -195,6 +196,7 @@ async def hand_over(
     dispatcher.silence_timeout_s = max(certain_after_s(home.spec.lease_s), SILENCE_TIMEOUT_S)
     with dispatcher.explaining_failures():
         report.bytes = await source.make(move, session, dispatcher)
+        check_spare_descriptors()
         home.step(State.READY)
         await home.at("home-ready")
         home.cancellation.check()
@@ -227,6 +229,7 @@ async def _take_frozen(
     await home.at("home-frozen")
     untrace_frozen(home, freezer)
     until_asleep(freezer.tree)
+    check_spare_descriptors()
     found = survey(home.pid)
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
         raise NotNow(home.pid)

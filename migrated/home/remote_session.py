@@ -21,11 +21,13 @@ from migrated.home.recovery.notices import announce_end_of_children
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
+from migrated.linux.notify_account import inotify_instance
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.server.export import Export
+from migrated.mfs.server.failed_writes import FailedWrites
 from migrated.mfs.server.lookup_prefetch import JAIL_PATHS
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
@@ -45,7 +47,9 @@ _Answer = TypeVar("_Answer")
 
 
 async def open_session(home: HomeState, reservation: Reservation) -> HostSession:
-    """Connect to the guest shim.  Raises PeerUnreachable, PeerRefused; nothing stays open then."""
+    """Connect to the guest shim.  Raises MosixError, such as PeerRefused; nothing stays open then."""
+    if reservation.root == "mfs":
+        _check_inotify(home.pid)
     destination, hello, ports = reservation.destination, reservation.hello, reservation.ports
     invalidations = SearchingOrder(ServerConfig().cache_s, MappedForWriting())
     try:
@@ -76,7 +80,9 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
         keep = {home.lock.fd, invalidations.asked, invalidations.tell, *(end.fileno() for end in for_server)}
         if (undo := _begin_undo_log(home)) is not None:
             session.undo, keep = undo, keep | undo.for_server
-        session.file_server = server = fork_child("files", keep, partial(_serve_files, home, session, parts, files))
+        session.failed_write = (failed := FailedWrites()).of(SOLE_JOB)
+        serving = partial(_serve_files, home, session, parts, files, failed)
+        session.file_server = server = fork_child("files", keep, serving)
         session.release_files = lambda wait=True: server.kill()
         if undo is not None:
             undo.forked()
@@ -86,6 +92,15 @@ async def open_session(home: HomeState, reservation: Reservation) -> HostSession
     os.close(invalidations.tell)
     home.sessions = [*(other for other in home.sessions if other.is_open), session]
     return session
+
+
+def _check_inotify(pid: int) -> None:
+    """A file server without an instance ends, which fails the move too, but only after the freeze and with no cause."""
+    try:
+        os.close(inotify_instance())
+    except OSError as error:
+        text = f"Process {pid} stays where it is, since home could not tell it of changed files ({error.strerror})."
+        raise MosixError("no-inotify", f"{text} Raise fs.inotify.max_user_instances at home.") from None
 
 
 def _begin_undo_log(home: HomeState) -> UndoControl | None:
@@ -163,7 +178,9 @@ def clear_directory(directory: Path) -> None:
         os.rmdir(directory)
 
 
-def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPart], fence: FileFence) -> int:
+def _serve_files(
+    home: HomeState, session: HostSession, parts: list[FileServerPart], fence: FileFence, failed: FailedWrites
+) -> int:
     facts, where = home.tree.facts, (session.destination, session.files_port, home.identity, session.own_link)
     stream = ResumableStream(dial_files(*where), partial(dial_again, *where), leads=True)
     credentials = Credentials(*facts.file_ids, facts.groups)
@@ -193,6 +210,7 @@ def _serve_files(home: HomeState, session: HostSession, parts: list[FileServerPa
         digests=DigestTable(Path(home.spec.run_dir)),
         undo=session.undo,
         fence=fence,
+        failed_writes=failed,
         **arguments,
     )
     return 0

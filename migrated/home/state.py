@@ -125,6 +125,8 @@ class HostSession(Session):
     file_server: Child | None = field(default=None, init=False)
     undo: UndoControl | None = field(default=None, init=False)
     diagnostics: Key | None = field(default=None, init=False)
+    failed_write: Callable[[], int] = field(default_factory=lambda: lambda: 0, init=False)
+    """Returns the errno of a write that the job has lost, or 0; see `migrated.mfs.server.failed_writes`."""
 
     @property
     def own_link(self) -> Link:

@@ -31,6 +31,7 @@ from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
+from migrated.mfs.server.failed_writes import FailedWrites
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
@@ -39,7 +40,7 @@ from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.order import CompilerOrder, StandingOrder
 from migrated.mfs.server.undo.control import UndoControl
-from migrated.mfs.server.undo.fence import SLOTS, UNKNOWN_JOB, FileFence
+from migrated.mfs.server.undo.fence import SLOTS, FileFence
 from migrated.placer.job_settings import JobSettings
 from migrated.placer.mount_watch import MountWatch
 from migrated.registry.table import PLACER_SIDES
@@ -50,7 +51,6 @@ from migrated.wire.offer import Reservation
 from migrated.wire.placement_messages import (
     HOMES_TMP,
     BuildJail,
-    ForJob,
     JailBuilt,
     NewDirectoryName,
     StartJob,
@@ -88,7 +88,7 @@ class StandingHost:
         self.node, self.migration_id = reservation.destination.node, reservation.hello.migration_id
         self.lease = HomeLease(now(), spec.lease_s, spec.grace_s)
         self.files = InheritedFiles()
-        self._job_files, self._fence = JobFiles(), FileFence()
+        self._job_files, self._fence, self._failed_writes = JobFiles(), FileFence(), FailedWrites()
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
@@ -234,6 +234,7 @@ class StandingHost:
             pages_lock=self._pages_lock,
         )
         session.file_server_pid, session.shared_locks = self._server.pid, self._locks
+        session.failed_write = self._failed_writes.of(number)
         session.release_files = partial(self._job_files.release, number)
         return session
 
@@ -275,21 +276,7 @@ class StandingHost:
             self._link.announce()
             self._link.post(NewDirectoryName(path))
 
-    def _give_up_failed_writers(self) -> None:
-        """No close tells a job in a compiler jail of a late write's error.  So it is recovered like one that is lost.
-
-        Its messages wait for its writes, so the server has reported the error before the job's end or capture arrives.
-        """
-        for job in self._job_files.take_failed():
-            for number, link in list(self._links.by_job.items()):
-                if job in (number, UNKNOWN_JOB):
-                    self._fence.close(number)
-                    self._link.post(ForJob(number))
-                    link.end("one of its writes has failed at home")
-
     def _take(self, message: Message) -> bool:
-        if self.for_compilers:
-            self._give_up_failed_writers()
         if not isinstance(message, LeaseRequest):
             return self._links.deliver(message)
         self.lease.answered(now())
@@ -331,6 +318,7 @@ class StandingHost:
             undo=self.undo if spec.recovery.is_on else None,
             lookups=lookups,
             fence=self._fence,
+            failed_writes=self._failed_writes,
         )
         return 0
 

@@ -14,6 +14,7 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import now
+from migrated.linux.shortage import check_spare_descriptors
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState
 from migrated.probe.status import ProcessStatus, ProcessVanished
@@ -52,6 +53,7 @@ async def take_resources(home: JobState, session: HostSession, *, is_compiler: b
         prepare.hides_avx512 = hides_avx512
         for kind in home.kinds:
             kind.describe(prepare, move)
+        check_spare_descriptors()
     except (ProcessVanished, ProcessLookupError):
         raise StaysHome(NotPlaced.START_ENDED()) from None
     except OSError as error:

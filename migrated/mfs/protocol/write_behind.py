@@ -3,10 +3,10 @@
 Otherwise each write would wait for a round trip, and the two nodes would take turns instead of working at the same
 time. Home grants a short-lived credit of bytes when a file is opened and with its reply to a write. Whatever the
 program does next reaches home after its writes: this connection is ordered, and the shim holds its messages until the
-writes are done (`Order`). If a write fails nevertheless, the file's next write, fsync or close reports the error, as on
-a local disk.
+writes are done (`Order`). If a write fails nevertheless, home gives the job up (see server/failed_writes).
 
 Below /mfs there is no shim to keep that order. A write reaches the other node shortly, and certainly by fsync or close.
+As on NFS, the file's next write, fsync or close reports a failure.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ MAX_MERGED_BYTES: Final = 128 << 10
 """Consecutive writes are merged up to this size."""
 MAX_IN_FLIGHT_BYTES: Final = 1 << 20
 """Limit on acknowledged bytes that home has yet to write, since the shim's messages wait for them."""
+_LARGE_OFFSET: Final = 1 << 40
+"""From here on a write may exceed the largest file of its file system."""
 SOON_S: Final = 0.0002
 _WAITS_FOR_DISK: Final = os.O_SYNC | os.O_DSYNC | os.O_DIRECT
 _SIZE_AT: Final = HEADER_BYTES + 16
@@ -96,7 +98,7 @@ class WriteBehind:
         if now >= until_s or args.size > left:
             del self._credits[args.fh]
             return b""
-        if args.write_flags & WRITE_CACHE or args.flags & _WAITS_FOR_DISK:
+        if args.write_flags & WRITE_CACHE or args.flags & _WAITS_FOR_DISK or args.offset >= _LARGE_OFFSET:
             return b""
         if self._order.behind > MAX_IN_FLIGHT_BYTES:
             return b""

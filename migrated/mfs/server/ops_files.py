@@ -53,6 +53,7 @@ from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
 from migrated.mfs.server.session import REGULAR, AnsweredLater, FuseOperation, ServerSession, checked_name
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
+from migrated.mfs.server.undo.fence import job_of
 
 _DROPPED: Final = (
     os.O_CREAT
@@ -308,6 +309,14 @@ def _data_of(args: WriteIn, body: memoryview) -> memoryview:
     return data
 
 
+def _write_all(file: ServedFile, data: memoryview, offset: int, how: int) -> None:
+    """For data that the job takes for written. After a short write, the next one succeeds or raises the cause."""
+    while len(data):
+        if not (count := file.write(data, offset, how)):
+            raise OSError(errno.EIO, "the file takes no more data")
+        data, offset = data[count:], offset + count
+
+
 def write_answered(session: ServerSession, header: Header, body: memoryview) -> bool:
     """Carry out a WRITE if the proxy has already acknowledged it, and return whether it had. Never raises."""
     try:
@@ -323,12 +332,13 @@ def write_answered(session: ServerSession, header: Header, body: memoryview) -> 
             session.impersonator.become(header.uid, header.gid)
         if args.write_flags & WRITE_KILL_SUIDGID:
             kill_suidgid(session, file.fd)
-        if file.write(data, args.offset, os.RWF_APPEND if args.flags & os.O_APPEND else 0) < len(data):
-            file.late_error = errno.ENOSPC
+        _write_all(file, data, args.offset, os.RWF_APPEND if args.flags & os.O_APPEND else 0)
     except OSError as error:
         file.late_error = error.errno or errno.EIO
     except OverflowError:
         file.late_error = errno.EFBIG
+    if file.late_error:
+        session.write_failed(job_of(session, header, body), file.late_error)
     return True
 
 
@@ -344,15 +354,20 @@ def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
     args = WRITE_IN.unpack(body)
     data, file = _data_of(args, body), session.file(args.fh)
     file.raise_late_error()
-    how = 0
-    if not args.write_flags & WRITE_CACHE:
-        if args.flags & os.O_APPEND:
-            how = os.RWF_APPEND
+    if args.write_flags & WRITE_CACHE:
+        try:
+            _write_all(file, data, args.offset, 0)
+        except OSError as error:  # at home, the store to the mapping would have raised SIGBUS
+            session.write_failed(job_of(session, header, body), error.errno or errno.EIO)
+            raise
+        written = len(data)
+    else:
+        how = os.RWF_APPEND if args.flags & os.O_APPEND else 0
         if args.flags & os.O_SYNC == os.O_SYNC:
             how |= os.RWF_SYNC
         elif args.flags & os.O_DSYNC:
             how |= os.RWF_DSYNC
-    written = file.write(data, args.offset, how)
+        written = file.write(data, args.offset, how)
     if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
     _grant_credit(session, args.fh, file)

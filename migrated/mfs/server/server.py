@@ -16,6 +16,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from migrated.linux.buffers import buffer
@@ -30,6 +31,7 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import ops_directories
 from migrated.mfs.server.dispatch import REQUESTS_AHEAD, ServedConnection
 from migrated.mfs.server.export import Export
+from migrated.mfs.server.failed_writes import FailedWrites
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
 from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.inotify_backlog import InotifyBacklog
@@ -82,12 +84,13 @@ def serve(
     closed_files: socket.socket | None = None,
     lookups: LookupJournal | None = None,
     fence: FileFence | None = None,
+    failed_writes: FailedWrites | None = None,
 ) -> ServeEnd:
     """Serve the guest at the other end of `stream` until it is gone. Blocks, and needs its own single-threaded process.
 
     The process permanently takes on the user and root of `view`, with /proc/self/fd as its working directory. `stream`
-    is blocking and stays open. Raises OSError or MosixError if the export cannot be entered, or a standing server
-    gets no inotify instance.
+    is blocking and stays open. Raises OSError or MosixError if the export cannot be entered, or the mode needs an
+    inotify instance and gets none.
 
     * `before_change` is called before each request that can modify anything at home.
     * `grants` are files that the user may open despite their permissions.
@@ -96,6 +99,7 @@ def serve(
     * `digests` lets the host read equal system files from its own disk (see content_offers).
     * `undo` lets the shim take back the guest's changes (see undo/recorder).
     * `fence` lets the shim end the service of a job.
+    * `failed_writes` tells the shim of a job that has lost a write. The fence is closed for it at once.
     * `job_files` lets the placer close the files of one job (see standing/job_files).
     * `closed_files` is told when the guest has closed a file that it had open for writing on arrival.
     * `lookups` lets a compiler jail get the names that others have looked up (see standing/pushes).
@@ -138,12 +142,20 @@ def serve(
     if job_files is not None:
         serve_releases(job_files, session)
     fence = fence or FileFence()
+    if failed_writes is not None:
+        session.write_failed = partial(_give_up, failed_writes, fence)
     recorder = None if undo is None else UndoRecorder(undo, session, fence)
     try:
         with Heartbeat(stream, options.heartbeat_s) as heartbeat:
             return _loop(stream, ServedConnection(session, before_change, recorder, fence), heartbeat)
     finally:
         session.close()
+
+
+def _give_up(failed_writes: FailedWrites, fence: FileFence, job: int, error: int) -> None:
+    """The job's next request could be the rename that puts the incomplete file in place of a good one."""
+    failed_writes.add(job, error)
+    fence.cut(job)
 
 
 def _loop(stream: Stream, connection: ServedConnection, heartbeat: Heartbeat) -> ServeEnd:

@@ -139,8 +139,8 @@ class ServerSession:
         """Held to remove one of `files`, since another thread uses their descriptors (see job_files)."""
         self.ended_jobs: deque[int] = deque()
         """With `has_no_opens`: the jobs whose files that thread has released, and for which no RELEASE will come."""
-        self.write_failed: Callable[[int], None] = lambda job: None
-        """With `has_no_opens`: tells the placer that a late write of this job has failed."""
+        self.write_failed: Callable[[int, int], None] = lambda job, error: None
+        """Is given the job and the errno when a write fails that the job takes for done (see failed_writes)."""
         self.requester = 0
         """The PID field of the current request.  On a standing connection it holds a job's number."""
         self.directories: dict[int, OpenDirectory] = {}

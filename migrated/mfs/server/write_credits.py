@@ -14,6 +14,8 @@ from migrated.mfs.server.open_file import ServedFile
 CREDIT_BYTES: Final = 16 << 20
 ROOM_BYTES: Final = 1 << 30
 """Free space required for a credit: more than can be filled in twice the credit's lifetime."""
+_FAT: Final = 0x4D44
+"""Its files end at 4 GiB, and a job must get that error from its write."""
 
 
 def has_room(fd: int, more_bytes: int = 0) -> bool:
@@ -49,7 +51,7 @@ class Credits:
         device = file.node.key[0]
         looked_s, is_roomy = self._disks.get(device, (-CREDIT_LIFETIME_S, False))
         if now - looked_s >= CREDIT_LIFETIME_S:
-            is_roomy = has_room(file.fd)
+            is_roomy = has_room(file.fd) and fs_syscalls.file_system_type(file.fd) != _FAT
             self._disks[device] = now, is_roomy
         if file.node.is_inherited:
             self._inherited.setdefault(file.node.key, set()).add(handle)

@@ -103,14 +103,12 @@ class CompilerOperations:
             self._handles.close_job(self._session.ended_jobs.popleft())
 
     def after_late_write(self, body: memoryview) -> None:
-        """No close will report its error."""
+        """No close will report an error that the file system keeps for it."""
         file = self._session.file(HANDLE.unpack_from(body)[0])
         try:
             self._flush(file)
         except OSError as error:
-            file.late_error = error.errno or errno.EIO
-        if file.late_error:
-            self._session.write_failed(file.job)
+            self._session.write_failed(file.job, error.errno or errno.EIO)
 
     def _write(self, session: ServerSession, header: Header, body: memoryview) -> bytes:
         answer = ops_files.write(session, header, body)

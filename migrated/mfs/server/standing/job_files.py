@@ -27,8 +27,6 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 _JOB: Final = struct.Struct("=Q")
 """An order, and its answer."""
-_FAILED: Final = 1 << 63
-"""Added to a job's number in the server's notice that a late write has failed."""
 _TIMEOUT_S: Final = scaled(2.0)
 
 
@@ -38,20 +36,6 @@ class JobFiles:
     def __init__(self) -> None:
         self._channel, self.servers_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._channel.setblocking(False)
-        self._failed: set[int] = set()
-
-    def take_failed(self) -> set[int]:
-        """In a compiler jail: the jobs of which a late write has failed since the last call.  Never blocks."""
-        with contextlib.suppress(OSError):  # nothing is left to read, or the server has ended
-            while self._receive():
-                pass
-        failed, self._failed = self._failed, set()
-        return failed
-
-    def _receive(self) -> bytes:
-        if (packet := self._channel.recv(_JOB.size)) and (number := _JOB.unpack(packet)[0]) & _FAILED:
-            self._failed.add(number ^ _FAILED)
-        return packet
 
     def release(self, job: int, *, wait: bool = True) -> None:
         """Have the server close what the job has open for writing or has locked.  Any later write of the job fails.
@@ -62,13 +46,13 @@ class JobFiles:
             return
         order, deadline_s = _JOB.pack(job), time.monotonic() + _TIMEOUT_S
         try:
-            while readable([self._channel], 0) and self._receive():
+            while readable([self._channel], 0) and self._channel.recv(_JOB.size):
                 pass  # an answer that nothing has waited for
             self._channel.send(order)
             while wait:
                 if not readable([self._channel], max(0.0, deadline_s - time.monotonic())):
                     raise TimeoutError(f"its file server has not answered within {_TIMEOUT_S:g} s")
-                wait = self._receive() not in (order, b"")
+                wait = self._channel.recv(_JOB.size) not in (order, b"")
         except (TimeoutError, BlockingIOError) as error:
             _log.warning("placer.files_still_open", extra={"job": job, "why": str(error)})
         except OSError:
@@ -92,10 +76,6 @@ def serve_releases(files: JobFiles, session: ServerSession) -> None:
                     _log.warning("placer.files_still_open", extra={"why": str(error)})
                 files.servers_end.send(order)
 
-    def write_failed(job: int) -> None:
-        files.servers_end.send(_JOB.pack(_FAILED | job))
-
-    session.write_failed = write_failed
     threading.Thread(target=serve, name="job files", daemon=True).start()
 
 
