@@ -23,8 +23,8 @@ import msgspec
 
 from migrated.linux.fs_syscalls import file_system_type
 from migrated.linux.libc import libc
-from migrated.linux.notify_account import fanotify_group
-from migrated.linux.shortage import check_spare_descriptors, is_shortage
+from migrated.linux.limits.notify_account import fanotify_group
+from migrated.linux.limits.shortage import check_spare_descriptors, is_shortage
 
 _log = logging.getLogger(__name__)
 _OPEN_EXEC, _OPEN_EXEC_PERM = 0x1000, 0x40000

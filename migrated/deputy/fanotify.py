@@ -16,7 +16,7 @@ from migrated.linux import kernel_features
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.kernel_features import Feature
 from migrated.linux.libc import libc
-from migrated.linux.notify_account import fanotify_group
+from migrated.linux.limits.notify_account import fanotify_group
 
 OPEN, OPEN_PERM, OPEN_EXEC_PERM = 0x20, 0x10000, 0x40000
 _PERMISSIONS: Final = OPEN_PERM | OPEN_EXEC_PERM

@@ -32,7 +32,7 @@ from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
 from migrated.home.state import HomeState, HostSession
 from migrated.home.stopped_tasks import stopped_of
-from migrated.linux.shortage import check_spare_descriptors
+from migrated.linux.limits.shortage import check_spare_descriptors
 from migrated.memory.check import flag_reasons, page_table_reasons
 from migrated.memory.layout import can_be_streamed, inspect_memory
 from migrated.memory.rounds import Precopy

@@ -21,18 +21,18 @@ from migrated.home.recovery.notices import announce_end_of_children
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
-from migrated.linux.notify_account import inotify_instance
+from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.failed_writes import FailedWrites
 from migrated.mfs.server.lookup_prefetch import JAIL_PATHS
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder
 from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
 from migrated.probe.status import ProcessVanished, descendants, state_of
 from migrated.probe.tree import Survey

@@ -126,7 +126,7 @@ class HostSession(Session):
     undo: UndoControl | None = field(default=None, init=False)
     diagnostics: Key | None = field(default=None, init=False)
     failed_write: Callable[[], int] = field(default_factory=lambda: lambda: 0, init=False)
-    """Returns the errno of a write that the job has lost, or 0; see `migrated.mfs.server.failed_writes`."""
+    """Returns the errno of a write that the job has lost, or 0; see `migrated.mfs.server.undo.failed_writes`."""
 
     @property
     def own_link(self) -> Link:

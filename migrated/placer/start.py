@@ -14,7 +14,7 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.home.state import HostSession
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import now
-from migrated.linux.shortage import check_spare_descriptors
+from migrated.linux.limits.shortage import check_spare_descriptors
 from migrated.placer.host import StandingHost
 from migrated.placer.job_state import JobState
 from migrated.probe.status import ProcessStatus, ProcessVanished

@@ -13,8 +13,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from migrated.linux.limits.shortage import is_shortage
 from migrated.linux.process_title import set_title
-from migrated.linux.shortage import is_shortage
 from omdiscd.placement.catcher import Catcher
 
 EXIT_NO_FANOTIFY: Final = 3

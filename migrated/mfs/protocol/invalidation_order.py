@@ -16,7 +16,7 @@ import select
 import struct
 from typing import Final
 
-from migrated.linux.shortage import is_shortage
+from migrated.linux.limits.shortage import is_shortage
 from migrated.linux.syscalls import copy_descriptor
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_constants import Opcode

@@ -3,7 +3,7 @@
 Otherwise each write would wait for a round trip, and the two nodes would take turns instead of working at the same
 time. Home grants a short-lived credit of bytes when a file is opened and with its reply to a write. Whatever the
 program does next reaches home after its writes: this connection is ordered, and the shim holds its messages until the
-writes are done (`Order`). If a write fails nevertheless, home gives the job up (see server/failed_writes).
+writes are done (`Order`). If a write fails nevertheless, home gives the job up (see server/undo/failed_writes).
 
 Below /mfs there is no shim to keep that order. A write reaches the other node shortly, and certainly by fsync or close.
 As on NFS, the file's next write, fsync or close reports a failure.

@@ -14,7 +14,7 @@ import select
 from typing import Final, NamedTuple
 
 from migrated.linux import fs_syscalls
-from migrated.linux.notify_account import inotify_instance
+from migrated.linux.limits.notify_account import inotify_instance
 from migrated.mfs.protocol.dir_leases import absence, amendment, revocation
 from migrated.mfs.protocol.inode import Inode
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
-from migrated.linux.notify_account import NO_ACCOUNT, charged_uids
+from migrated.linux.limits.notify_account import NO_ACCOUNT, charged_uids
 from migrated.linux.procfs import open_own_mountinfo, parse_mounts
 
 HIDDEN_TYPES: Final = frozenset(

@@ -18,8 +18,8 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
-from migrated.linux.notify_account import inotify_instance
-from migrated.linux.shortage import is_shortage
+from migrated.linux.limits.notify_account import inotify_instance
+from migrated.linux.limits.shortage import is_shortage
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder

@@ -31,7 +31,6 @@ from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server import ops_directories
 from migrated.mfs.server.dispatch import REQUESTS_AHEAD, ServedConnection
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.failed_writes import FailedWrites
 from migrated.mfs.server.heartbeat import ALIVE, Heartbeat
 from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.inotify_backlog import InotifyBacklog
@@ -44,6 +43,7 @@ from migrated.mfs.server.standing.inherited_files import InheritedFiles, ServedI
 from migrated.mfs.server.standing.job_files import JobFiles, serve_releases
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.undo.control import UndoControl
+from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import FileFence
 from migrated.mfs.server.undo.recorder import UndoRecorder
 

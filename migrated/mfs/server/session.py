@@ -140,7 +140,7 @@ class ServerSession:
         self.ended_jobs: deque[int] = deque()
         """With `has_no_opens`: the jobs whose files that thread has released, and for which no RELEASE will come."""
         self.write_failed: Callable[[int, int], None] = lambda job, error: None
-        """Is given the job and the errno when a write fails that the job takes for done (see failed_writes)."""
+        """Is given the job and the errno when a write fails that the job takes for done (see undo/failed_writes)."""
         self.requester = 0
         """The PID field of the current request.  On a standing connection it holds a job's number."""
         self.directories: dict[int, OpenDirectory] = {}

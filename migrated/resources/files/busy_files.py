@@ -19,7 +19,7 @@ from migrated.core.recall import Cause
 from migrated.deputy.fanotify import OPEN_EXEC_PERM, FanotifyGroup, OpenEvent, open_to_mark
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
-from migrated.linux.shortage import is_shortage
+from migrated.linux.limits.shortage import is_shortage
 from migrated.mfs.protocol.inode import Key
 from migrated.probe.fds import Descriptor
 from migrated.probe.file_users import descends_from

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from migrated.linux import fs_syscalls
 from migrated.linux.libc import libc
-from migrated.linux.notify_account import fanotify_group
+from migrated.linux.limits.notify_account import fanotify_group
 
 _WRITES: Final = 0x2 | 0x4 | 0x8  # FAN_MODIFY, FAN_ATTRIB, FAN_CLOSE_WRITE (which ends a mapping)
 _USES: Final = _WRITES | 0x1 | 0x20  # FAN_ACCESS, FAN_OPEN

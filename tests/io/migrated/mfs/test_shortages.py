@@ -11,9 +11,10 @@ from pathlib import Path
 import pytest
 
 from migrated.deputy.fanotify import FanotifyGroup
-from migrated.linux import fs_syscalls, notify_account
+from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
 from migrated.linux.libc import libc
+from migrated.linux.limits import notify_account
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.server import invalidation
 from migrated.mfs.server.export import Export
