@@ -15,6 +15,7 @@ from itertools import pairwise
 from typing import Final
 
 from migrated.linux import fs_syscalls
+from migrated.linux.limits.notify_account import inotify_instance
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.inotify_backlog import REPLAYED, InotifyBacklog, InotifyEvent
@@ -68,7 +69,7 @@ class InotifyLog:
         try:
             node = self._nodes.get(node_id)
             if self._fd < 0:
-                self._fd = fs_syscalls.inotify_init(os.O_NONBLOCK | os.O_CLOEXEC)
+                self._fd = inotify_instance()
             self._watched[fs_syscalls.inotify_add_watch(self._fd, str(node.fd), mask)] = node
         except OSError:
             self.old.state.recall()

@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncIterator
 
 from migrated.core.reasons.staying import Why
+from migrated.linux.fs_syscalls import inotify_init
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
 from migrated.resources.inotify.overflow import queue_overflow
@@ -14,6 +15,7 @@ from migrated.resources.inotify.watches import GuestWatches
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide, Obstacle, Severity
 
 WATCHES_AS_LOCAL_GUEST = Why.WATCHES_AS_LOCAL_GUEST()
+_LEFT_TO_ROOT = 32
 
 
 class GuestInotify(GuestSide):
@@ -26,6 +28,8 @@ class GuestInotify(GuestSide):
 
     def at_barrier(self, arrival: Arrival) -> None:
         """A local guest's new instances lack the events that were unread, and those of the move."""
+        if self._is_served and any(map(inotify_descriptors, arrival.host_pids.values())):
+            _check_roots_instances()
         for pid in () if self._is_served else arrival.host_pids.values():
             for number in inotify_descriptors(pid):
                 if read_marks(pid, number):
@@ -49,3 +53,15 @@ class GuestInotify(GuestSide):
         yield
         if departure.states is None:
             await self._watches.catch_up()
+
+
+def _check_roots_instances() -> None:
+    """CRIU has made the guest's instances as root, whose services need some too.  Raises OSError if few are left."""
+    with contextlib.ExitStack() as held:
+        try:
+            for _ in range(_LEFT_TO_ROOT):
+                held.callback(os.close, inotify_init(os.O_CLOEXEC))
+        except OSError as error:
+            raise OSError(
+                error.errno, "the host has few inotify instances; raise fs.inotify.max_user_instances"
+            ) from None
