@@ -12,9 +12,10 @@ import pytest
 from migrated.core.commit_states import State
 from migrated.deputy.process_lock import ProcessLock
 from migrated.home.dispatch import HomeDispatcher
+from migrated.home.fence import JobFence
 from migrated.home.journal import Journal, Record
-from migrated.home.state import HomeSpec, HomeState
-from migrated.resources.interface.home import Session
+from migrated.home.state import HomeSpec, HomeState, HostSession
+from migrated.mfs.server.undo.fence import SOLE_JOB, FileFence
 from migrated.wire.connection import connected_pair
 from migrated.wire.link import Link
 from migrated.wire.messages import Hello, LeaseGranted, LeaseRequest, Pages, Resume, Resumed
@@ -31,13 +32,21 @@ def shim(tmp_path: Path) -> Iterator[HomeState]:
     identity = Identity.create(bytes(32), 1)
     spec = HomeSpec(PID, 0, 1, str(tmp_path), str(tmp_path), identity)
     record = Record(PID, 0, "", "", 1, State.AWAY, 1, 2, "", 0, "test")
-    yield HomeState(spec, identity, Journal(tmp_path), record, lock, -1)
+    yield HomeState(spec, identity, Journal(tmp_path), record, lock, pidfd := os.pidfd_open(PID))
+    os.close(pidfd)
     lock.release()
+
+
+def session_on(link: Link) -> HostSession:
+    unused = dict.fromkeys(("destination", "migration_id", "token", "invalidations"))
+    ports = dict.fromkeys(("control_port", "pages_port", "files_port"), 0)
+    fence = JobFence(FileFence(), SOLE_JOB, PID)
+    return HostSession(2, link, is_local=False, has_file_server=False, fence=fence, **unused, **ports)
 
 
 async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim: HomeState) -> None:
     ours, theirs = [Link(end, HELLO) for end in await connected_pair(shim.identity, 1)]
-    dispatcher = HomeDispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
+    dispatcher = HomeDispatcher(shim, session_on(ours))
     reading = asyncio.create_task(dispatcher.run())
     for address in range(100):
         await theirs.send(Pages(address=address, data=b""))
@@ -57,7 +66,7 @@ async def test_answers_to_a_cancelled_order_are_dropped_and_block_no_lease(shim:
 
 async def test_a_new_silence_timeout_applies_to_the_receive_in_progress(shim: HomeState) -> None:
     ours, theirs = [Link(end, HELLO) for end in await connected_pair(shim.identity, 1)]
-    dispatcher = HomeDispatcher(shim, Session(2, ours, is_local=False, has_file_server=False))
+    dispatcher = HomeDispatcher(shim, session_on(ours))
     dispatcher.silence_timeout_s = 0.1
     reading = asyncio.create_task(dispatcher.run())
     await asyncio.sleep(0)
