@@ -19,6 +19,7 @@ _LINKED: Final = re.compile(rb"[^-].*\.(o|obj|a|so[.\d]*)|@.*")
 _TRANSLATED: Final = re.compile(
     rb"-[cSE]|-x.*|-flto.*|[^-].*\.(c|cc|cpp|cxx|c\+\+|ii?|mm?|s|f\d*|for|rs)", re.IGNORECASE
 )
+_PRINTING: Final = re.compile(rb"-E|-MM?|(-o|-MF)?(-|/dev/std.*|/dev/fd/.*)|--emit.*=-|@.*")
 
 
 def is_gcc(program: str) -> bool:
@@ -39,6 +40,11 @@ def only_links(arguments: Sequence[bytes]) -> bool:
     GNU ld alternates small reads and writes of its output.  Serving those costs home more than running it.
     """
     return any(map(_LINKED.fullmatch, arguments)) and not any(map(_TRANSLATED.fullmatch, arguments))
+
+
+def prints_only_diagnostics(arguments: Sequence[bytes]) -> bool:
+    """False if a compiler with these arguments may write its result to standard output."""
+    return not any(map(_PRINTING.fullmatch, arguments))
 
 
 def runs_compilation(pid: int) -> bool:

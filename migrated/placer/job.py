@@ -14,6 +14,7 @@ import signal
 from functools import partial
 from typing import Final
 
+from migrated.catch.compilations import prints_only_diagnostics
 from migrated.catch.held import HeldProcess
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
@@ -105,7 +106,8 @@ class JobAtHome:
         await take_resources(home, session, is_compiler=self._held.is_compiler)
         home.points.choose_terms([home.placement.order.program.environment])
         if home.points.terms.is_on:
-            session.undo, session.diagnostics = self._host.undo, _stderr_of(home) if self._held.is_compiler else None
+            session.undo = self._host.undo
+            session.diagnostics = _diagnostics_of(home) if self._held.is_compiler else None
             session.undo.begin(session.job, session.diagnostics)
         await until_ready(home, session, self._host, self._held.time_left_s)
         await home.at("placer-ready")
@@ -224,7 +226,10 @@ class JobAtHome:
         )
 
 
-def _stderr_of(home: JobState) -> Key | None:
+def _diagnostics_of(home: JobState) -> Key | None:
+    """The standard error of a compiler, unless its result may go there too."""
+    if not prints_only_diagnostics(home.placement.order.program.arguments):
+        return None
     return next(((one.device, one.inode) for one in home.tree.descriptors if one.fd == _STDERR), None)
 
 

@@ -69,8 +69,8 @@ class Project:
         (path := self.directory / "bin/as").write_text(f'#!/bin/sh\n{script}\nexec /usr/bin/as "$@"\n')
         path.chmod(0o755)
 
-    def start(self) -> NodeProcess:
-        command = ["mosrun", "-2", "gcc", *FLAGS.split(), "main.c"]
+    def start(self, redirection: str = "") -> NodeProcess:
+        command = ["sh", "-c", f"exec mosrun -2 gcc {FLAGS} main.c {redirection}"]
         return self._lab.home.popen(command, user=USER, stdout=PIPE, stderr=PIPE, directory=self._inside)
 
     def until_waiting(self, job: NodeProcess) -> None:
@@ -230,14 +230,16 @@ def test_a_job_whose_late_write_has_failed_runs_again_at_home(project: Project) 
     assert (project.directory / "large").stat().st_size == SERVERS_LIMIT + 1
 
 
-def test_a_job_whose_host_is_lost_starts_anew(lab: PlacedLab, project: Project) -> None:
-    project.before_assembling(f"echo once >> log; {WAIT}")
-    with project.start() as job:
+def test_a_job_whose_host_is_lost_starts_anew_and_repeats_only_diagnostics(lab: PlacedLab, project: Project) -> None:
+    project.before_assembling(f"echo once >> log; echo warning >&2; {WAIT}")
+    with project.start("2>> errors") as job:
         project.until_waiting(job)
+        project.sh("echo other >> errors")
         end_standing_jail(lab)
         lab.home.wait_for(lambda: not lab.is_placed(job.pid), "its recovery")
         project.finish(job)
     assert (project.directory / "log").read_text() == "once\n"
+    assert (project.directory / "errors").read_text() == "warning\nother\nwarning\n"
 
 
 @pytest.mark.slow

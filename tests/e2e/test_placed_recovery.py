@@ -187,8 +187,12 @@ def test_a_host_that_was_cut_off_keeps_only_the_job_without_an_exact_point(lab: 
 
 def test_a_job_whose_lines_would_come_twice_waits_for_its_user(lab: PlacedLab) -> None:
     script = f"echo start >> log; echo done > result; {SLEEP}"
-    with placed(lab, script) as job, placed(lab, script, "export OPENMOSIX_INEXACT_RECOVERY=1") as consenting:
-        for one in (job, consenting):
+    with (
+        placed(lab, script) as job,
+        placed(lab, script, "export OPENMOSIX_INEXACT_RECOVERY=1") as consenting,
+        placed(lab, script) as ended,
+    ):
+        for one in (job, consenting, ended):
             with (one.directory / "log").open("a") as log:
                 log.write("other\n")
         end_standing_jail(lab)
@@ -196,6 +200,8 @@ def test_a_job_whose_lines_would_come_twice_waits_for_its_user(lab: PlacedLab) -
         pid, log = str(job.process.pid), f"/tmp/{job.directory.name}/log"
         command = f"`mosctl recover --inexact {pid}`"
         lab.home.wait_for(lambda: command in lab.home.run(["mps"], user="om").stderr, "the advice of mps")
+        ended.process.send_signal(signal.SIGTERM)
+        assert (ended.process.wait(60), ended.files()["result"]) == (-signal.SIGTERM, "done\n")
         refused = lab.home.run(["mosctl", "recover", pid], user="om", check=False)
         assert (refused.returncode, log in refused.stderr, command in refused.stderr) == (255, True, True)
         assert lab.is_placed(job.process.pid)

@@ -127,8 +127,11 @@ class PointKeeper:
 
     @property
     def _why_waiting(self) -> Reason:
+        """A signal that ends the job needs no consent: the attempt to recover it delivers that instead."""
         points = self._home.points
-        return WhyLost.RECOVERY_INEXACT() if points.needs_consent else points.why_none
+        if (point := points.point) is not None and points.needs_consent and not point.ending_signals():
+            return WhyLost.RECOVERY_INEXACT()
+        return points.why_none
 
     def _tell(self, why: Reason) -> None:
         """A job without a point does not wait for a body that is gone."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from migrated.catch.compilations import is_compilation, only_links
+from migrated.catch.compilations import is_compilation, only_links, prints_only_diagnostics
 from migrated.core.devices import real_inode, unique_inode
 
 
@@ -48,3 +48,11 @@ def test_an_inode_number_tells_devices_apart_and_can_be_restored(inode: int) -> 
     shown = {unique_inode(inode, device) for device in (0, 0x25, 0x801, 0x10303)}
     assert len(shown) == 4
     assert set(map(real_inode, {*shown, inode})) == {inode}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [("-c a.c -MMD -MF a.d", True), ("-E a.c", False), ("-MM a.c", False), ("-S a.c -o -", False), ("@list", False)],
+)
+def test_a_result_on_standard_output_is_no_diagnostic(arguments: str, expected: bool) -> None:
+    assert prints_only_diagnostics(arguments.encode().split()) == expected
