@@ -1,7 +1,8 @@
 """`python -m tests.corpus`: build Debian's packages on three virtual nodes, and compare with unmoved builds.
 
 The exit status is 0 only if every selected entry equals its unmoved run, the logs have no failed recall, error or
-traceback, and some of the work was done away from home.
+traceback, and some of the work was done away from home.  With --suites, packages' own tests run away and move to and
+fro instead, and each test's result must equal that at home.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from functools import partial
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
 import msgspec
@@ -22,26 +25,26 @@ from omlab.node_root import CHECKOUT
 from omprotocol.errors import MosixError
 from tests.corpus import results, runs
 from tests.corpus.entries import ENTRIES, Entry
-from tests.corpus.results import Result
+from tests.corpus.results import Result, Stored
+from tests.corpus.suites import verdicts
+from tests.corpus.suites.catalogue import SUITES, Suite
+from tests.corpus.suites.judge import SuiteJudge
 from tests.corpus.trial import Trial, trial_cluster
 from tests.real.__main__ import install
+
+_LAB = f"corpus{os.getpid()}"
 
 
 def main() -> int:
     options = _options()
-    entries = [entry for entry in ENTRIES if not options.entries or entry.name in options.entries]
-    corpus = Corpus(options.directory.resolve(), options.stress, options.deadline)
     reset_ignored_internal_signals()
+    return _suites(options) if options.suites else _builds(options)
+
+
+def _builds(options: argparse.Namespace) -> int:
+    entries = [entry for entry in ENTRIES if not options.entries or entry.name in options.entries]
     print(results.HEADING)
-    found = []
-    for entry in entries:
-        result = results.load(corpus.directory_of(entry))
-        is_kept = options.resume and result is not None and result.has_passed and result.commit == _commit()
-        if not options.report and not is_kept:
-            results.store(corpus.directory_of(entry), result := corpus.judge(entry))
-        if result is not None:
-            print(result.line(), flush=True)
-            found.append(result)
+    found = _results(options, Corpus(options.directory.resolve(), options.stress, options.deadline), entries, Result)
     print(results.summary(found, len(entries)))
     if len(found) < len(entries) or not all(result.has_passed for result in found):
         return 1
@@ -51,17 +54,50 @@ def main() -> int:
     return 0
 
 
+def _suites(options: argparse.Namespace) -> int:
+    suites = [suite for suite in SUITES if not options.entries or suite.name in options.entries]
+    judge = SuiteJudge(suites, options.directory.resolve(), _LAB, options.stress or 0, options.deadline)
+    print(verdicts.HEADING)
+    with closing(judge):
+        found = _results(options, judge, suites, verdicts.SuiteResult)
+    ways = [way for result in found for way in result.ways]
+    recalls = results.causes("causes of recalls", (way.recalls for way in ways))
+    refusals = results.causes("causes of failed moves", (way.refusals for way in ways))
+    print(*recalls, *refusals, verdicts.summary(found, len(suites)), sep="\n")
+    return int(len(found) < len(suites) or not all(result.has_passed for result in found))
+
+
+def _results(
+    options: argparse.Namespace, judge: Corpus | SuiteJudge, entries: list, kind: type[Stored]
+) -> list[Stored]:
+    """Run each entry or load its result, as the options say, and print its line when it is ready."""
+
+    def result_of(entry: Entry | Suite) -> Stored | None:
+        result = results.load(judge.directory_of(entry), kind)
+        is_kept = options.resume and result is not None and result.has_passed and result.commit == _commit()
+        if not options.report and not is_kept:
+            results.store(judge.directory_of(entry), result := judge.judge(entry, _commit()))
+        if result is not None:
+            print(result.line(), flush=True)
+        return result
+
+    with ThreadPool(1 if options.report else judge.at_once) as threads:  # Ctrl-C does not wait for these threads
+        return [result for result in threads.imap(result_of, entries) if result is not None]
+
+
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.corpus", description=__doc__)
     parser.add_argument("entries", nargs="*", metavar="ENTRY", help="only these (default: all)")
     parser.add_argument("--stress", type=int, metavar="SEED", help="place everything, and move and recall at random")
+    parser.add_argument("--suites", action="store_true", help="run test suites away; --stress then only sets the seed")
     parser.add_argument("--resume", action="store_true", help="skip the entries that have passed at this commit")
     parser.add_argument("--report", action="store_true", help="only print the stored results")
     parser.add_argument("--deadline", type=float, default=900, metavar="SECONDS", help="for one run (default: 900)")
     parser.add_argument("--directory", type=Path, default=CHECKOUT / "build/corpus", help="default: build/corpus")
     options = parser.parse_args()
-    if unknown := set(options.entries) - {entry.name for entry in ENTRIES}:
-        known = "".join(f"\n  {entry.name:26} {entry.covers}" for entry in ENTRIES)
+    entries = SUITES if options.suites else ENTRIES
+    if unknown := set(options.entries) - {entry.name for entry in entries}:
+        known = "".join(f"\n  {entry.name:26} {entry.covers}" for entry in entries)
         parser.error(f"there is no entry {min(unknown)}; the entries are:{known}")
     if os.geteuid() != 0 and not options.report:
         parser.error("this needs root, to install packages and make virtual nodes")
@@ -71,18 +107,19 @@ def _options() -> argparse.Namespace:
 class Corpus:
     """Runs entries in one way, and keeps their sources, outputs, results and logs below `directory`."""
 
+    at_once = 1
+
     def __init__(self, directory: Path, seed: int | None, deadline_s: float) -> None:
         self._directory, self._seed, self._deadline_s = directory, seed, deadline_s
         self._sources = DebianSources(directory / "sources")
-        self._lab = f"corpus{os.getpid()}"
 
     def directory_of(self, entry: Entry) -> Path:
         """Where the entry's last run in this way is kept."""
         return self._directory / ("defaults" if self._seed is None else f"stress-{self._seed}") / entry.name
 
-    def judge(self, entry: Entry) -> Result:
+    def judge(self, entry: Entry, commit: str) -> Result:
         """Run the entry on three nodes, and compare.  Blocks for minutes; a failure is returned, not raised."""
-        result = Result(entry.name, _commit(), "")
+        result = Result(entry.name, commit, "")
         shutil.rmtree(self.directory_of(entry), ignore_errors=True)
         try:
             inputs = self._install(entry)
@@ -107,7 +144,7 @@ class Corpus:
 
     def _unmoved(self, entry: Entry, inputs: list[Path]) -> runs.Run:
         kept = self._directory / "unmoved" / entry.name
-        with runs.nodes(1, self._lab) as cluster:
+        with runs.nodes(1, _LAB) as cluster:
             run = runs.run(cluster.nodes[1], entry, inputs, self._deadline_s)
             runs.keep(cluster.nodes[1], kept)
         if run.status != 0 or not run.files:
@@ -118,7 +155,7 @@ class Corpus:
     def _trial(self, entry: Entry, inputs: list[Path]) -> Trial:
         kept = self.directory_of(entry)
         kept.mkdir(parents=True)
-        with trial_cluster(self._lab, None if self._seed is None else f"{self._seed} {entry.name}") as lab:
+        with trial_cluster(_LAB, None if self._seed is None else f"{self._seed} {entry.name}") as lab:
             try:
                 return lab.run(entry, inputs, self._deadline_s)
             finally:

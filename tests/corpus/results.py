@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
@@ -17,6 +18,7 @@ from tests.corpus.trial import Trial
 FILE = "result.json"
 HEADING = f"{'entry':26} {'commit':14} {'speed-up':>8} {'CPU away':>8} {'placed':>6} {'moves':>5}  result"
 _CAUSES_SHOWN = 20
+Stored = TypeVar("Stored", bound=msgspec.Struct)
 
 
 class Result(msgspec.Struct):
@@ -64,13 +66,13 @@ def compare(run: Run, unmoved: Run, run_unmoved: Callable[[], Run]) -> tuple[str
     return "the unmoved run is not reproducible" if run.difference(unmoved) else "", unmoved
 
 
-def load(directory: Path) -> Result | None:
+def load(directory: Path, kind: type[Stored]) -> Stored | None:
     """The result that is stored in an entry's directory."""
     path = directory / FILE
-    return msgspec.json.decode(path.read_bytes(), type=Result) if path.exists() else None
+    return msgspec.json.decode(path.read_bytes(), type=kind) if path.exists() else None
 
 
-def store(directory: Path, result: Result) -> None:
+def store(directory: Path, result: msgspec.Struct) -> None:
     """Store the result in an entry's directory."""
     directory.mkdir(parents=True, exist_ok=True)
     (directory / FILE).write_bytes(msgspec.json.format(msgspec.json.encode(result)))
@@ -80,8 +82,8 @@ def summary(results: list[Result], entries: int) -> str:
     """The most frequent causes, and the totals."""
     trials = [one.trial for one in results if one.trial is not None]
     lines = [
-        *_causes("causes of recalls", (trial.recalls for trial in trials)),
-        *_causes("causes of staying at home", (trial.stays for trial in trials)),
+        *causes("causes of recalls", (trial.recalls for trial in trials)),
+        *causes("causes of staying at home", (trial.stays for trial in trials)),
     ]
     ended = [trial for trial in trials if trial.run.status == 0]
     if cpu_s := sum(trial.run.cpu_s for trial in ended):
@@ -92,6 +94,7 @@ def summary(results: list[Result], entries: int) -> str:
     return "\n".join([*lines, f"{passed} passed, {len(results) - passed} failed, {entries - len(results)} not run"])
 
 
-def _causes(title: str, counts: Iterable[dict[str, int]]) -> list[str]:
+def causes(title: str, counts: Iterable[dict[str, int]]) -> list[str]:
+    """The lines for the most frequent causes of all `counts`."""
     total = sum(map(Counter, counts), Counter()).most_common(_CAUSES_SHOWN)
     return [f"{title}:", *(f"{count:7}  {cause}" for cause, count in total)] if total else []

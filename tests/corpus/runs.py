@@ -23,7 +23,7 @@ _DIRECTORY = f"{ORDINARY_HOME}/corpus"
 _LOG, _TIMES = "/tmp/corpus.log", "/tmp/corpus.times"
 _DATABASES = ("/var/lib/dpkg", "/var/lib/ghc", "/var/lib/ocaml")
 """What the packaging tools read about installed packages.  A virtual node starts with an empty /var."""
-_ENVIRONMENT = {"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "LC_ALL": "C.UTF-8", "TERM": "dumb"}
+ENVIRONMENT = {"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "LC_ALL": "C.UTF-8", "TERM": "dumb"}
 
 Companion = Callable[[NodeProcess, Callable[[], bool]], None]
 """Is given the entry's shell, and returns once the function says that the run is over."""
@@ -67,7 +67,7 @@ def run(home: Node, entry: Entry, inputs: list[Path], deadline_s: float, accompa
     _prepare(home, inputs)
     timed = f'TIMEFORMAT="%U %S"; {{ time bash -eo pipefail -c "$0" 2>&1; }} 2>{_TIMES}'
     began = time.monotonic()
-    options = {"user": ORDINARY_USER, "directory": _DIRECTORY, "environment": _ENVIRONMENT, "stdout": _LOG}
+    options = {"user": ORDINARY_USER, "directory": _DIRECTORY, "environment": ENVIRONMENT, "stdout": _LOG}
     with home.popen(["bash", "-c", timed, entry.script], **options) as process:
         accompany(process, lambda: not has_ended(process, 0) and time.monotonic() < began + deadline_s)
         status = process.poll()

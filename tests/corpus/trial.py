@@ -107,6 +107,11 @@ def faults_in(logs: str) -> list[str]:
     ]
 
 
+def causes_in(logs: str) -> tuple[dict[str, int], dict[str, int]]:
+    """The causes of the recalls and of the refusals that the logs have, each with its count."""
+    return _counted([why for _, why in _LOGGED_RECALL.findall(logs)]), _counted(_LOGGED_STAY.findall(logs))
+
+
 def _counted(causes: list[str]) -> dict[str, int]:
     """Causes that differ only in their numbers count as one."""
     return dict(Counter(re.sub(r"\d+", "N", cause) for cause in causes).most_common())
