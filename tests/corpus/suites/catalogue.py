@@ -66,7 +66,11 @@ _CPYTHON = {
     "signal": "Wakeup or ItimerTest or PendingSignalsTests or RaiseSignalTest or PidfdSignalTest",
     "socket": "BasicTCPTest or BasicUDPTest or UnixStreamTest or RecvmsgSCMRights or TestUnixDomain or Abstract",
 }
-_START_TIME = "A move changes the start time in /proc, by which psutil tells processes apart."
+_PSUTIL = (
+    *("cpu_times", "terminal", "ionice_linux", "rlimit_get", "rlimit_infinity", "num_threads", "memory_maps", "uids"),
+    *("gids", "test_nice", "test_status", "num_fds", "test_environ", "parents_and_children"),
+)
+"""One of these stands for all tests that watch a child.  Each of those fails if a move falls into it."""
 
 SUITES = (
     _perl("libio-pty-perl", "terminals", "test pty_get_winsize"),
@@ -134,12 +138,13 @@ SUITES = (
     _python(
         "python3-psutil",
         "a process's state and sockets in /proc",
-        _module("psutil.tests.test_process", "TestProcess and not (halfway or zombie or pid_0 or affinity)"),
+        _module("psutil.tests.test_process", f"TestProcess and ({' or '.join(_PSUTIL)})"),
         _module("psutil.tests.test_connections", "TestUnconnectedSockets or TestConnectedSocket"),
         packages=("procps",),
         excused={
             "*::test_cpu_times_2": "The CPU times in /proc cover only the current node.",
-            "*::test_parents_and_children": _START_TIME,
+            "*::test_parents_and_children": "A move changes the start time, by which psutil tells processes apart.",
+            "test_connections: Test*": "A move changes a socket's inode number, by which psutil finds it in /proc.",
         },
     ),
     _python(

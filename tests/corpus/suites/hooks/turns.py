@@ -17,6 +17,8 @@ def pytest_runtest_logstart() -> None:
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     _outcomes.add(report.outcome)
+    if report.failed:  # at once, because the process may hang later
+        os.write(_output, "".join(f"\n# {line}" for line in report.longreprtext.splitlines()).encode())
 
 
 def pytest_runtest_logfinish(nodeid: str) -> None:
