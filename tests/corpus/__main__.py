@@ -81,8 +81,11 @@ def _results(
             print(result.line(), flush=True)
         return result
 
-    with ThreadPool(1 if options.report else judge.at_once) as threads:  # Ctrl-C does not wait for these threads
-        return [result for result in threads.imap(result_of, entries) if result is not None]
+    with ThreadPool(judge.at_once) as threads:  # Ctrl-C does not wait for these threads
+        found = (
+            threads.imap(result_of, entries) if judge.at_once > 1 and not options.report else map(result_of, entries)
+        )
+        return [result for result in found if result is not None]
 
 
 def _options() -> argparse.Namespace:

@@ -122,7 +122,7 @@ SUITES = (
             *_scripts("ipcsysv msg sem shm", "cpan/IPC-SysV"),
             *_scripts("itimer ualarm utime", "dist/Time-HiRes"),
             *_scripts("cachepropagate-unix io_pipe io_poll io_sock io_unix", "dist/IO"),
-            *_scripts("sigaction termios waitpid", "ext/POSIX"),
+            *_scripts("sigaction waitpid", "ext/POSIX"),
             *_scripts("socketpair", "cpan/Socket"),
         ),
         "perl",

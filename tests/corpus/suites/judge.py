@@ -70,7 +70,7 @@ class SuiteJudge:
         try:
             with self._home() as home, tempfile.TemporaryDirectory() as scratch:
                 return SuiteResult(suite.name, commit, self._judge(suite, home, self._files(suite, Path(scratch))))
-        except (subprocess.SubprocessError, OSError, RuntimeError, MosixError) as error:
+        except (subprocess.SubprocessError, OSError, RuntimeError, MosixError, SystemExit) as error:  # no mirror
             return SuiteResult(suite.name, commit, failure=f"could not be run: {error}")
 
     @contextmanager

@@ -1,4 +1,4 @@
-"""Compares the results of a suite's tests with those at home, and words the report.  Pure."""
+"""Compares the results of a suite's tests with those at home, and words the report."""
 
 from __future__ import annotations
 
