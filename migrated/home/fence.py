@@ -24,6 +24,8 @@ from omprotocol.timeouts import scaled
 
 CONFIRM_S: Final = scaled(2.0)
 """The time in which a host must acknowledge the kill of a root."""
+_USUAL_S: Final = 0.5
+"""A host has usually reported the root's end by then, and needs to acknowledge nothing."""
 Deliver = Callable[[Message], None]
 
 
@@ -67,16 +69,25 @@ class JobFence:
 
     async def kill_root(self, link: MessageLink) -> None:
         """The root's deputy has been killed: kill the root.  Closes the fence unless children can outlive it."""
-        is_acknowledged = self._is_root_over.is_set()
         link.post(Signal(signal.SIGKILL, b""))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(CONFIRM_S):
-                await link.delivered()
+        if not await self._ends_within(_USUAL_S):
+            try:
+                async with asyncio.timeout(CONFIRM_S - _USUAL_S):
+                    await link.caught_up()  # or the request for an acknowledgement would overtake the signal
+                    await link.delivered()
+            except TimeoutError:
+                is_acknowledged = False
+            else:
                 is_acknowledged = not link.is_closed
-                await self._is_root_over.wait()
-        if not (is_acknowledged or self._is_root_over.is_set()):
-            self.close()
+            if not await self._ends_within(CONFIRM_S if is_acknowledged else 0) and not is_acknowledged:
+                self.close()
         self._release()
+
+    async def _ends_within(self, timeout_s: float) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._is_root_over.wait()
+        return self._is_root_over.is_set()
 
     def _release(self) -> None:
         self._is_root_over.set()

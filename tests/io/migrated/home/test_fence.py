@@ -29,6 +29,9 @@ class Host:
     def post(self, message: Message) -> None:
         pass
 
+    async def caught_up(self) -> None:
+        pass
+
     async def delivered(self) -> None:
         await self.answers.wait()
 
@@ -61,7 +64,7 @@ def test_output_after_a_kill_passes_only_if_it_can_be_a_childs(host: Any, has_or
 
 
 async def test_a_silent_host_loses_the_children_too(host: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fence_module, "CONFIRM_S", 0.01)
+    monkeypatch.setattr(fence_module, "CONFIRM_S", 0.6)
     host.kill_deputy()
     await host.fence.kill_root(host)
     host.says(Data(1, b"late"))
