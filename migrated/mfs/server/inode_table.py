@@ -155,8 +155,8 @@ class NodeTable:
         """The id of the mount through which `name` in the open `parent` leads to `node`; 0 if it is the node's own."""
         if not self.keeps_mounts_apart or name in _DOTS:
             return 0
-        if node.fd < 0 and node.parent is parent and node.name == name:
-            return 0
+        if (node.fd < 0 or node.kind != _DIRECTORY) and node.parent is parent and node.name == name:
+            return 0  # a granted file is open through the job's own mount, of which the server has a copy
         try:
             found = mount_id_at(parent.fd, name)
             if (fd := max(node.fd, node.used_fd)) >= 0:
