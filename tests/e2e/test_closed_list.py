@@ -1,5 +1,7 @@
 """A call that the table of system calls does not allow away runs at home, and gives the result that it has there."""
 
+import re
+
 import pytest
 
 from tests.e2e.conftest import PYTHON, ask, migrate, start
@@ -31,7 +33,7 @@ def test_the_call_runs_at_home(home, process, action):
     expected = home.run([PYTHON, "/tmp/recalled.py"], user="om", data=f"{CALLS[action]}\n".encode()).stdout.split()[1]
     migrate(home, process, 2)
     assert ask(process, CALLS[action]) == expected
-    assert f"because it was about to {action}." in why_it_came(home, process)
+    assert re.search(rf"because it was about to {re.escape(action)}( \(/\S+\))?\.", why_it_came(home, process))
 
 
 def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, process):

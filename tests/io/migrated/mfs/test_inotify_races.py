@@ -12,6 +12,7 @@ import pytest
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.modes import ServerConfig
+from migrated.mfs.server import inotify_log
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.inotify_backlog import InotifyBacklog
 from migrated.mfs.server.inotify_log import CREATE, DELETE, InotifyLog
@@ -127,12 +128,12 @@ def test_a_removal_that_the_host_has_reported_is_no_loss(tmp_path: Path) -> None
 
 
 def test_without_a_watch_of_its_own_the_server_leaves_all_events_to_home(tmp_path: Path) -> None:
-    def no_instance(_: int) -> int:
+    def no_instance() -> int:
         raise OSError(errno.EMFILE, "no instance")
 
     def work() -> None:
         with log_of(tmp_path / "watched") as (log, _, node_id, deputys):
-            fs_syscalls.inotify_init = no_instance  # type: ignore[assignment]
+            inotify_log.inotify_instance = no_instance  # type: ignore[assignment]
             (tmp_path / "watched/file").touch()
             with pytest.raises(OSError, match="no instance"):
                 log.watch(node_id, is_late=False)
