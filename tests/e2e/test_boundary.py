@@ -262,6 +262,21 @@ def test_sysctls_and_cgroups_are_read_from_home(home, shell):
     assert ask(shell, WHERE) == "away"
 
 
+def test_a_process_finds_the_start_time_of_its_child_unchanged(home):
+    start_of = "open(f'/proc/{%s}/stat').read().split()[21]"
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        assert ask(process, start_of % "os.getpid()").strip("'").isdigit()
+        assert ask(process, IS_IN_JAIL) == "True"
+        migrate(home, process, "home")
+        ask(process, "(child := os.posix_spawn('/usr/bin/sleep', ['sleep', '600'], {}))")
+        before = ask(process, start_of % "child")
+        migrate(home, process, 2)
+        assert ask(process, start_of % "child") == before
+        assert "because it was about to use /proc/" in why_it_came(home, process)
+        ask(process, "os.kill(child, 9)")
+
+
 def test_a_process_comes_home_with_a_file_that_was_read_from_there(home):
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)

@@ -5,6 +5,9 @@ mounted nodev), a program that may be executed but not read (the file server has
 open file of sysfs.  On the way, the files in which /proc would describe the jail are covered.  A local guest
 has no covers, and needs home for /proc/net too.
 
+A move also changes the start time of a process and the inode numbers of its sockets.  Programs that look after
+processes by their PIDs keep those numbers to know them again, so they need home before they read one.
+
 The hooks in a C library (resources/identity/) ask only after a result that leaves a doubt: see QUESTION_FLAGS.  Of a
 program that makes its system calls itself, as one of Go does, each lookup is examined: see `syscall_table.LOOKUPS`.
 """
@@ -30,11 +33,13 @@ from migrated.linux.credentials import acting_as
 from migrated.linux.procfs import has_other_user_namespace, read_path_argument
 from migrated.linux.seccomp_notify import NEWFSTATAT, InterceptedCall
 from migrated.linux.syscalls import open_on_mount
-from migrated.probe.maps import read_status
+from migrated.probe.maps import own_id, read_status
+from migrated.probe.status import children_or_empty
 
 _NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
 _PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
 _NETWORK: Final = re.compile(r"/proc(/\d+(/task/\d+)?)?/net")
+_WITH_NUMBERS: Final = re.compile(rb"/proc/(\d+)/(stat|fd)/?")
 _ALIASES: Final = f"/{KERNEL_DIRECTORY}/"
 _AT_SYMLINK_NOFOLLOW: Final = 0x100
 _AT_FLAGS: Final = {"newfstatat": 3, "statx": 2, "faccessat2": 3}
@@ -95,6 +100,8 @@ def _decode(call: InterceptedCall) -> _Lookup:
 def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:
     if not lookup.path:
         return None
+    if lookup.verb == "open" and _reads_changing_numbers(lookup):
+        return HomeNeed(f"use {lookup.path.decode()}")
     root, only_path = f"/proc/{lookup.tid}/root", os.O_PATH | os.O_CLOEXEC
     served = 0 if is_local else stat_cached(root).st_dev
     with contextlib.ExitStack() as opened:
@@ -109,6 +116,17 @@ def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:
                 if error.errno not in (errno.EXDEV, errno.EAGAIN):
                     raise
         return _walk(lookup, start, served, opened)
+
+
+def _reads_changing_numbers(lookup: _Lookup) -> bool:
+    """A process without children may read its own start time, as the workers of pools do with their memory use."""
+    if not (found := _WITH_NUMBERS.fullmatch(lookup.path)):
+        return False
+    if not os.path.exists(f"/proc/{lookup.tid}/root/proc/{int(found[1])}"):
+        return False  # home may lack it too
+    status = read_status(lookup.tid)
+    is_own_start = found[2] == b"stat" and int(found[1]) == own_id(status, "NStgid")
+    return not is_own_start or bool(children_or_empty(int(status["Tgid"])))
 
 
 def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack) -> HomeNeed | None:

@@ -237,13 +237,14 @@ static int is_name(const char *rest, const char *name) {
 }
 
 /* What the names in a path suggest. It is only a hint, and costs no system call. */
-enum { IN_PROC_OR_PTS = 1, NUMBERED = 2, PROCESS_FILE = 4 };
+enum { IN_PROC_OR_PTS = 1, NUMBERED = 2, PROCESS_FILE = 4, HAS_NUMBERS = 8 };
 static int hints_in(const char *rest) {
     static const char process_files[][10] = {"mounts", "mountinfo", "cgroup", "net", "mtab"}; /* see served_paths.py */
     int hints = 0, is_first = *rest != '/';
     while (*rest) {
         const char *name = rest;
         if (is_name(name, "proc") || is_name(name, "pts")) hints |= IN_PROC_OR_PTS;
+        if (is_name(name, "stat") || is_name(name, "fd")) hints |= HAS_NUMBERS;
         for (unsigned at = 0; at < sizeof process_files / sizeof *process_files; at++)
             if (is_name(name, process_files[at])) hints |= PROCESS_FILE;
         while (*rest >= '0' && *rest <= '9') rest++;
@@ -267,14 +268,16 @@ static int is_led_away(long directory, const char *path) {
            resolve(directory, path, RESOLVE_NO_XDEV) == -EXDEV;
 }
 
-/* Whether `fd` is the root of /proc or /dev/pts, or one of the files in which /proc describes the jail. */
+/* Whether `fd` is the root of /proc or /dev/pts, one of the files in which /proc describes the jail, or one with
+ * numbers that a move changes. */
 static int has_opened_jail(long fd, const char *path, long flags) {
     int hints = hints_in(path);
     struct stat status;
     if (flags & (O_WRONLY | O_RDWR | O_CREAT)) return 0;
     if (!(hints & (IN_PROC_OR_PTS | PROCESS_FILE)) && !(flags & O_DIRECTORY && table.count)) return 0;
     if (promptly(FSTAT, fd, (long)&status, 0) || status.device == table.served || status.device & 0xfff00) return 0;
-    return status.block_bytes == PROC_BLOCK_BYTES && (status.inode == 1 || (hints & PROCESS_FILE && !status.bytes));
+    if (status.block_bytes != PROC_BLOCK_BYTES) return 0;
+    return status.inode == 1 || (hints & PROCESS_FILE && !status.bytes) || (hints & NUMBERED && hints & HAS_NUMBERS);
 }
 
 /* Returns the result of a call that has returned `result`. If that may be the jail's, the guest shim examines the path

@@ -93,7 +93,7 @@ def proc_tree() -> None:
     with subprocess.Popen(["/usr/bin/cat"], stdin=subprocess.PIPE, cwd="/tmp") as child:
         for _ in turns():
             eventually(lambda: _names(child.pid) == [b"cat\n", b"/usr/bin/cat\0"], "its names")
-            equal(int(Path(f"/proc/{child.pid}/stat").read_text().split()[3]), os.getpid())
+            equal(f"\nPPid:\t{os.getpid()}\n" in Path(f"/proc/{child.pid}/status").read_text(), True, "its parent")
             equal([os.readlink(f"/proc/{child.pid}/{link}") for link in ("exe", "cwd")], ["/usr/bin/cat", "/tmp"])
 
 

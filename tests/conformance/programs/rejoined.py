@@ -51,8 +51,8 @@ def serve(begin: Callable[[], Check], orders: int, answer: int) -> None:
 
 
 def state_of(pid: int) -> str:
-    with open(f"/proc/{pid}/stat") as file:
-        return file.read().rpartition(")")[2].split()[0]
+    with open(f"/proc/{pid}/status") as file:
+        return file.read().partition("\nState:")[2].split()[0]
 
 
 def pipeline() -> Check:

@@ -143,8 +143,7 @@ SUITES = (
         packages=("procps",),
         excused={
             "*::test_cpu_times_2": "The CPU times in /proc cover only the current node.",
-            "*::test_parents_and_children": "A move changes the start time, by which psutil tells processes apart.",
-            "test_connections: Test*": "A move changes a socket's inode number, by which psutil finds it in /proc.",
+            "*::test_parents_and_children": "A move changes the start time that a process without children has read.",
         },
     ),
     _python(

@@ -9,7 +9,7 @@ import sys
 import threading
 
 AT_HOME = "/sys/class/net/lo/mtu"
-REPORT = 'cat; echo once >&7; ls /proc/$$/fd; [ $(cut -d" " -f6 /proc/$$/stat) = $$ ] && echo leader'
+REPORT = 'cat; echo once >&7; ls /proc/self/fd; [ $(cut -d" " -f6 /proc/self/stat) = $$ ] && echo leader'
 
 
 def file_actions() -> str:
