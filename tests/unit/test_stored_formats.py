@@ -14,6 +14,7 @@ from migrated.deputy.create import Deputy
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import read_guest
 from migrated.jail.placed_processes import placed_away, placed_guests
+from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from migrated.probe.status import read_facts
 from migrated.wire.placed_records import ShimRecord, read_shim, read_usage
 from omdiscd.accounting import store as accounting_store
@@ -159,3 +160,15 @@ def test_records_of_a_placed_job(monkeypatch):
     jail = THIRD / "host/standing" / guest.migration_id
     assert holds_all_of(stored(jail / "shim.json"), read_shim(jail))
     assert read_usage(jail) == (1, pytest.approx(0.039627, abs=1e-6))
+
+
+def test_the_files_that_a_rollback_has_kept_are_listed_and_expire(tmp_path):
+    shutil.copytree(SAMPLES / "c0c5855f", tmp_path, dirs_exist_ok=True)
+    store = SetAsideStore(tmp_path / "state")
+    (kept,) = store.kept()
+    assert kept.pid == 4711
+    assert sorted(os.listdir(f"{kept.path}/home/pat")) == ["all.log.from-byte-12", "result"]
+    store.expire(kept.made_s + 6 * 24 * 3600)
+    assert store.kept() == [kept]
+    store.expire(kept.made_s + 8 * 24 * 3600)
+    assert not store.kept()
