@@ -122,7 +122,11 @@ def _reads_changing_numbers(lookup: _Lookup) -> bool:
     """A process without children may read its own start time, as the workers of pools do with their memory use."""
     if not (found := _WITH_NUMBERS.fullmatch(lookup.path)):
         return False
-    if not os.path.exists(f"/proc/{lookup.tid}/root/proc/{int(found[1])}"):
+    proc = f"/proc/{lookup.tid}/root/proc"
+    try:
+        if stat_cached(f"{proc}/{int(found[1])}").st_dev != stat_cached(proc).st_dev:
+            return False  # an ancestor, for which home answers
+    except FileNotFoundError:
         return False  # home may lack it too
     status = read_status(lookup.tid)
     is_own_start = found[2] == b"stat" and int(found[1]) == own_id(status, "NStgid")
