@@ -18,13 +18,13 @@ from balancer.slots import NodeSize, Slots, slowness_of
 HOME: Final = 0
 """The `node` of a program that starts at home."""
 STARTS_MAX: Final = 8
-"""A compiler waits while this many starts are under way.  The busier home's helpers are, the fewer starts they get."""
+"""A compiler waits while this many starts for each placer are under way.  So busier helpers get fewer starts."""
 STARTS_PER_HOST_MAX: Final = 2
 """So that a host that does not answer cannot take up STARTS_MAX."""
 STARTS_WHILE_LINKING_MAX: Final = STARTS_MAX // 2
 """With this many under way, home is what limits a build.  A further link would only cost it more time."""
-AWAY_MAX: Final = 192
-"""A compiler waits while this many jobs are on hosts.  A placer has ranges of PIDs for only a few more."""
+CPUS_PER_PLACER, PLACERS_MAX = 4, 8
+"""A placer has one thread.  With its file servers and the jobs' parents it can keep about so many processors busy."""
 COUNTED_S: Final = 10.0
 """For how long a placed job counts as load on its host.  After that the gossip knows better: the job may sleep."""
 
@@ -126,8 +126,8 @@ class Admission:
     def _choose(self, ticket: StartTicket, links: HostLinks, now: float, *, may_await_link: bool) -> int | None:
         """The node on which the program starts now, or None if it waits."""
         slots, is_patient = self._slots, self.is_running(ticket.build)
-        is_at_limit = len(self._starting) >= STARTS_MAX or len(self._away) >= AWAY_MAX
-        if is_patient and is_at_limit and not slots.has_room_at_home:
+        starts = len(self._starting) // placers_for(slots.home.cpus)
+        if is_patient and starts >= STARTS_MAX and not slots.has_room_at_home:
             return None
         ordered = ticket.ordered_node
         better = [ordered] if ordered else slots.better_hosts(now, ticket.allowed, ticket.need_bytes)
@@ -136,7 +136,7 @@ class Admission:
         closed = [one for one in (better[: better.index(node)] if node else better) if one not in linked]
         expects_link = False
         if closed and not (node and slots.has_room_on(node)):
-            is_home_busy = is_patient and len(self._starting) >= STARTS_WHILE_LINKING_MAX
+            is_home_busy = is_patient and starts >= STARTS_WHILE_LINKING_MAX
             expects_link = is_home_busy or links.open_some(closed, now)
             if expects_link and may_await_link and not is_home_busy:
                 return None
@@ -194,6 +194,11 @@ class Admission:
             del self._counted[ticket]
             self._counted_by_build -= Counter([ticket.build])
             self._slots.count(ticket.node, -1, now)
+
+
+def placers_for(cpus: float) -> int:
+    """How many placers share the hosts of one owner, on a home with that many processors."""
+    return max(1, min(PLACERS_MAX, int(cpus // CPUS_PER_PLACER)))
 
 
 def jobs_for(cpus: float) -> float:

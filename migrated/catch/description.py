@@ -14,7 +14,7 @@ from migrated.probe.sched_attributes import Attributes
 class JobOwner(msgspec.Struct, frozen=True, array_like=True):
     """The ids of a placed process.  Its real, effective, saved and file system ids are equal.
 
-    Each owner has its own placer and standing jails.
+    Each owner has its own placers and standing jails.
     """
 
     uid: int
@@ -25,6 +25,10 @@ class JobOwner(msgspec.Struct, frozen=True, array_like=True):
     def label(self) -> str:
         """A short name for files and cgroups.  Two owners can have the same, so compare the owners too."""
         return f"{self.uid}-{self.gid}-{zlib.crc32(repr(self.groups).encode()):08x}"
+
+    def placer_name(self, number: int) -> str:
+        """The name of one of its placers, for files.  An owner's only placer has the number 0."""
+        return f"{self.label}-{number}" if number else self.label
 
 
 class FileVersion(msgspec.Struct, frozen=True, array_like=True):

@@ -33,14 +33,16 @@ _DECODER = msgspec.msgpack.Decoder(Caught)
 class Intake:
     """Calls `on_caught` for each process that the catcher passes on.  The constructor raises OSError."""
 
-    def __init__(self, run_dir: Path, owner: JobOwner, on_caught: Callable[[HeldProcess], None]) -> None:
+    def __init__(
+        self, run_dir: Path, owner: JobOwner, on_caught: Callable[[HeldProcess], None], number: int = 0
+    ) -> None:
         self._owner, self._on_caught = owner, on_caught
         self._nodes: list[int] = []
         self._held: dict[int, int] = {}
         self._placed: dict[int, int] = {}
         self._catcher: PacketChannel[Caught] | None = None
         self._is_beating = False
-        self._path = placer_socket(run_dir, owner)
+        self._path = placer_socket(run_dir, owner, number)
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
         self._path.unlink(missing_ok=True)
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)

@@ -18,9 +18,9 @@ STARVED_NS: Final = 3_000_000_000
 """How much longer a process may take to reach its pause(2).  Without a processor its program would not run either."""
 
 
-def placer_socket(run_dir: Path, owner: JobOwner) -> Path:
-    """Where the placer of `owner` listens for the catcher."""
-    return run_dir / "placers" / f"{owner.label}.catch"
+def placer_socket(run_dir: Path, owner: JobOwner, number: int = 0) -> Path:
+    """Where a placer of `owner` listens for the catcher."""
+    return run_dir / "placers" / f"{owner.placer_name(number)}.catch"
 
 
 class Caught(msgspec.Struct, tag="Caught"):

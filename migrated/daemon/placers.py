@@ -38,14 +38,14 @@ from omprotocol.errors import EXIT_NOT_FOUND, EXIT_TIMEOUT, MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
-MAX_PLACERS = 64
+MAX_OWNERS = 64
 _LINK_TIMEOUT_S = scaled(60.0)
 _STATUS_TIMEOUT_S = scaled(5.0)
 _Result = TypeVar("_Result")
 
 
 class Placers:
-    """The placers of this node, one per owner.  `on_exit` is called when one has exited."""
+    """The placers of this node.  `on_exit` is called when one has exited."""
 
     def __init__(self, node: LocalNode, shims: Shims, terms: LeaseTerms, on_exit: Callable[[], None]) -> None:
         self._node = node
@@ -93,12 +93,14 @@ class Placers:
         """Return the entry of `pid`, if it is placed."""
         return next((job for job in self.away() if job.pid == pid), None)
 
-    async def link(self, owner: JobOwner, destination: Destination, *, for_compilers: bool = False) -> None:
-        """Return when the placer of `owner` can start programs at `destination`.  Raises MosixError."""
-        directory = placer_directory(self._node.paths.run_dir, owner)
+    async def link(
+        self, owner: JobOwner, destination: Destination, *, for_compilers: bool = False, placer: int = 0
+    ) -> None:
+        """Return when that placer of `owner` can start programs at `destination`.  Raises MosixError."""
+        directory = placer_directory(self._node.paths.run_dir, owner, placer)
         async with self._starting:
             if self._record_in(directory) is None:
-                await self._start(directory, owner)
+                await self._start(directory, owner, placer)
         if is_outdated(directory):
             text = f"The placer of user {owner.uid} is from before a change of this node's number or cluster key"
             raise MosixError("busy", f"{text}; it opens no link until it has been idle.", 255)
@@ -147,12 +149,12 @@ class Placers:
             raise MosixError("bad-record", f"A placer's record is unusable: {error}.", 255) from None
         return record if record is not None and record.is_alive else None
 
-    async def _start(self, directory: Path, owner: JobOwner) -> None:
-        if len(self._placers) >= MAX_PLACERS:
-            raise MosixError("full", f"Programs of {MAX_PLACERS} users are being placed; others start at home.", 255)
+    async def _start(self, directory: Path, owner: JobOwner, number: int) -> None:
+        if len({record.owner for record in self._placers.values()} - {owner}) >= MAX_OWNERS:
+            raise MosixError("full", f"Programs of {MAX_OWNERS} users are being placed; others start at home.", 255)
         self._placers.pop(directory, None)  # the last one may still be exiting
         unmark(directory)
-        spec = placer_spec(self._node, self._terms, owner)
+        spec = msgspec.structs.replace(placer_spec(self._node, self._terms, owner), number=number)
         await self._shims.start("placer", msgspec.json.encode(spec), self._forget_dead)
         if (record := self._record_in(directory)) is not None:
             self._placers[directory] = record

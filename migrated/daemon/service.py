@@ -285,12 +285,12 @@ class MigrationService:
         """Start a standing shim for the StandingOffer of node `home`, and return its ports.  Raises MosixError."""
         return await self._jails.accept(home, offer, home_address)
 
-    async def open_standing(self, owner: JobOwner, to: int, *, for_compilers: bool = False) -> None:
+    async def open_standing(self, owner: JobOwner, to: int, *, for_compilers: bool = False, placer: int = 0) -> None:
         """Return when programs of `owner` can be started on the other node `to`.  Raises MosixError."""
         destination, why = self._other_node(to, is_portable=True)  # the placer judges each program
         if why:
             raise MosixError("incompatible", f"Programs cannot be started on node {to}: {why}.", 255)
-        await self._placers.link(owner, destination, for_compilers=for_compilers)
+        await self._placers.link(owner, destination, for_compilers=for_compilers, placer=placer)
 
     def standing_accounts(self) -> list[JailAccount]:
         """Return what the jobs of each standing jail on this node have used."""

@@ -25,6 +25,8 @@ from migrated.linux.fork_with_pid import DEFAULT_PID_MAX
 
 STEP: Final = 128
 """Ranges begin at multiples of this, and are at least as wide."""
+FEW_IDS: Final = 16
+"""The same for a tree that is known to have few children.  Some 1500 such ranges exist, and 190 of the others."""
 _FIRST_ID: Final = 4 * STEP
 _WIDEST: Final = 4096
 _REPORTS_AHEAD: Final = 4
@@ -120,7 +122,8 @@ class IdClaim:
 
 
 def _ranges_after(number: int, width: int, limit: int) -> Iterator[range]:
-    for step in range(1, DEFAULT_PID_MAX // STEP + 1):
-        start = (number // STEP + step) % (limit // STEP) * STEP
+    unit = min(width, STEP)
+    for step in range(1, DEFAULT_PID_MAX // unit + 1):
+        start = (number // unit + step) % (limit // unit) * unit
         if start + width <= limit:
             yield range(start, start + width)

@@ -25,7 +25,7 @@ from migrated.core.recovery.terms import UNPROTECTED_S, YOUNG_S
 from migrated.home.dispatch import HomeDispatcher
 from migrated.home.state import HostSession
 from migrated.home.successor import promote_witness
-from migrated.inplace.id_claims import STEP
+from migrated.inplace.id_claims import FEW_IDS, STEP
 from migrated.linux.clock import now
 from migrated.mfs.protocol.inode import Key
 from migrated.placer.deputy_phase import DeputyPhase
@@ -96,7 +96,7 @@ class JobAtHome:
         home.record.node, home.record.address = session.node, session.destination.address
         home.record.migration_id = session.migration_id
         cleanup.callback(home.close_resources)
-        home.remote_pids = home.id_claim.begin(STEP)
+        home.remote_pids = home.id_claim.begin(FEW_IDS if self._host.for_compilers else STEP)
         if not home.remote_pids:
             raise StaysHome(NotPlaced.START_NO_PIDS())
         order.children = home.remote_pids.start, home.remote_pids.stop

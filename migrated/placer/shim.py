@@ -1,4 +1,4 @@
-"""The placer: one shim for all placed jobs of one owner, which outlives the daemon.
+"""The placer: one shim for all jobs of one owner on its hosts, which outlives the daemon.
 
 It takes caught processes from the catcher and requests from the daemon.  It exits when it has no job and no host.
 """
@@ -51,8 +51,8 @@ class PlacerShim:
         self._spec = spec
         self._tasks = tasks
         run_dir = Path(spec.run_dir)
-        self._site = PlacerSite(spec, PlacerRecords(run_dir, spec.owner, spec.node))
-        self._intake = Intake(run_dir, spec.owner, self._caught)
+        self._site = PlacerSite(spec, PlacerRecords(run_dir, spec.owner, spec.node, spec.number))
+        self._intake = Intake(run_dir, spec.owner, self._caught, spec.number)
         self._search = MappingSearch()
         self._hosts = HostTable(spec, tasks, self._search.result, self._intake.set_hosts)
         self._jobs: dict[int, JobAtHome] = {}

@@ -1,6 +1,6 @@
 """The directories in which placers and standing shims list their jobs, so that no daemon takes part in a start.
 
-    placers/LABEL/    shim.json   control   jobs/PID.START_TICKS.NODE
+    placers/NAME/     shim.json   control   jobs/PID.START_TICKS.NODE
     standing/ID/      shim.json   open      jobs/PID.HOST_PID           usage
 
 A job is an empty file, so one system call lists all.  A directory counts only while the shim in its record lives.
@@ -94,8 +94,8 @@ class _JobList:
 class PlacerRecords(_JobList):
     """A placer's directory.  The methods raise OSError."""
 
-    def __init__(self, run_dir: Path, owner: JobOwner, home: int) -> None:
-        super().__init__(placer_directory(run_dir, owner), owner, home)
+    def __init__(self, run_dir: Path, owner: JobOwner, home: int, number: int = 0) -> None:
+        super().__init__(placer_directory(run_dir, owner, number), owner, home)
 
     def add(self, pid: int, start_ticks: int, node: int) -> None:
         """List a job, before its commit."""
@@ -156,9 +156,9 @@ class StandingRecords(_JobList):
             os.pwrite(self._usage_fd, _USAGE.pack(*self._usage), 0)
 
 
-def placer_directory(run_dir: Path, owner: JobOwner) -> Path:
-    """The directory of the placer of `owner`."""
-    return run_dir / PLACERS / owner.label
+def placer_directory(run_dir: Path, owner: JobOwner, number: int = 0) -> Path:
+    """The directory of a placer of `owner`."""
+    return run_dir / PLACERS / owner.placer_name(number)
 
 
 def read_shim(directory: Path) -> ShimRecord | None:

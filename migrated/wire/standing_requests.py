@@ -13,9 +13,10 @@ from omprotocol.certificates import Identity
 
 
 class PlacerSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """What the daemon tells a new placer."""
+    """What the daemon tells a new placer.  `number` tells the placers of one owner apart."""
 
     owner: JobOwner
+    number: int = 0
     node: int
     run_dir: str
     state_dir: str

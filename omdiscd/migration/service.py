@@ -180,9 +180,9 @@ class Migration:
         """Whether this node is able to host placed processes.  It may still be refusing guests."""
         return not self._facts.profile.problem
 
-    async def open_standing(self, owner: JobOwner, node: int, *, for_compilers: bool = False) -> None:
+    async def open_standing(self, owner: JobOwner, node: int, *, for_compilers: bool = False, placer: int = 0) -> None:
         """Return when programs of `owner` can be started on the other node `node`.  Idempotent.  Raises MosixError."""
-        await self.service.open_standing(owner, self._target(node), for_compilers=for_compilers)
+        await self.service.open_standing(owner, self._target(node), for_compilers=for_compilers, placer=placer)
 
     def guests(self) -> Sequence[GuestHere]:
         """Guests on this node now."""

@@ -306,7 +306,7 @@ class Catcher:
                 self._starts.stays(attempt, NotPlaced.START_NO_LINK() if ticket.had_no_link else None)
             else:
                 thread.leave_waiting(DELAY_S - min(now - ticket.since, LINK_WAIT_S))
-                attempt.placer = self._placers.known(caller.owner)
+                attempt.placer = self._placers.serving(caller.owner, ticket.node)
                 self._starts.begin(attempt)
 
     def _pass_on(self, ticket: StartTicket, outcome: ExecOutcome) -> None:

@@ -65,11 +65,12 @@ class CatchFollowed(msgspec.Struct, tag=True):
 
 
 class LinkOutcome(msgspec.Struct, tag=True):
-    """The answer to LinkWanted."""
+    """The answer to LinkWanted.  `placer`: the number of the owner's placer that has the link."""
 
     owner: JobOwner
     node: int
     is_open: bool
+    placer: int = 0
 
 
 class StillOpening(msgspec.Struct, tag=True):

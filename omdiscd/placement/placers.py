@@ -63,8 +63,8 @@ class PlacerEnds:
     ) -> None:
         self._run_dir, self._on_message, self._ask = run_dir, on_message, ask
         self._by_path: dict[Path, PlacerEnd] = {}
-        self._by_owner: dict[JobOwner, PlacerEnd] = {}
-        self._opening: set[tuple[JobOwner, int]] = set()
+        self._opening: dict[tuple[JobOwner, int], Path | None] = {}
+        """With the socket of the placer, once the daemon has answered."""
         self._failed_until: dict[tuple[JobOwner, int], float] = {}
 
     def connect_all(self) -> None:
@@ -73,58 +73,63 @@ class PlacerEnds:
         for path in pattern.parent.glob(f"*{pattern.suffix}"):
             self._connect(path)
 
-    def of(self, owner: JobOwner) -> PlacerEnd | None:
-        """The owner's placer, with all that it has said so far taken into account."""
-        if (placer := self._by_owner.get(owner)) is not None:
-            placer.channel.receive()
-        return self._by_owner.get(owner)
+    def of(self, owner: JobOwner) -> list[PlacerEnd]:
+        """The owner's placers, as of the last messages that were read."""
+        return [placer for placer in self._by_path.values() if placer.owner == owner]
 
-    def known(self, owner: JobOwner) -> PlacerEnd | None:
-        """The same as of the last message that was read."""
-        return self._by_owner.get(owner)
+    def open_nodes(self, owner: JobOwner) -> set[int]:
+        """The hosts that can start a program of `owner` now, by all that its placers have said so far."""
+        for placer in self.of(owner):
+            placer.channel.receive()
+        return {node for placer in self.of(owner) if not placer.is_late for node in placer.nodes}
+
+    def serving(self, owner: JobOwner, node: int) -> PlacerEnd:
+        """The placer for one of the latest `open_nodes`."""
+        return next(placer for placer in self.of(owner) if node in placer.nodes and not placer.is_late)
 
     def has_links(self, owner: JobOwner) -> bool:
         """Whether the owner has a placer, or is getting one."""
-        return owner in self._by_owner or any(one == owner for one, _ in self._opening)
+        return bool(self.of(owner)) or any(one == owner for one, _ in self._opening)
 
     def open_some(self, owner: JobOwner, nodes: list[int], now: float, *, for_compilers: bool) -> bool:
         """Have links to the first of `nodes` opened.  Returns whether one of them is being opened."""
+        if any(placer.is_late for placer in self.of(owner)):
+            return False  # it might be asked for the link
         opening = {node for one, node in self._opening if one == owner}
         for node in nodes:
             is_resting = now < self._failed_until.get((owner, node), 0.0)
             if len(opening) < OPENING_MAX and node not in opening and not is_resting:
                 opening.add(node)
-                self._opening.add((owner, node))
+                self._opening[owner, node] = None
                 self._ask(LinkWanted(owner, node, for_compilers))
         return not opening.isdisjoint(nodes)
 
     def link_settled(self, outcome: LinkOutcome, now: float) -> None:
         """Take the daemon's answer."""
-        key = outcome.owner, outcome.node
+        key, path = (outcome.owner, outcome.node), placer_socket(self._run_dir, outcome.owner, outcome.placer)
         self._failed_until = {one: until for one, until in self._failed_until.items() if now < until}
         if outcome.is_open:
-            self._connect(placer_socket(self._run_dir, outcome.owner))
-        placer = self.of(outcome.owner)
-        if not outcome.is_open or placer_socket(self._run_dir, outcome.owner) not in self._by_path:
+            self._connect(path)
+        if not outcome.is_open or path not in self._by_path:
             self._failed_until[key] = now + LINK_REST_S
-        elif placer is None:
-            return  # it stays in `_opening` until the placer has named its links
-        self._opening.discard(key)
+        elif self._by_path[path].owner is None:
+            self._opening[key] = path  # until the placer has named its links
+            return
+        self._opening.pop(key, None)
 
     def heard(self, placer: PlacerEnd, message: FromPlacer) -> None:
         """Handle a message."""
         placer.is_late, placer.heard_at = False, time.monotonic()
         if isinstance(message, OpenHosts):
             placer.owner, placer.nodes = message.owner, frozenset(message.nodes)
-            self._by_owner[message.owner] = placer
-            self._opening -= {(message.owner, node) for node in message.nodes}
+            for node in message.nodes:
+                self._opening.pop((message.owner, node), None)
         self._on_message(placer, message)
 
     def lost(self, placer: PlacerEnd) -> None:
         """Handle the end of a connection."""
         del self._by_path[placer.path]
-        self._by_owner = {owner: one for owner, one in self._by_owner.items() if one is not placer}
-        self._opening = {key for key in self._opening if placer_socket(self._run_dir, key[0]) != placer.path}
+        self._opening = {key: path for key, path in self._opening.items() if path != placer.path}
         self._on_message(placer, None)
 
     def _connect(self, path: Path) -> None:
@@ -140,19 +145,16 @@ class PlacerEnds:
 
 
 class OwnerLinks(NamedTuple):
-    """The `HostLinks` of one owner.  A placer that is late has none, and gets none."""
+    """The `HostLinks` of one owner."""
 
     placers: PlacerEnds
     owner: JobOwner
     for_compilers: bool
 
-    def open_nodes(self) -> frozenset[int]:
-        """The hosts that can start a program now."""
-        placer = self.placers.of(self.owner)
-        return frozenset() if placer is None or placer.is_late else placer.nodes
+    def open_nodes(self) -> set[int]:
+        """See `PlacerEnds.open_nodes`."""
+        return self.placers.open_nodes(self.owner)
 
     def open_some(self, nodes: list[int], now: float) -> bool:
         """See `PlacerEnds.open_some`."""
-        placer = self.placers.known(self.owner)
-        is_late = placer is not None and placer.is_late
-        return not is_late and self.placers.open_some(self.owner, nodes, now, for_compilers=self.for_compilers)
+        return self.placers.open_some(self.owner, nodes, now, for_compilers=self.for_compilers)

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
+from balancer.admission import placers_for
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
 from balancer.lifetimes import Executable, Lifetimes
@@ -111,6 +112,8 @@ class PlacementService:
         self._has_too_many_rules = False
         self._is_checking_sources = False
         self._opening = 0
+        self._host_ranks: dict[int, int] = {}
+        """By node, in the order of the first links.  The placers of an owner take the hosts in turn."""
         self._next_beat: asyncio.TimerHandle | None = None
         balancing.on_sample(self._sampled)
         balancing.spare_children_of(self._is_placeable)
@@ -296,27 +299,28 @@ class PlacementService:
         self._tasks.create_task(work)
 
     async def _open_link(self, owner: JobOwner, node: int, *, for_compilers: bool = False) -> bool:
+        placer = self._host_ranks.setdefault(node, len(self._host_ranks)) % placers_for(self._core.settings.cpus)
         self._opening += 1
         if self._opening == 1:
             self._beat()
         try:
-            is_open = await self._try_link(owner, node, for_compilers=for_compilers)
+            is_open = await self._try_link(owner, node, placer, for_compilers=for_compilers)
         finally:
             self._opening -= 1
             if not self._opening and self._next_beat is not None:
                 self._next_beat.cancel()
-        self._catcher.send(LinkOutcome(owner, node, is_open))
+        self._catcher.send(LinkOutcome(owner, node, is_open, placer))
         return is_open
 
     def _beat(self) -> None:
         self._catcher.send(StillOpening())
         self._next_beat = asyncio.get_running_loop().call_later(BEAT_S, self._beat)
 
-    async def _try_link(self, owner: JobOwner, node: int, *, for_compilers: bool) -> bool:
+    async def _try_link(self, owner: JobOwner, node: int, placer: int, *, for_compilers: bool) -> bool:
         for _attempt in range(2):
             try:
                 async with asyncio.timeout(OPEN_S):
-                    await self._migration.open_standing(owner, node, for_compilers=for_compilers)
+                    await self._migration.open_standing(owner, node, for_compilers=for_compilers, placer=placer)
                 self._history.note_link(owner.uid, node, "")
                 return True
             except (MosixError, OSError) as error:

@@ -153,6 +153,8 @@ class Starts:
             self._reconcile(placer, message.jobs if message else {})
         elif isinstance(message, StillStarting) or (attempt := self._attempts.get(message.pid)) is None:
             return
+        elif attempt.placer is not placer:
+            return  # about an earlier exec of that process
         elif isinstance(message, WasPlaced):
             self._committed(attempt)
         elif isinstance(message, RanAway):

@@ -1,6 +1,8 @@
 """When a caught program starts, and where."""
 
-from balancer.admission import AWAY_MAX, COUNTED_S, HOME, STARTS_MAX, STARTS_PER_HOST_MAX, Admission, StartTicket
+from collections import Counter
+
+from balancer.admission import COUNTED_S, HOME, STARTS_MAX, STARTS_PER_HOST_MAX, Admission, StartTicket
 from balancer.slots import NodeSize, Slots
 
 LINK_WAIT_S = 0.35
@@ -97,10 +99,26 @@ def test_the_starts_under_way_are_limited() -> None:
         assert [ticket.node != HOME for ticket in home.admit(commits=False)].count(True) == 1
 
 
-def test_the_jobs_away_are_limited() -> None:
-    home = Home(100)
-    home.add(250, build="make")
-    assert len([ticket for ticket in home.admit() if ticket.node != HOME]) == AWAY_MAX
+def wide_home(hosts: int, cpus: int) -> Home:
+    home = Home(hosts)
+    home.admission.offer(NodeSize(1, cpus, 1), [NodeSize(node, cpus, 1) for node in home.hosts], 0.0)
+    return home
+
+
+def test_a_build_fills_sixteen_nodes_of_32_processors() -> None:
+    home = wide_home(15, 32)
+    home.add(512, build="make")
+    by_node = Counter(ticket.node for ticket in home.admit())
+    assert by_node.total() == 512
+    assert all(by_node[node] >= 32 for node in home.hosts)
+
+
+def test_a_wide_home_has_more_starts_under_way_and_the_rest_of_a_burst_waits() -> None:
+    home = wide_home(30, 16)
+    home.add(400, build="make")
+    admitted = home.admit(commits=False)
+    assert len([ticket for ticket in admitted if ticket.node != HOME]) == 4 * STARTS_MAX
+    assert nodes_of(admitted).count(HOME) <= 16
 
 
 def test_a_host_that_fails_does_not_send_the_queue_home() -> None:

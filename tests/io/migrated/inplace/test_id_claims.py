@@ -27,6 +27,14 @@ ranges = [one.begin(128) for one in claims]
 assert len(set(ranges[:180])) == 180 and all(len(one) == 128 for one in ranges)
 assert all(one.start > 1000 + 8192 or one.stop <= 1000 for one in ranges)
 """,
+    "a thousand compilations get ranges of their own": """
+import resource
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+claims = [id_claims.IdClaim(Path(sys.argv[1])) for _ in range(1000)]
+wide = claim.begin(128)
+ids = [number for one in claims for number in one.begin(id_claims.FEW_IDS)]
+assert len({*ids, *wide}) == 1000 * id_claims.FEW_IDS + 128
+""",
     "a jail goes on while the next ids are free": """
 start = claim.begin(256).start
 assert not any(claim.follow(start + used, []) for used in (-1, 10, 300, 1000))
