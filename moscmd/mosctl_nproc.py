@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from typing import NamedTuple
 
@@ -11,6 +10,7 @@ from moscmd.mosctl_queries import FLAGS
 from moscmd.mosctl_request import QUERY_S, ask_problems
 from omprotocol.control import request
 from omprotocol.errors import EXIT_OK, MosixError
+from omprotocol.processor_count import cpu_count
 
 JOBS_PER_CPU = 2
 """While one job waits for its files at home, another uses the processor."""
@@ -42,7 +42,7 @@ def nproc(as_json: bool) -> int:
     except MosixError as error:
         if as_json:
             raise
-        usable = _alone(len(os.sched_getaffinity(0)), error.message)
+        usable = _alone(cpu_count(), error.message)
         print(f"mosctl: only this machine's processors are counted. {printable(error.message)}", file=sys.stderr)
     if as_json:
         print_json("nproc", {"jobs": usable.jobs, "cpus": usable.cpus, "hosts": usable.hosts})
@@ -58,7 +58,7 @@ def usable_processors() -> UsableProcessors:
     unfit = {int(node): "; ".join(why) for node, why in answer["problems"].items()}
     rows = {row["node"]: row for row in table["nodes"] if row["up"]}
     own = rows.pop(table["node"], None) or request("node.facts", {"node": 0}, timeout_s=QUERY_S)
-    if (bound := len(os.sched_getaffinity(0))) < own["cpus"]:
+    if (bound := cpu_count()) < own["cpus"]:
         return _alone(bound, "this process is bound to some processors")
     if why := answer.get("caller_stays") or unfit.get(answer["node"]):
         return _alone(own["cpus"], why)

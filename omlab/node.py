@@ -17,7 +17,7 @@ DAEMON_LOG = "/var/log/omdiscd.log"
 _CONTROL_SOCKET = "/run/openmosix/control"
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 # The only variables inherited from our environment. TMPDIR and the like would name paths that the node lacks.
-_KEPT = ("LANG", "LC_ALL", "TERM", "OPENMOSIX_TEST_RUN")
+_KEPT = ("LANG", "LC_ALL", "TERM", "OPENMOSIX_TEST_RUN", "OPENMOSIX_EMULATED_CPUS")
 _POLL_S = 0.02
 
 

@@ -8,16 +8,12 @@ from pathlib import Path
 
 from omdiscd.core.admin import MAX_SPEED, STANDARD_SPEED
 from omdiscd.core.admin_load import NodeLoad
+from omprotocol.processor_count import cpu_count
 
 STANDARD_BOGOMIPS = 1992.0
 """BogoMIPS of the standard processor, a 1 GHz Pentium III."""
 _BOGOMIPS = re.compile(r"^bogomips\s*:\s*([0-9.]+)", re.MULTILINE | re.IGNORECASE)
 _X86 = ("x86_64", "i386", "i486", "i586", "i686")
-
-
-def cpu_count() -> int:
-    """Processors this node may use."""
-    return len(os.sched_getaffinity(0))
 
 
 def measured_speed(proc: Path = Path("/proc")) -> int:

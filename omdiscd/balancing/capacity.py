@@ -5,7 +5,6 @@ In a container or a virtual cluster, the cgroup's CPU quota and memory limit det
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -13,6 +12,7 @@ from typing import NamedTuple
 from migrated.memory.free_memory import used_bytes
 from omdiscd.admin.machine import memory_bytes
 from omdiscd.balancing.cgroups import groups_of, read_file
+from omprotocol.processor_count import cpu_count
 
 BELIEVED_S = 5.0
 """How long the limits are cached. Memory usage is read every time."""
@@ -57,7 +57,7 @@ class Capacity:
 
 def processors() -> float:
     """CPUs this process may use: its affinity, or a smaller quota of its control groups."""
-    allowed = float(len(os.sched_getaffinity(0)))
+    allowed = float(cpu_count())
     return min([allowed, *_quotas()])
 
 
