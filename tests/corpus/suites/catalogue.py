@@ -143,7 +143,10 @@ SUITES = (
         packages=("procps",),
         excused={
             "*::test_cpu_times_2": "The CPU times in /proc cover only the current node.",
-            "*::test_parents_and_children": "A move changes the start time that a process without children has read.",
+            **dict.fromkeys(
+                ("*::test_parents_and_children", "*::test_nice"),
+                "A move changes the start time that a process without children has read.",
+            ),
         },
     ),
     _python(
