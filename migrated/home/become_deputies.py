@@ -31,24 +31,24 @@ def make_originals_deputies(home: HomeState, freezer: Freezer | None) -> dict[in
     def fault(step: str) -> None:
         fault_point_blocking(home.spec.run_dir, f"home-deputy-{step}")
 
-    return make_deputies([home.pid, *home.descendants.members], freezer, fault=fault)
+    return make_deputies([home.pid, *home.originals.descendants.members], freezer, fault=fault)
 
 
 def record_deputies(home: HomeState, deputies: dict[int, Deputy]) -> None:
     """The second half."""
-    home.deputy = deputies[home.pid]
-    home.descendants.set_deputies(deputies)
+    home.originals.deputy = deputies[home.pid]
+    home.originals.descendants.set_deputies(deputies)
 
 
 def begin_serving(home: HomeState) -> None:
     """With the deputies in place: journal AWAY, and send input to the body.  A Supervisor can then run."""
-    assert home.deputy is not None
-    queued = zip(home.deputy.pending, home.deputy.pending_codes, strict=True)
-    home.pending = PendingFilter(home.signals_in_image, queued)
+    assert home.originals.deputy is not None
+    queued = zip(home.originals.deputy.pending, home.originals.deputy.pending_codes, strict=True)
+    home.originals.pending = PendingFilter(home.description.signals_in_image, queued)
     after_deputies_made(home)
     home.record.freezer, home.record.waits = None, []
-    home.record.deputy = home.deputy.to_json()
+    home.record.deputy = home.originals.deputy.to_json()
     home.record.moves += 1
     home.settle(State.AWAY)
-    home.channel = DeputyChannel.open_first(home.deputy.pid, home.deputy)
+    home.originals.channel = DeputyChannel.open_first(home.originals.deputy.pid, home.originals.deputy)
     home.resume()

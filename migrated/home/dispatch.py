@@ -90,7 +90,7 @@ class HomeDispatcher:
         session = self._home.session
         if session is not None and session.is_standing:  # the standing link has the lease
             return set()
-        return {self._home.pid, *self._home.descendants.start_ticks}
+        return {self._home.pid, *self._home.originals.descendants.start_ticks}
 
     def _add(self, messages: Iterable[type[Message]], handler: Callable[[Any], None]) -> None:
         for message in messages:
@@ -259,7 +259,7 @@ class HomeDispatcher:
                 if number:
                     self._link.post(LeaseGranted(number=number, changes=self._settings_watch.changes()))
             case UsageReport():
-                self._home.usage = message
+                self._home.description.usage = message
                 if self._home.is_away:
                     self._follow_ids(message)
             case Resumed():

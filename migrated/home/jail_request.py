@@ -21,7 +21,7 @@ from migrated.wire.messages import JailFacts, Prepare
 
 def preparation(home: HomeState, move: Move) -> Prepare:
     """Build the Prepare message, which describes the frozen tree to the target of `move`.  Raises OSError."""
-    prepare, dumped = Prepare(_jail_facts(home), [], home.descendants.pids, revision=REVISION), move.dumped
+    prepare, dumped = Prepare(_jail_facts(home), [], home.originals.descendants.pids, revision=REVISION), move.dumped
     if dumped is None:
         prepare.relays = home.relays.specs()
         prepare.attributes = read_attributes(one.facts.pid for one in home.tree.all_processes)

@@ -87,7 +87,7 @@ class PlannedReturn:
         living = list(self.restore.held)
         repair_loaders(home, living)
         await home.at("home-refilled")
-        home.cancellation.check()
+        home.request.cancellation.check()
         home.step(State.HOME)
         await home.at("home-home")
         for side in sides:
@@ -148,7 +148,7 @@ async def migrate_back(
             planned.begin(memory.areas)
             await home.at("home-refilling")
             receiving = receive_memory(session, dispatcher, planned.restore, memory)
-            streamed_bytes = await home.cancellation.during(receiving)
+            streamed_bytes = await home.request.cancellation.during(receiving)
             home.points.void(WhyLost.VOID_MOVE())
             await planned.commit()
         await home.at("home-finished")
@@ -207,8 +207,8 @@ def planned_return(home: HomeState, back: Return, *, with_new_children: bool) ->
     """
     home.ids_away.close()
     new_children = NewChildren()
-    if home.deputy is not None and home.deputy.pid != home.pid:  # a successor
-        new_children.ancestors[home.deputy.pid] = home.pid
+    if home.originals.deputy is not None and home.originals.deputy.pid != home.pid:  # a successor
+        new_children.ancestors[home.originals.deputy.pid] = home.pid
     restore: TreeRestore | None = None
     back.is_last_way = not _has_other_way(home, back)
     with contextlib.closing(KindContexts()) as returning:

@@ -53,7 +53,7 @@ async def prepare_onward(
     reservation = await reserve(
         home.spec,
         home.tree.facts,
-        home.hints,
+        home.request.hints,
         destination,
         root=root,
         pages_from=home.session.node,
@@ -89,7 +89,7 @@ async def migrate_on(
         with dispatcher.explaining_failures():
             report.bytes = await FromHost(home, old, progress).make(move, session, dispatcher)
             await home.at("home-onward-ready")
-            home.cancellation.check()
+            home.request.cancellation.check()
     except BaseException as failure:
         close_session(home, session)
         await _resume_on_old_host(home, old)

@@ -72,7 +72,7 @@ async def migrate_out_once(
 ) -> MoveReport:
     """Make one attempt to move the process from home to `destination`.
 
-    On success the state is AWAY, and `home.deputy`, `.channel`, `.relays` and `.session` are set.  Raises ProcessLost
+    On success the state is AWAY, and `home.originals`, `.relays` and `.session` are set.  Raises ProcessLost
     if the process is gone; after NotNow, CannotMove or any other MosixError it runs at home.
     """
     with contextlib.closing(home.tree_locks), contextlib.closing(Precopy()) as precopy:
@@ -110,7 +110,7 @@ async def _attempt_move(
 
 async def _check(home: HomeState, precopy: Precopy) -> None:
     """Survey the running tree.  Raises CannotMove."""
-    home.survey = _movable(home.pid, await survey_with_retries(home.pid))
+    home.description.survey = _movable(home.pid, await survey_with_retries(home.pid))
     pids = [one.facts.pid for one in home.tree.all_processes]
     if reasons := home.job_control.stop_reasons(stopped_of(home)) or page_table_reasons(pids, precopy.areas):
         raise CannotMove(home.pid, reasons)
@@ -171,12 +171,12 @@ async def _freeze_and_move(
 
 
 async def _reservation(home: HomeState, destination: Destination, layout: MemoryLayout) -> Reservation:
-    early, home.early_reservation = home.early_reservation, None
+    early, home.request.early_reservation = home.request.early_reservation, None
     if early is not None:
         return await early
     streamed, may_precopy = layout.can_stream, not reason_against(home, layout)
     return await reserve(
-        home.spec, home.tree.facts, home.hints, destination, streamed=streamed, may_precopy=may_precopy
+        home.spec, home.tree.facts, home.request.hints, destination, streamed=streamed, may_precopy=may_precopy
     )
 
 
@@ -199,7 +199,7 @@ async def hand_over(
         check_spare_descriptors()
         home.step(State.READY)
         await home.at("home-ready")
-        home.cancellation.check()
+        home.request.cancellation.check()
         with home.switching(session, move, SavedPoint(home, session)):
             await _commit(home, session, dispatcher)
             report.frozen_ms = (time.monotonic() - frozen_at) * 1e3
@@ -233,17 +233,17 @@ async def _take_frozen(
     found = survey(home.pid)
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
         raise NotNow(home.pid)
-    home.survey = _movable(home.pid, found)
+    home.description.survey = _movable(home.pid, found)
     pids = [one.facts.pid for one in found.all_processes]
     if reasons := flag_reasons(pids, precopy.areas):
         raise CannotMove(home.pid, reasons)
     _refuse_for(sandbox_reason(outsider_for, pids, freezer), pids, freezer)
     if has_amx():
         _refuse_for(USES_AMX if is_permitted(pids, freezer) else NO_REASON, pids, freezer)
-    home.tree_locks.hold(one.facts.pid for one in home.survey.members)
-    home.descendants = Descendants.take(home.survey, home.tree_locks)
-    home.record.members = home.descendants.start_ticks
-    home.relays.take(home.survey)
+    home.tree_locks.hold(one.facts.pid for one in home.description.survey.members)
+    home.originals.descendants = Descendants.take(home.description.survey, home.tree_locks)
+    home.record.members = home.originals.descendants.start_ticks
+    home.relays.take(home.description.survey)
     for kind in home.kinds:
         home.holding.enter([kind.holding()])
         kind.inject(freezer)
@@ -278,7 +278,7 @@ async def _after_commit(home: HomeState, session: HostSession, freezer: Freezer,
 def _kill_originals(home: HomeState, freezer: Freezer) -> None:
     with contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(home.pidfd, signal.SIGKILL)
-    home.descendants.kill()
+    home.originals.descendants.kill()
     freezer.thaw()
     freezer.release()
 
@@ -294,7 +294,7 @@ def _undo(home: HomeState, session: HostSession | None, freezer: Freezer) -> Non
     remove_parasites(freezer.tree)
     freezer.release()
     home.close_resources()
-    home.descendants.close()
+    home.originals.descendants.close()
     home.record.freezer, home.record.members, home.record.waits = None, {}, []
     if home.state is not State.LOCAL:
         home.settle(State.LOCAL)

@@ -49,7 +49,7 @@ class Rounds:
 
 def reason_against(home: HomeState, layout: MemoryLayout) -> str:
     """Why this attempt gets no rounds; empty if it does."""
-    return policy.SHARED if not layout.can_stream else layout.why_not or home.no_precopy
+    return policy.SHARED if not layout.can_stream else layout.why_not or home.request.no_precopy
 
 
 async def precopy_out(
@@ -66,7 +66,7 @@ async def precopy_out(
             await precopy.run(stream, lambda status: _show(home, status, progress))
 
         with PageStream(reservation.hello.token, ROUNDS, ROUNDS_STALL_S) as stream, _as_failed_copy(home, "at home"):
-            await home.cancellation.during(send())
+            await home.request.cancellation.during(send())
         await home.at("home-precopied")
     finally:
         if home.state is not State.LOCAL:
@@ -95,7 +95,7 @@ async def precopy_on(
     began, there = _begin(home), reservation.destination
     home.session.link.post(StartRounds(layout.areas, reservation.hello.token, there.address, reservation.ports.pages))
     with _as_failed_copy(home, f"on node {home.session.node}"):
-        return _outcome(await home.cancellation.during(_follow(home, dispatcher, progress)), began)
+        return _outcome(await home.request.cancellation.during(_follow(home, dispatcher, progress)), began)
 
 
 async def precopy_back(
@@ -104,8 +104,8 @@ async def precopy_back(
     """Receive the host's rounds into the deputies.  Raises MosixError."""
     session = home.session
     assert session is not None
-    if home.no_precopy:
-        return Rounds(home.no_precopy)
+    if home.request.no_precopy:
+        return Rounds(home.request.no_precopy)
     if (layout := await inspect_body(home, dispatcher)).why_not:
         return Rounds(layout.why_not)
     if layout.would_multiply or not home.deputies.keys() >= set(layout.pids):
@@ -127,7 +127,7 @@ async def receive_rounds(
         session.link.post(StartRounds(areas, secret))
         receiving = asyncio.create_task(stream.in_thread(lambda: stream.receive(sink)), name="rounds")
         try:
-            status = await home.cancellation.during(_follow(home, dispatcher, progress))
+            status = await home.request.cancellation.during(_follow(home, dispatcher, progress))
             await receiving
         finally:
             receiving.cancel()
@@ -147,7 +147,7 @@ async def resuming_on_failure(dispatcher: HomeDispatcher) -> AsyncIterator[None]
 
 
 def _begin(home: HomeState) -> float:
-    home.precopies += 1
+    home.request.precopies += 1
     return time.monotonic()
 
 

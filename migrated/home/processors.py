@@ -48,7 +48,7 @@ async def take_over_tracing(home: HomeState) -> None:
 
 def _trace(home: HomeState, pids: list[int], trees: Iterable[TracedTree] = ()) -> None:
     if home.tracing is None:
-        home.tracing = HomeTracing(home.run_dir, TracedTree(home.processors), home.spec.grace_s)
+        home.tracing = HomeTracing(home.run_dir, TracedTree(home.description.processors), home.spec.grace_s)
         home.linger(home.tracing.until_released)
     own = home.tracing.tree
     for tree in trees:
@@ -81,7 +81,7 @@ def register_reasons(states: Iterable[BodyState]) -> list[Reason]:
 
 def repair_loaders(home: HomeState, pids: Iterable[int]) -> None:
     """In a restore in place, once the memory is written.  Raises InPlaceRestoreFailed, OSError."""
-    if home.processors.has_other_layout_than(home.spec.profile.processor):
+    if home.description.processors.has_other_layout_than(home.spec.profile.processor):
         for pid in pids:
             if not enlarge_save_area(pid, save_area_bytes(this_processor())):
                 raise InPlaceRestoreFailed(pid, Why.UNKNOWN_LOADER())
@@ -89,7 +89,7 @@ def repair_loaders(home: HomeState, pids: Iterable[int]) -> None:
 
 def trace_returned(home: HomeState, pids: list[int]) -> None:
     """At the end of a restore in place, while the processes are still held."""
-    if home.processors.exceeds(home.spec.profile.processor):
+    if home.description.processors.exceeds(home.spec.profile.processor):
         _trace(home, pids)
         assert home.tracing is not None
         home.tracing.tree.waits_since_s = home.tracing.tree.asked_s = 0.0

@@ -184,12 +184,12 @@ class HomeRecalls:
         if wanted.cause is Cause.INSTRUCTION:
             return bool(self._needed_features(wanted))
         if wanted.cause is Cause.MEMORY:  # it may have left because home had none
-            return self._home.usage.rss_bytes < available_bytes()
+            return self._home.description.usage.rss_bytes < available_bytes()
         return not await self._home.may_stay_away(wanted)
 
     def _needed_features(self, wanted: RecallWanted) -> list[str]:
         """For a missing instruction: what the next node must have.  Empty if no processor will do."""
-        session, history = self._home.session, self._home.processors
+        session, history = self._home.session, self._home.description.processors
         is_valid = wanted.cause is Cause.INSTRUCTION and _ADDRESS.fullmatch(wanted.name)
         if not is_valid or session is None or session.destination.processor is None:
             return []
@@ -258,7 +258,7 @@ class HomeRecalls:
         self.is_under_way, self.last_wanted = True, wanted
         try:
             needs = self._needed_features(wanted)
-            failure, has_root = None, not self._home.is_root_killed and self._home.record.ending is None
+            failure, has_root = None, not self._home.originals.is_root_killed and self._home.record.ending is None
             if has_root:  # the daemon knows a tree by its root
                 failure = await _ask_daemon(self._home, why, wanted.pid, wanted.cause.value, wanted.name, needs)
             has_no_daemon = failure is not None and failure.code == "no-daemon"

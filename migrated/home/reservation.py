@@ -111,15 +111,15 @@ def _has_guard_regions(root: int) -> bool:
 async def offering_early(home: HomeState, destination: Destination) -> AsyncIterator[None]:
     """Around a move out: offer a process without children at once, so that the host starts up during the survey.
 
-    The first attempt finds the reservation in `home.early_reservation`.  A MosixError inside the context cancels it.
+    The first attempt finds the reservation in `home.request`.  A MosixError inside the context cancels it.
     """
     if children(home.pid):
         yield
         return
     facts = read_facts(home.pid)
     streamed, is_large = can_be_streamed([facts]), not is_small([facts])
-    early = reserve(home.spec, facts, home.hints, destination, streamed=streamed, may_precopy=is_large)
-    home.early_reservation = early
+    early = reserve(home.spec, facts, home.request.hints, destination, streamed=streamed, may_precopy=is_large)
+    home.request.early_reservation = early
     try:
         yield
     except MosixError:
@@ -129,7 +129,7 @@ async def offering_early(home: HomeState, destination: Destination) -> AsyncIter
                 await _cancel(home.spec, await early)
         raise
     finally:
-        home.early_reservation = None
+        home.request.early_reservation = None
         early.cancel()
 
 

@@ -20,11 +20,11 @@ from migrated.resources.interface.return_side import ProcessReturn, Return, Retu
 def forked_on_host(home: HomeState, back: Return) -> list[int]:
     """The returning processes, living or zombie, that were forked on the host and so have no deputy."""
     zombies, living = back.captured.zombies, [state.pid for state in back.states]
-    for pid in home.descendants.pids:
+    for pid in home.originals.descendants.pids:
         if pid not in zombies and pid not in living:
             home.descendant_gone(pid)  # the message about it may still be queued
     return [pid for pid in living if pid not in home.deputies] + [
-        pid for pid in zombies if pid not in home.descendants.pids
+        pid for pid in zombies if pid not in home.originals.descendants.pids
     ]
 
 
@@ -63,7 +63,7 @@ def plan_restore(home: HomeState, back: Return, sides: list[ReturnSide], new_chi
             shared[pid],
         )
     ended = {pid: (deputies[pid], status) for pid, status in back.captured.zombies.items() if pid in deputies}
-    followed = {pid for pid, stop_state in home.stop_states.items() if stop_state.follows_body}
+    followed = {pid for pid, stop_state in home.originals.stop_states.items() if stop_state.follows_body}
     stops = {one.pid: BodyStop(one.stop_signal, kin[one.pid].is_stop_told, one.pid in followed) for one in states}
     return TreeRestore(restores, ended, kin, new_children.ancestors, stops)
 

@@ -101,7 +101,7 @@ class HomeShim:
         self._home.lock.release()
         await self._home.at("home-unlocked")
         if self._home.state is State.HOME:
-            for descendant in self._home.descendants.members.values():
+            for descendant in self._home.originals.descendants.members.values():
                 descendant.close()
         session = self._home.session
         if self._home.state is State.DEAD:
@@ -110,9 +110,9 @@ class HomeShim:
             await session.link.finish(_CLOSE_TIMEOUT_S)
             close_session(self._home, session)
         self._home.close_resources()
-        self._home.descendants.close()
-        if self._home.channel is not None:
-            self._home.channel.close()
+        self._home.originals.descendants.close()
+        if self._home.originals.channel is not None:
+            self._home.originals.channel.close()
         await self._home.serve_lingering()
 
     async def _end_when_idle(self) -> None:
@@ -187,7 +187,7 @@ class HomeShim:
             return self._status()
         if isinstance(request, CancelRequest):
             if not self._home.is_recalled:
-                self._home.cancellation.request()
+                self._home.request.cancellation.request()
             return NoResult()
         if isinstance(request, ShutOutRequest):
             self._shut_out(request)
@@ -216,20 +216,20 @@ class HomeShim:
 
     def _status(self) -> ShimStatus:
         home = self._home
-        facts = home.survey.facts if home.survey is not None else None
+        facts = home.description.survey.facts if home.description.survey is not None else None
         return ShimStatus(
             pid=home.pid,
             state=str(home.state),
             node=home.session.destination.node if home.session is not None else 0,
             address=home.session.destination.address if home.session is not None else "",
             moves=home.record.moves,
-            members=home.descendants.start_ticks,
+            members=home.originals.descendants.start_ticks,
             uid=home.record.uid,
             command=facts.comm if facts is not None else home.record.command,
-            cpu_s=home.usage.cpu_s,
-            rss_bytes=home.usage.rss_bytes,
-            run_delay_s=home.usage.run_delay_s,
-            member_uses=home.usage.members,
+            cpu_s=home.description.usage.cpu_s,
+            rss_bytes=home.description.usage.rss_bytes,
+            run_delay_s=home.description.usage.run_delay_s,
+            member_uses=home.description.usage.members,
             shim_pid=os.getpid(),
             protocol=PROTOCOL,
             waiting=home.is_listed_as_waiting,

@@ -16,25 +16,23 @@ from pathlib import Path
 
 import msgspec
 
-from migrated.core import precopy_policy
 from migrated.core.commit_states import State, recovery
 from migrated.core.compatibility import Profile
-from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.processor_history import ProcessorHistory
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
 from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
-from migrated.core.stop_state import StopState
-from migrated.deputy.channel import DeputyChannel, ForwardedSignal
+from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
-from migrated.deputy.pending_signals import PendingFilter
 from migrated.deputy.process_lock import JobLock
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.home.cancellation import Cancellation
-from migrated.home.descendants import Descendants
 from migrated.home.fence import JobFence
+from migrated.home.job.description import JobDescription
+from migrated.home.job.originals import JobDeputies
+from migrated.home.job.request import PresentRequest
 from migrated.home.journal import JobJournal, Record
 from migrated.home.kind_contexts import KindContexts
 from migrated.home.recovery.ledger import PointLedger
@@ -69,9 +67,7 @@ from migrated.wire.messages import (
     DescendantGone,
     DescendantStopped,
     Prepare,
-    UsageReport,
 )
-from migrated.wire.offer import Reservation
 from migrated.wire.recall_messages import RecallWanted
 from migrated.wire.requests import Destination
 from omprotocol.certificates import Identity
@@ -159,30 +155,23 @@ class HomeState:
     lock: JobLock
     pidfd: int
     create_sides: InitVar[Callable[[HomeState], Iterable[HomeSide]]] = _home_sides
-    survey: Survey | None = None
-    deputy: Deputy | None = None
-    channel: DeputyChannel | None = None
+    description: JobDescription = field(init=False)
+    originals: JobDeputies = field(init=False)
+    request: PresentRequest = field(init=False)
     relays: HomeRelays = field(default_factory=HomeRelays)
     kinds: list[HomeSide] = field(init=False)
     holding: KindContexts = field(default_factory=KindContexts)
     job_control: JobControl = field(init=False)
     recall_judges: dict[Cause, RecallJudge] = field(default_factory=dict)
     lingering: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
-    descendants: Descendants = field(default_factory=Descendants)
     tree_locks: TreeLocks = field(init=False)
     session: HostSession | None = None
     sessions: list[HostSession] = field(default_factory=list)
     """The current session, and the one opened by a move in progress."""
     lease: HomeLease = field(init=False)
     points: PointLedger = field(init=False)
-    processors: ProcessorHistory = field(init=False)
     tracing: HomeTracing | None = None
     """Set once this shim traces processes of the tree at home."""
-    stop_state: StopState = field(default_factory=StopState)
-    stopped_in_image: set[int] = field(default_factory=set)
-    signals_in_image: list[int] = field(default_factory=list)
-    pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
-    usage: UsageReport = field(default_factory=lambda: UsageReport(0.0, 0))
     remote_children: RemoteChildren = field(init=False)
     ids_away: IdsAway = field(default_factory=IdsAway)
     id_claim: IdClaim = field(init=False)
@@ -193,31 +182,17 @@ class HomeState:
     """Set when input has arrived that cannot be relayed, so that the process must come home to read it."""
     recalls: asyncio.Queue[tuple[MessageLink, RecallWanted, float]] = field(default_factory=asyncio.Queue)
     """Recall requests from guest shims, each with its link and time of arrival."""
-    hints: Hints = NO_HINTS
-    """Data from the balancer that requested this move, for the balancer at the destination."""
-    early_reservation: Awaitable[Reservation] | None = None
-    """The answer to the offer that was sent before the survey, until an attempt takes it."""
-    cancellation: Cancellation = field(init=False)
-    is_recalled: bool = False
-    """Whether the current request is a recall, during which the process waits anyway."""
-    is_undumpable: bool = False
-    """Whether the current request has failed to make the body a local guest."""
-    is_root_killed: bool = False
-    """Whether the root's deputy has been killed, while those of descendants live on."""
-    successor: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
-    """Closing it ends the deputy that has succeeded that of a killed root; see `migrated.home.successor`."""
     is_given_up: bool = False
     """Whether the link has been closed, which kills the body, because a recall has failed."""
-    precopies: int = 0
-    """How many attempts of the current request have begun with rounds."""
 
     def __post_init__(self, create_sides: Callable[[HomeState], Iterable[HomeSide]]) -> None:
+        self.description = JobDescription(ProcessorHistory([self.spec.profile.processor]))
+        self.originals = JobDeputies(self.pid)
+        self.request = PresentRequest(Cancellation(self.pid))
         self.tree_locks = TreeLocks(self.pid, self.work_dir.parent)
         self.id_claim = IdClaim(self.run_dir)
-        self.cancellation = Cancellation(self.pid)
         self.lease = HomeLease(now(), self.spec.lease_s, self.spec.grace_s)
         self.points = PointLedger(self.spec.recovery, self.relays)
-        self.processors = ProcessorHistory([self.spec.profile.processor])
         self.remote_children = RemoteChildren(lambda: self.deputies)
         self.kinds = list(create_sides(self))
 
@@ -229,25 +204,21 @@ class HomeState:
     @property
     def pids(self) -> list[int]:
         """The root and the descendants that left with it, zombies included."""
-        return [self.pid, *self.descendants.pids]
+        return [self.pid, *self.originals.descendants.pids]
 
     @property
     def tree(self) -> Survey:
         """The last survey; there is one from the beginning of the first move."""
-        assert self.survey is not None
-        return self.survey
+        return self.description.tree
 
     @property
-    def no_precopy(self) -> str:
-        """Why the next attempt of the current request gets no rounds, whatever the process is like; empty if it may."""
-        if self.is_recalled:
-            return precopy_policy.RECALLED
-        return precopy_policy.RETRIED if self.precopies >= precopy_policy.ATTEMPTS else ""
+    def is_recalled(self) -> bool:
+        return self.request.is_recall
 
     @property
     def can_be_local_guest(self) -> bool:
         """Whether the body has another way home than a restore in place."""
-        return not self.is_undumpable
+        return not self.request.is_undumpable
 
     @property
     def run_dir(self) -> Path:
@@ -294,25 +265,8 @@ class HomeState:
         return self.run_dir / "away" / str(self.pid)
 
     @property
-    def stop_states(self) -> dict[int, StopState]:
-        """The stop states of the root and its descendants, by PID."""
-        return {self.pid: self.stop_state} | {pid: one.stop_state for pid, one in self.descendants.members.items()}
-
-    @property
-    def channels(self) -> list[DeputyChannel]:
-        """The channels to all its deputies."""
-        channels = self.channel, *(one.channel for one in self.descendants.members.values())
-        return [one for one in channels if one is not None]
-
-    @property
     def deputies(self) -> dict[int, Deputy]:
-        """The deputies by PID, the root's first.  That is left out once it has been killed, unless it is the last."""
-        others = {pid: one.deputy for pid, one in self.descendants.members.items() if one.deputy is not None}
-        return (
-            others
-            if self.deputy is None or (self.is_root_killed and others)
-            else {self.deputy.pid: self.deputy} | others
-        )
+        return self.originals.deputies
 
     @property
     def user(self) -> Credentials:
@@ -356,9 +310,9 @@ class HomeState:
         """Accept the output of the body at `session`.  The context spans its start; see `HomeSide.switching`."""
         self.relays.attach(session.link.post, None if session.is_local else self.recall_needed.set)
         if session.destination.processor is not None:
-            self.processors.add(session.destination.processor)
+            self.description.processors.add(session.destination.processor)
         if session.undo is not None:
-            self.points.arrive(session.link, session.undo, session.job, self._rss_bytes(), first_point)
+            self.points.arrive(session.link, session.undo, session.job, self.description.rss_bytes, first_point)
         elif self.points.terms.is_on:
             self.points.leave(WhyLost.RECOVERY_NOT_AWAY())
         with KindContexts() as contexts:
@@ -369,11 +323,8 @@ class HomeState:
         """Tell the host how its processor differs from those on which the tree has run."""
         assert isinstance(target, HostSession)
         if (processor := target.destination.processor) is not None:
-            prepare.is_traced = self.processors.differs_from(processor)
-            prepare.had_other_layout = self.processors.has_other_layout_than(processor)
-
-    def _rss_bytes(self) -> int:
-        return max(self.usage.rss_bytes, sum(one.facts.rss_bytes for one in self.tree.all_processes))
+            prepare.is_traced = self.description.processors.differs_from(processor)
+            prepare.had_other_layout = self.description.processors.has_other_layout_than(processor)
 
     async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
         """The tree is about to be frozen, at home or on the host `source`; see `HomeSide.before_freeze`."""
@@ -395,7 +346,7 @@ class HomeState:
         self.holding.close()
         self.relays.close()
         self.remote_children.close()
-        self.successor.close()
+        self.originals.successor.close()
         self.ids_away.close()
         self.id_claim.close()
 
@@ -421,17 +372,15 @@ class HomeState:
     def descendant_gone(self, pid: int) -> None:
         """Forget a descendant whose body has been reaped on the host."""
         self.points.void_for(pid)
-        self.descendants.body_gone(pid, self.deputies)
-        left = [one for one in self.tree.members if one.facts.pid != pid]
-        self.survey = msgspec.structs.replace(self.tree, members=left)
+        self.originals.descendants.body_gone(pid, self.deputies)
+        self.description.forget(pid)
 
     def has_new_parent(self) -> bool:
         """Whether the deputy has been reparented since the last call.  Records the new parent."""
         with contextlib.suppress(ProcessVanished):
             parent = parent_of(self.pid)
             if parent != self.tree.facts.ppid:
-                facts = msgspec.structs.replace(self.tree.facts, ppid=parent)
-                self.survey = msgspec.structs.replace(self.tree, facts=facts)
+                self.description.set_parent(parent)
                 return True
         return False
 
@@ -440,12 +389,15 @@ class HomeState:
 
         The signal is not forwarded: the body is reparented instead, and gets its own from the host's kernel.
         """
-        assert self.deputy is not None
-        is_parents = (forwarded.signo, forwarded.sender_pid) == (self.deputy.death_signal, self.tree.facts.ppid)
+        assert self.originals.deputy is not None
+        is_parents = (forwarded.signo, forwarded.sender_pid) == (
+            self.originals.deputy.death_signal,
+            self.tree.facts.ppid,
+        )
         return is_parents and self.has_new_parent()
 
     def has_running_group(self, group: int) -> bool:
-        return self.descendants.has_group(group)
+        return self.originals.descendants.has_group(group)
 
     def step(self, wanted: State) -> None:
         """Take one step of the commit protocol and make it durable.

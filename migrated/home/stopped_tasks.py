@@ -33,9 +33,9 @@ def after_dump(stopped: Iterable[int]) -> None:
 
 def after_deputies_made(home: HomeState) -> None:
     """Record which bodies were restored stopped, and repeat any SIGCONT that came too late for the images."""
-    stop_states, deputies = home.stop_states, home.deputies
-    for pid in home.stopped_in_image & deputies.keys():
+    stop_states, deputies = home.originals.stop_states, home.deputies
+    for pid in home.description.stopped_in_image & deputies.keys():
         stop_states[pid].body(stopped=True)
-        (home.pending if pid == home.pid else home.descendants.members[pid].pending).forget_stops()
+        (home.originals.pending if pid == home.pid else home.originals.descendants.members[pid].pending).forget_stops()
         if not deputies[pid].was_stopped and signal.SIGCONT not in deputies[pid].pending:
             repeat_sigcont(pid)

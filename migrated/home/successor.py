@@ -42,7 +42,7 @@ def promote_witness(home: HomeState, pid: int) -> None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
     else:
-        home.is_root_killed = True
+        home.originals.is_root_killed = True
 
 
 def promote_proxy_child(home: HomeState) -> bool:
@@ -66,11 +66,11 @@ def promote_proxy_child(home: HomeState) -> bool:
 
 
 def adopt_successor(home: HomeState, successor: Deputy) -> None:
-    """It lives until `home.successor` is closed.  Raises ProcessLookupError."""
+    """It lives until `home.originals.successor` is closed.  Raises ProcessLookupError."""
     pidfd = os.pidfd_open(successor.pid)
-    home.deputy = successor
-    home.successor.callback(os.close, pidfd)
-    home.successor.callback(_kill, pidfd)
+    home.originals.deputy = successor
+    home.originals.successor.callback(os.close, pidfd)
+    home.originals.successor.callback(_kill, pidfd)
 
 
 def _log_failure(home: HomeState, error: Exception) -> None:

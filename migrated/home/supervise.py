@@ -78,22 +78,22 @@ class Supervisor:
 
     async def run(self, dispatcher: HomeDispatcher) -> None:
         """Supervise the process on its current host until it ends.  Cancel this before a move."""
-        assert self._home.channel is not None
+        assert self._home.originals.channel is not None
         self._turn = 0
         self._pidfd = os.dup(self._home.pidfd)
         self._loop.add_reader(self._pidfd, self._original_gone)
-        self._loop.add_reader(self._home.channel.fileno(), self._signals)
+        self._loop.add_reader(self._home.originals.channel.fileno(), self._signals)
         self._signals()
         assert self._home.session is not None
-        self._home.descendants.watch(
-            self._home.session.link.post, self._note_sigcont, self._home.channel, self._signals
+        self._home.originals.descendants.watch(
+            self._home.session.link.post, self._note_sigcont, self._home.originals.channel, self._signals
         )
         try:
             await self._until_over(dispatcher)
         finally:
-            self._home.descendants.unwatch()
+            self._home.originals.descendants.unwatch()
             self._loop.remove_reader(self._pidfd)
-            self._loop.remove_reader(self._home.channel.fileno())
+            self._loop.remove_reader(self._home.originals.channel.fileno())
             os.close(self._pidfd)
 
     async def _until_over(self, dispatcher: HomeDispatcher) -> None:
@@ -129,8 +129,8 @@ class Supervisor:
         """Whether nothing is to outlive a killed root.  The readers of its output must not wait for a silent host."""
         home = self._home
         assert home.session is not None
-        is_abandoned = home.is_waiting and not home.descendants.members
-        return home.is_root_killed and (home.session.fence.is_closed or is_abandoned)
+        is_abandoned = home.is_waiting and not home.originals.descendants.members
+        return home.originals.is_root_killed and (home.session.fence.is_closed or is_abandoned)
 
     def _is_gone(self, dispatcher: HomeDispatcher) -> bool:
         return dispatcher.lost.is_set() or self._home.lease.certainly_gone(now())
@@ -155,30 +155,30 @@ class Supervisor:
     def _original_gone(self) -> None:
         self._loop.remove_reader(self._pidfd)  # it stays readable, which would keep this loop busy
         home = self._home
-        is_alone = not home.descendants.members and not home.is_root_killed
+        is_alone = not home.originals.descendants.members and not home.originals.is_root_killed
         if home.is_away and is_alone and (home.is_waiting or not promote_proxy_child(home)):
             self._ending(None).close()
         elif home.is_away and not home.is_waiting and home.session is not None:
             # Its children live on, as they would at home.  They are recalled when the host reports its end.
-            if not home.is_root_killed:
-                home.is_root_killed = True
+            if not home.originals.is_root_killed:
+                home.originals.is_root_killed = True
                 home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
                 home.defer(partial(home.session.fence.kill_root, home.session.link))
             return
         self._killed.set()
 
     def _signals(self) -> None:
-        channel, session = self._home.channel, self._home.session
+        channel, session = self._home.originals.channel, self._home.session
         if channel is None or session is None:
             return
         has_continued = False
         for forwarded in channel.receive():
-            if is_ours(forwarded) or not self._home.pending.passes(forwarded.signo, forwarded.code):
+            if is_ours(forwarded) or not self._home.originals.pending.passes(forwarded.signo, forwarded.code):
                 continue
             if self._home.job_control.intercept(forwarded):
                 continue
             for_group = forwarded.is_from_key
-            if for_group and not self._home.descendants.forwards_for_group(self._home.pid):
+            if for_group and not self._home.originals.descendants.forwards_for_group(self._home.pid):
                 continue
             self._is_job_stopped |= for_group and forwarded.signo == signal.SIGTSTP
             turn = 0
@@ -187,7 +187,9 @@ class Supervisor:
                     session.link.post(Orphaned())
                     continue
                 if forwarded.signo == signal.SIGCONT:
-                    for_group = self._home.descendants.take_group_sigcont(self._home.pid) or self._is_job_stopped
+                    for_group = (
+                        self._home.originals.descendants.take_group_sigcont(self._home.pid) or self._is_job_stopped
+                    )
                     has_continued |= for_group
                     turn = self._note_sigcont(True)
                 elif forwarded.signo in _TERMINAL_STOPS:
@@ -210,7 +212,7 @@ class Supervisor:
         """
         if itself:
             self._turn += 1
-            self._home.stop_state.continued()
+            self._home.originals.stop_state.continued()
             self._stopped_by_group = self._is_job_stopped = False
         self._home.job_control.before_continue()
         return self._turn
@@ -224,9 +226,11 @@ class Supervisor:
                 await self._home.relays.written(_LAST_OUTPUT_S)
                 self._body_stopped(signo, turn)
             case BodyContinued():
-                self._home.stop_state.body(stopped=False)
+                self._home.originals.stop_state.body(stopped=False)
             case DescendantStopped(pid=pid, stopped=stopped):
-                self._home.descendants.body_stopped(pid, self._home.job_control.keep_foreground, stopped=stopped)
+                self._home.originals.descendants.body_stopped(
+                    pid, self._home.job_control.keep_foreground, stopped=stopped
+                )
             case DescendantGone(pid=pid):
                 self._home.descendant_gone(pid)
                 self._home.job_control.keep_foreground()
@@ -238,7 +242,7 @@ class Supervisor:
 
     def _body_stopped(self, signo: int, turn: int) -> None:
         """Stop the deputy too, unless a SIGCONT has reached it meanwhile, which the stop would undo."""
-        channel = self._home.channel
+        channel = self._home.originals.channel
         assert channel is not None
         channel.fetch()
         self._signals()
@@ -256,11 +260,11 @@ class Supervisor:
             self._is_job_stopped = True
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(os.getpgid(self._home.pid), signo)
-        if self._home.stop_state.body(stopped=True):
+        if self._home.originals.stop_state.body(stopped=True):
             channel.stop(signo)
 
     async def _body_ended(self, event: BodyEnded, dispatcher: HomeDispatcher) -> None:
-        timeout_s = _LAST_OUTPUT_S if self._home.is_root_killed else None
+        timeout_s = _LAST_OUTPUT_S if self._home.originals.is_root_killed else None
         await _first_of(self._home.relays.written(timeout_s), self._killed.wait())
         self._home.record.ending = Ending(event.how == "exit", event.status)
         if event.orphans:
@@ -270,7 +274,7 @@ class Supervisor:
         if not event.orphans:
             self._home.remote_children.close()
             self._home.relays.close()
-            self._home.descendants.kill()
+            self._home.originals.descendants.kill()
         else:
             self._home.remote_children.orphaned()
         await self._end_deputy(event)
@@ -304,10 +308,10 @@ class Supervisor:
             self._loop.remove_reader(self._home.pidfd)
 
     async def _end_deputy(self, event: BodyEnded) -> None:
-        channel = self._home.channel
+        channel = self._home.originals.channel
         assert channel is not None
-        if self._home.is_root_killed:
-            self._home.successor.close()
+        if self._home.originals.is_root_killed:
+            self._home.originals.successor.close()
             return
         with core_directory(self._home.run_dir, self._home.pid, event.how) as core_dir:
             if event.how == "exit":
@@ -318,7 +322,7 @@ class Supervisor:
 
     async def _serve_orphans(self, dispatcher: HomeDispatcher) -> None:
         """Keep serving the pipes, files and deputies of the root's orphans on the host until they have ended."""
-        if not self._home.descendants.members:
+        if not self._home.originals.descendants.members:
             self._home.journal.remove(self._home.pid)
         while not self._is_gone(dispatcher):
             with contextlib.suppress(TimeoutError):
@@ -329,16 +333,16 @@ class Supervisor:
                     elif isinstance(event, EndOfInput | Broken | Closed):
                         self._closed.add(event.relay)
             self._poll_resources()
-            self._home.descendants.poll()
+            self._home.originals.descendants.poll()
             self._signal_remote_children()
         await self._home.relays.written(_LAST_OUTPUT_S)
-        self._home.descendants.kill()
+        self._home.originals.descendants.kill()
 
     def _original_killed(self) -> None:
         assert self._home.session is not None
         end_killed_job(self._home, self._home.session)
         self._home.settle(State.DEAD)
-        self._home.descendants.kill()
+        self._home.originals.descendants.kill()
         self.ended.set()
 
     async def _guest_lost(self, why: str) -> None:
@@ -350,18 +354,22 @@ class Supervisor:
         if session.file_server is not None:
             session.file_server.kill()
         self._home.close_resources()
-        self._home.descendants.kill()
-        if (signo := fatal_signal(self._home.points.why_none)) != signal.SIGKILL and self._home.channel is not None:
+        self._home.originals.descendants.kill()
+        if (
+            signo := fatal_signal(self._home.points.why_none)
+        ) != signal.SIGKILL and self._home.originals.channel is not None:
             with contextlib.suppress(OSError):  # it has been killed
-                self._home.channel.die(signo)
+                self._home.originals.channel.die(signo)
             await self._wait_for_original(is_killed=False)
         await self._wait_for_original(is_killed=True)
         self.ended.set()
 
     async def _wait_for_original(self, *, is_killed: bool) -> None:
-        if self._home.is_root_killed:
+        if self._home.originals.is_root_killed:
             return
-        if is_killed or self._home.stop_state.follows_body:  # a stopped deputy cannot act on the order to exit
+        if (
+            is_killed or self._home.originals.stop_state.follows_body
+        ):  # a stopped deputy cannot act on the order to exit
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(self._home.pidfd, signal.SIGKILL if is_killed else signal.SIGCONT)
         with contextlib.suppress(TimeoutError):
@@ -370,7 +378,7 @@ class Supervisor:
 
     def _poll_resources(self) -> None:
         """Close in the deputies what the body has closed, so that the other end notices, and poll the kinds."""
-        assert self._home.deputy is not None
+        assert self._home.originals.deputy is not None
         for number in sorted(self._closed):
             relay = self._home.relays.find(number)
             if relay is None or relay.is_terminal:
@@ -386,14 +394,14 @@ class Supervisor:
         session = self._home.session
         if session is not None and self._home.has_new_parent():
             session.link.post(Orphaned())
-        match self._home.stop_state.seen(stopped=state_of(self._home.pid) == "T"):
+        match self._home.originals.stop_state.seen(stopped=state_of(self._home.pid) == "T"):
             case signal.SIGSTOP if session is not None:
                 session.link.post(Signal(signo=signal.SIGSTOP, info=b""))
             case signal.SIGCONT:
                 signal.pidfd_send_signal(self._pidfd, signal.SIGCONT)
-            case signal.SIGTSTP if self._home.channel is not None:
-                self._home.channel.stop(signal.SIGTSTP)
-        self._home.descendants.poll()
+            case signal.SIGTSTP if self._home.originals.channel is not None:
+                self._home.originals.channel.stop(signal.SIGTSTP)
+        self._home.originals.descendants.poll()
         self._signal_remote_children()
 
     def _ending(self, ended: BodyEnded | None) -> KindContexts:

@@ -56,19 +56,19 @@ class DeputyPhase:
         home = self._home
         await home.lock.take(home.work_dir, home.pid)
         home.journal.write(home.record)
-        if not home.is_root_killed:  # otherwise its witness is the deputy already
+        if not home.originals.is_root_killed:  # otherwise its witness is the deputy already
             await held.detach()
             await home.at("placer-detached")
             # In a thread, since each injected call waits for a processor.
             record_deputies(home, await asyncio.to_thread(make_originals_deputies, home, None))
         home.remote_children.exist = True
-        if witness := None if home.is_root_killed else held.witness:
+        if witness := None if home.originals.is_root_killed else held.witness:
             _replace_witness(home, witness)
         begin_serving(home)
         if witness is not None and witness.pid:
-            assert home.deputy is not None
+            assert home.originals.deputy is not None
             await witness.end()
-            reap_child(home.pid, home.deputy, witness.pid)
+            reap_child(home.pid, home.originals.deputy, witness.pid)
         self._moves.adopt(dispatcher)
 
     async def until_over(self) -> None:
@@ -168,8 +168,8 @@ class DeputyPhase:
         if home.state is State.HOME:
             home.close_resources()  # or the next shim would take this one for another reader of the input
         home.lock.release()
-        if home.channel is not None:
-            home.channel.close()
+        if home.originals.channel is not None:
+            home.originals.channel.close()
 
 
 def _replace_witness(home: JobState, witness: GroupWitness) -> None:

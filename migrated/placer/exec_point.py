@@ -98,9 +98,9 @@ class ExecPoint(RecoveryPoint):
 
     async def restore(self) -> bool:
         home = self._home
-        assert home.deputy is not None
-        assert home.channel is not None
-        unsent = [one.signo for one in home.channel.receive() if not is_ours(one)]
+        assert home.originals.deputy is not None
+        assert home.originals.channel is not None
+        unsent = [one.signo for one in home.originals.channel.receive() if not is_ours(one)]
         signals = {*self._signals, *unsent, *home.remote_children.last_signals()}
         self._unlist()
         with contextlib.ExitStack() as opened:
@@ -109,6 +109,8 @@ class ExecPoint(RecoveryPoint):
                 for fd, numbers in side.prepare_restart().items():
                     opened.callback(os.close, fd)
                     replacements[fd] = numbers
-            await asyncio.to_thread(restart_program, home.deputy, home.placement.order.program, replacements, signals)
+            await asyncio.to_thread(
+                restart_program, home.originals.deputy, home.placement.order.program, replacements, signals
+            )
         home.settle(State.HOME)
         return bool(home.lingering)

@@ -97,7 +97,7 @@ class HeldSupervisor:
 
     def screen(self, message: Message) -> bool:
         """See each message from the host first, also with the usual deputy.  Returns True for those about the start."""
-        if isinstance(message, Failed) and self._home.channel is None:  # nothing has been asked of the host
+        if isinstance(message, Failed) and self._home.originals.channel is None:  # nothing has been asked of the host
             self._never_ran = message
             self.wake()
             return True
@@ -110,7 +110,7 @@ class HeldSupervisor:
         return False
 
     async def _send_input(self) -> None:
-        if self._home.channel is None:  # otherwise that has been done, and a return may have paused it
+        if self._home.originals.channel is None:  # otherwise that has been done, and a return may have paused it
             self._home.resume()
 
     def wake(self) -> None:
@@ -128,7 +128,7 @@ class HeldSupervisor:
         if self._is_killed:
             return
         self._home.points.void(WhyLost.VOID_EFFECT(what="its end"))  # passes its held output on
-        if self._home.is_root_killed and self._writing is None and not self._home.is_waiting:
+        if self._home.originals.is_root_killed and self._writing is None and not self._home.is_waiting:
             self._home.defer(partial(self._session.fence.kill_root, self._session.link))
         else:
             self._drop_job()
@@ -179,7 +179,7 @@ class HeldSupervisor:
         events = self._home.events
         while True:
             event = await events.get()
-            if self._home.is_root_killed and not self._is_killed and self._leaves_nothing(event, dispatcher):
+            if self._home.originals.is_root_killed and not self._is_killed and self._leaves_nothing(event, dispatcher):
                 self._drop_job()
             if self._is_killed:
                 self._ending(None).close()
@@ -194,7 +194,7 @@ class HeldSupervisor:
             else:
                 self._left.append(event)
                 return HeldOutcome.NEEDS_DEPUTY
-            if self._home.is_root_killed and self._session.fence.is_closed:
+            if self._home.originals.is_root_killed and self._session.fence.is_closed:
                 self.wake()
             if not events.empty():
                 continue
@@ -247,14 +247,14 @@ class HeldSupervisor:
     def _poll(self) -> None:
         home = self._home
         self._timers["poll"] = self._poll_later()
-        if home.is_root_killed:
+        if home.originals.is_root_killed:
             self.wake()
             return
         if home.has_new_parent():
             self._session.link.post(Orphaned())
         for kind in home.kinds:
             kind.poll()
-        cpu_s = home.usage.cpu_s + sum(used_s for used_s, _ in home.usage.members.values())
+        cpu_s = home.description.usage.cpu_s + sum(used_s for used_s, _ in home.description.usage.members.values())
         if self._is_compilation:
             is_long = now() > self._began + min(home.points.terms.interval_s, UNPROTECTED_S)
         else:

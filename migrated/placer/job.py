@@ -203,7 +203,7 @@ class JobAtHome:
 
     def status(self) -> ShimStatus:
         """Raises MosixError("at-home") if the job is not on its host."""
-        if (home := self._home) is None or home.survey is None or home.state is State.HOME:
+        if (home := self._home) is None or home.description.survey is None or home.state is State.HOME:
             raise at_home_error(self._held.pid)
         return ShimStatus(
             pid=home.pid,
@@ -214,9 +214,10 @@ class JobAtHome:
             members={},
             uid=home.record.uid,
             command=home.tree.facts.comm,
-            cpu_s=home.usage.cpu_s + sum(cpu_s for cpu_s, _ in home.usage.members.values()),
-            rss_bytes=home.usage.rss_bytes + sum(rss_bytes for _, rss_bytes in home.usage.members.values()),
-            run_delay_s=home.usage.run_delay_s,
+            cpu_s=home.description.usage.cpu_s + sum(cpu_s for cpu_s, _ in home.description.usage.members.values()),
+            rss_bytes=home.description.usage.rss_bytes
+            + sum(rss_bytes for _, rss_bytes in home.description.usage.members.values()),
+            run_delay_s=home.description.usage.run_delay_s,
             shim_pid=os.getpid(),
             protocol=PROTOCOL,
             waiting=home.is_listed_as_waiting,

@@ -43,10 +43,10 @@ async def take_resources(home: JobState, session: HostSession, *, is_compiler: b
             raise refusal_of(fed, "shared input that a shim has forwarded since a recall")
         for side in home.sides:
             descriptors = side.classify(descriptors)
-        home.survey = Survey(_facts_of(order.program), descriptors, [])
+        home.description.survey = Survey(_facts_of(order.program), descriptors, [])
         if home.placement.needs_other_ends:
-            await home.relays.find_other_ends(home.survey)
-        home.relays.take(home.survey)
+            await home.relays.find_other_ends(home.description.survey)
+        home.relays.take(home.description.survey)
         home.holding.enter(kind.holding() for kind in home.kinds)
         prepare, move = Prepare({}, home.relays.specs(), revision=REVISION), Move(None, session)
         home.describe_processors(prepare, session)

@@ -80,7 +80,7 @@ class FromHost:
                 streamed=session.streamed,
             )
         )
-        dumped, move.images = await home.cancellation.during(receive_dumped(self.old, PAGES_TIMEOUT_S))
+        dumped, move.images = await home.request.cancellation.during(receive_dumped(self.old, PAGES_TIMEOUT_S))
         move.dumped = dumped
         prepare = preparation(home, move)
         with KindContexts() as restoring:
@@ -89,7 +89,7 @@ class FromHost:
             await session.link.send(prepare)
             await send_images(session.link, move.images)
             streamed_bytes = await until_at_barrier(home, session, dispatcher, dumped.memory_bytes)
-        return sum(map(len, move.images.values())) + (streamed_bytes or home.usage.rss_bytes)
+        return sum(map(len, move.images.values())) + (streamed_bytes or home.description.usage.rss_bytes)
 
 
 async def receive_dumped(dispatcher: HomeDispatcher, timeout_s: float) -> tuple[Dumped, dict[str, bytes]]:

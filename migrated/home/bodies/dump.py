@@ -44,7 +44,7 @@ def dump_request(home: HomeState, freezer: Freezer) -> DumpRequest:
         images_dir=str(home.work_dir / "images"),
         freeze_cgroup=str(freezer.path),
         external=[relay.descriptor.external for relay in home.relays.relays if relay.descriptor.external],
-        hold_fds=[home.lock.fd, *(one.lock.fd for one in home.descendants.members.values())],
+        hold_fds=[home.lock.fd, *(one.lock.fd for one in home.originals.descendants.members.values())],
         timeout_s=DUMP_TIMEOUT_S,
     )
 
@@ -60,9 +60,11 @@ async def dump_tree(home: HomeState, dump: HomeDump, helper: PreforkedHelper, si
                 held.enter_context(condition)
             await sink.receive(dump.request, partial(asyncio.to_thread, run_dump, dump.request, helper))
         refresh_images(images, [one.facts.pid for one in home.tree.all_processes], home.record.waits)
-        home.descendants.read_images(images)
-        home.signals_in_image = [signal_number(info) for info in pending_signals(str(images), home.pid)]
-        home.stopped_in_image = {pid for pid in (home.pid, *home.descendants.members) if is_stopped(str(images), pid)}
+        home.originals.descendants.read_images(images)
+        home.description.signals_in_image = [signal_number(info) for info in pending_signals(str(images), home.pid)]
+        home.description.stopped_in_image = {
+            pid for pid in (home.pid, *home.originals.descendants.members) if is_stopped(str(images), pid)
+        }
         files = list_files({one.facts.pid: one.facts.pid for one in home.tree.all_processes})
         return read_images(images) | files
     except CriuError as error:

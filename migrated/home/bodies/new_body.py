@@ -34,5 +34,5 @@ class BodySource(Protocol):
 async def until_at_barrier(home: HomeState, session: HostSession, dispatcher: HomeDispatcher, memory_bytes: int) -> int:
     """Wait until the body has its memory and waits for Go.  Returns what the page stream has carried."""
     timeout_s = BARRIER_TIMEOUT_S + memory_bytes / SLOWEST_BYTES_PER_S
-    ready = await home.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
+    ready = await home.request.cancellation.during(while_served(session, dispatcher.answer(AtBarrier, timeout_s)))
     return ready.streamed_bytes

@@ -71,7 +71,7 @@ def _save(home: HomeState, session: HostSession, freezer: Freezer) -> SavedTree:
     processes = home.tree.all_processes
     pids = [one.facts.pid for one in processes]
     is_large = sum(one.facts.rss_bytes for one in processes) > FIRST_POINT_BYTES_MAX
-    if is_large or home.tree.zombies or home.stopped_in_image:
+    if is_large or home.tree.zombies or home.description.stopped_in_image:
         raise NoPoint(WhyLost.NO_POINT_YET())
     check_mappings(pids)
     kin, forked = read_relations(set(pids)), read_forked_memory(pids)
@@ -115,7 +115,11 @@ def _describe(home: HomeState, states: dict[int, BodyState]) -> Captured:
         pid, positions = one.facts.pid, {entry.fd: entry.position for entry in one.descriptors}
         for file in states[pid].files:
             file.offset = positions[file.fd]  # the body is already moving those that it shares with home
-        in_image = home.signals_in_image if pid == home.pid else home.descendants.members[pid].signals_in_image
+        in_image = (
+            home.description.signals_in_image
+            if pid == home.pid
+            else home.originals.descendants.members[pid].signals_in_image
+        )
         _leave_late_signals(states[pid], in_image)
     find_shared(states)
     find_displaced({pid: state.files for pid, state in states.items()}, {pid: pid for pid in states})

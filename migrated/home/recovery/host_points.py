@@ -55,7 +55,7 @@ class HostPoints:
         layout = await inspect_body(home, self._dispatcher)
         if not (layout.why_not or layout.would_multiply):
             self._must_resume = True
-            home.cancellation.reset()
+            home.request.cancellation.reset()
             await receive_rounds(home, self._dispatcher, layout.areas, self._log, _no_progress)
             self._tracked = self._log.take_written()
 

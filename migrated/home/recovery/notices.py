@@ -90,4 +90,4 @@ def announce_wait(home: HomeState, why: Reason) -> None:
 
 def home_pids(home: HomeState) -> list[int]:
     """The processes that stand for the job at home, its root first."""
-    return [home.pid, *home.descendants.members]
+    return [home.pid, *home.originals.descendants.members]

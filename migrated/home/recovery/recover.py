@@ -134,7 +134,7 @@ def _refuse_if_signalled(home: HomeState, session: HostSession, point: RecoveryP
 
 def _why_not_now(home: HomeState, point: RecoveryPoint) -> Reason | None:
     """Signals wait in the deputies meanwhile.  The supervisor forwards them, and the next attempt finds them logged."""
-    is_signalled = any(point.is_ended_by(one.pid, one.pending()) for one in home.channels)
+    is_signalled = any(point.is_ended_by(one.pid, one.pending()) for one in home.originals.channels)
     return WhyLost.RECOVERY_SIGNALLED() if is_signalled or readable([home.pidfd], 0) else home.points.why_none
 
 

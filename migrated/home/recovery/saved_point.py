@@ -112,7 +112,7 @@ class SavedPoint(RecoveryPoint):
         assert self.tree is not None
         self._session.file_server_pid = None
         back = self._thawed()
-        for channel in self._home.channels:  # the restore finds only those that the shim has not read
+        for channel in self._home.originals.channels:  # the restore finds only those that the shim has not read
             received = [one.raw for one in channel.receive() if not is_ours(one)]
             for state in back.states:
                 state.pending += received if state.pid == channel.pid else []

@@ -115,8 +115,7 @@ class HomeMoves:
 
     async def _carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         home = self._home
-        home.cancellation.reset()
-        home.is_recalled, home.precopies = is_recall, 0
+        home.request.begin(is_recall=is_recall)
         if isinstance(request, RecoverRequest):
             if not await self._host_answers():
                 return await self._recover(progress, may_be_inexact=request.may_be_inexact)
@@ -124,7 +123,7 @@ class HomeMoves:
         if isinstance(request, RejoinRequest) or (isinstance(request, HomeRequest) and request.hints.with_children):
             retries = Retries(_MUST_BE_IN_PLACE, *_RULES)
             return await retries.run(lambda: self._in_place(progress, with_new_children=True))
-        home.hints, destination = request.hints, request.destination
+        home.request.hints, destination = request.hints, request.destination
         if isinstance(request, HomeRequest):
             retries = Retries(_MUST_BE_IN_PLACE, *_RULES) if is_recall else Retries(*_RULES)
             try:
@@ -138,7 +137,7 @@ class HomeMoves:
         if self._home.state is not State.LOCAL:
             return await self._move_on(destination, progress)
         report = await migrate_out_once(self._home, destination, self._dispatch, progress)
-        report.members = self._home.descendants.start_ticks
+        report.members = self._home.originals.descendants.start_ticks
         self._start_supervisor()
         return report
 
@@ -154,7 +153,7 @@ class HomeMoves:
             self._dispatcher = old
             self._start_supervisor()
             raise
-        report.members = self._home.descendants.start_ticks
+        report.members = self._home.originals.descendants.start_ticks
         self._start_supervisor()
         return report
 
@@ -180,13 +179,13 @@ class HomeMoves:
         except GuestFailed as failure:
             if is_transient(failure):
                 raise
-            self._home.is_undumpable = True
+            self._home.request.is_undumpable = True
             try:
                 return await self._in_place(progress, with_new_children=True)
             except NotInPlace:
                 raise failure from None
             finally:
-                self._home.is_undumpable = False
+                self._home.request.is_undumpable = False
 
     async def _in_place(self, progress: ReportProgress, *, with_new_children: bool) -> MoveReport:
         home, dispatcher = self._home, self._current_dispatcher()
@@ -221,7 +220,7 @@ class HomeMoves:
 
     async def _recover(self, progress: ReportProgress, *, may_be_inexact: bool) -> MoveReport:
         async with self._unsupervised():
-            self._home.is_recalled = True  # so it cannot be called off
+            self._home.request.is_recall = True  # so it cannot be called off
             return await recover(self._home, progress, may_be_inexact=may_be_inexact)
 
     async def _home_as_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
