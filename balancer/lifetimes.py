@@ -14,12 +14,13 @@ a compiler rests, its child, such as cc1, can be learned; otherwise the child co
 
 from __future__ import annotations
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final, Literal, TypeVar
 
 import msgspec
+
+from omprotocol.known_programs import ProgramProfile, profile_of
 
 PROGRAMS_MAX: Final = 64
 RESTS_MAX: Final = 256
@@ -30,11 +31,6 @@ SLOWEST: Final = 0.5
 FIRST_REST_S, LONGEST_REST_S = 60.0, 3600.0
 CRAWLING, CRAWLING_LOSS_S = 0.2, 0.5
 """Two runs are enough for that if they get less than this part, and have lost this much CPU time together."""
-COMPILERS: Final = ("cc", "c++", "gcc", "g++", "gfortran", "clang", "clang++", "rustc")
-SCHEDULERS: Final = ("make", "gmake", "ninja", "samu", "xargs", "find", "cargo", "go", "cmake", "ctest")
-"""These are never learned.  They may be busy without a child for a while, and then start a whole build."""
-_LINKER: Final = re.compile(r"(.*-)?ld(\.\w+)?")
-"""Nor are these: serving a linker's small reads and writes costs home more than running it."""
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
 BRIEF_RUNS: Final = "its runs use only"
@@ -52,22 +48,14 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
     variant: int = 0
 
     @property
-    def is_compiler(self) -> bool:
-        """Whether it is a compiler's driver, by its name, which may have a target before it and a version after it."""
-        words = self.path.rpartition("/")[2].split("-")
-        has_version = len(words) > 1 and words[-1].replace(".", "").isdigit()
-        return words[-2 if has_version else -1] in COMPILERS
-
-    @property
-    def can_be_learned(self) -> bool:
-        """False for a scheduler or a linker."""
-        name = self.path.rpartition("/")[2]
-        return name not in SCHEDULERS and not _LINKER.fullmatch(name)
+    def profile(self) -> ProgramProfile:
+        """What is known about it."""
+        return profile_of(self.path)
 
     @property
     def learned_as(self) -> Executable:
         """A compiler is learned for all kinds of run, but each kind is judged and rests by itself."""
-        return Executable(self.path) if self.is_compiler else self
+        return Executable(self.path) if self.profile.has_compiler_arguments else self
 
 
 class BusyJob(msgspec.Struct, frozen=True):
@@ -108,7 +96,7 @@ class Lifetimes:
         self._runs: dict[tuple[int, Executable], list[PlacedRun]] = {}
         self._delivered = 1.0
         for program in known:
-            if program.can_be_learned:
+            if program.profile.can_be_learned:
                 self._use(program)
 
     @property
@@ -132,15 +120,15 @@ class Lifetimes:
         used: dict[tuple[int, Executable], list[float]] = defaultdict(list)
         for job in jobs:
             program, parent = job.program, job.parents_program
-            if parent is not None and parent.is_compiler:
+            if parent is not None and parent.profile.is_driver:
                 program = program if self.rest_of(job.uid, parent, now) else parent
             elif parent is not None and children[job.parent] > 1:
                 self._rest_for_children(job.uid, parent, now)
             used[job.uid, program].append(job.cpu_s)
         new = []
         for (uid, program), times in used.items():
-            is_worth_it = program.is_compiler or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)
-            is_allowed = program.can_be_learned and not self.rest_of(uid, program, now)
+            is_worth_it = program.profile.is_worth_placing or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)
+            is_allowed = program.profile.can_be_learned and not self.rest_of(uid, program, now)
             if is_worth_it and is_allowed and program.learned_as not in self._programs:
                 self._use(program.learned_as)
                 new.append(program.learned_as)
@@ -203,7 +191,7 @@ def _verdict(runs: list[PlacedRun]) -> str:
     cpu_s, home_cpu_s = sum(run.cpu_s for run in runs), sum(run.home_cpu_s for run in runs)
     if ends["ended"] < _JUDGED_AFTER:
         is_crawling = ends["ended"] > 1 and cpu_s < min(CRAWLING * home_cpu_s, home_cpu_s - CRAWLING_LOSS_S)
-        return _SLOW if is_crawling and not last.program.is_compiler else ""  # its first runs fill the hosts' caches
+        return _SLOW if is_crawling and not last.program.profile.is_worth_placing else ""
     if cpu_s < SHORTEST_S * ends["ended"]:
         return f"{BRIEF_RUNS} {1000 * cpu_s / ends['ended']:.0f} ms of CPU time"
     return _SLOW if cpu_s < SLOWEST * home_cpu_s else ""

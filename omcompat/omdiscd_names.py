@@ -33,6 +33,7 @@ NAMES: dict[str, dict[str, str]] = {
     "accounting.counters": {"Key": "CounterKey", "Row": "CounterRow"},
     "admin.interfaces": {"Destination": "MoveTarget"},
     "admin.nodes": {"Heard": "HeardFacts"},
+    "balancing.automatic": {"SHELLS": "omprotocol.known_programs.SHELLS"},
     "balancing.delivery": {"Delivery": "CpuDelivery"},
     "balancing.programs": {
         "arguments_key": "io.program_keys.arguments_key",

@@ -27,7 +27,7 @@ class AliasFinder:
     * `MEMBERS`: present module -> `Class.old_member` -> present member.
     * `ARGUMENTS`: present module -> `function` or `Class.method` -> old keyword -> present keyword.
 
-    Module paths are below `package`, unless they begin with `omcompat`.
+    Module paths are below `package`, unless they begin with `omcompat` or `omprotocol`.
     """
 
     def __init__(self, package: str) -> None:
@@ -77,7 +77,7 @@ class AliasFinder:
             tried.add((module, name))
             place, _, name = self._names.get(module, {}).get(name, name).rpartition(".")
             module = place or self._modules.get(module, module)
-            path = module if module.startswith(_COMPAT) else self._prefix + module
+            path = module if module.startswith((_COMPAT, "omprotocol.")) else self._prefix + module
             if name in (found := vars(importlib.import_module(path))):
                 _warn(f"{self._prefix}{old_module}.{old_name}", f"{path}.{name}")
                 return found[name]

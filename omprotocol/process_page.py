@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, TypeVar
 
+from omprotocol.known_programs import profile_of
+
 MAX_ROWS = 200
 """Rows per page; few enough to keep a browser responsive."""
 _HELPERS = (
@@ -93,7 +95,7 @@ def is_idle(state: str, cpu_percent: float) -> bool:
 def is_helper(command: str, name: str = "") -> bool:
     """Whether a process is a part of openMosix, judged by its names. For display only: any process can take them."""
     words = [word.rpartition("/")[2] for word in command.split() if not word.startswith("-")]
-    program = words[1:2] if words and words[0].startswith("python") else words[:1]
+    program = words[1:2] if words and profile_of(words[0]).imports_modules else words[:1]
     return any(one.startswith(_HELPERS) for one in (name, *program))
 
 

@@ -17,6 +17,8 @@ from pathlib import Path
 import grimp
 import pytest
 
+from omprotocol.known_programs import UNKNOWN, profile_of
+
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup", "omcompat")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
@@ -30,6 +32,14 @@ PROC_PARSERS = {
     "migrated.probe.timed_waits": ("sched",),
 }
 """The one module that may read each of these files of /proc."""
+NAMING_PROGRAMS = {
+    "omprotocol.known_programs": "the table",
+    "balancer.simulate.batches": "names its scenarios after the commands that they imitate",
+    "omdiscd.core.job_files": "labels a job in the timeline by the suffix of its source file",
+}
+"""The modules of the daemon and its libraries that may name a program, and why."""
+ALSO_WORDS = {"as", "find", "go", "make", "node", "login", "screen", "sh", "cc", "ld", "mono", "su"}
+"""Programs whose names occur in the code with another meaning."""
 FILE_READERS = {"open", "Path", "read_proc", "read_text", "read_own_text", "read_of_threads"}
 
 
@@ -231,6 +241,43 @@ def test_each_file_of_proc_is_parsed_in_one_place() -> None:
 )
 def test_a_second_parser_would_be_seen(source: str, file: str) -> None:
     assert file in proc_files_named(ast.parse(source))
+
+
+@functools.cache
+def is_of_a_program(word: str) -> bool:
+    return word in ("gcno", "gcda", "gcm", "afdo") or (word not in ALSO_WORDS and profile_of(f"bin/{word}") != UNKNOWN)
+
+
+def programs_named(source: str) -> set[str]:
+    """The known programs, and the suffixes of their files, in identifiers and in literals that are no prose."""
+
+    def named_in(text: str) -> set[str]:
+        return set(filter(is_of_a_program, set(re.findall(r"[a-z\d+]+", text.lower()))))
+
+    texts = []
+    for node in ast.walk(ast.parse(source)) if named_in(source) else ():  # parsing every module would take seconds
+        if isinstance(node, ast.Constant):
+            texts.append(str(node.value))
+        else:
+            texts += [str(getattr(node, field, "")) for field in ("id", "attr", "name", "arg")]
+    return named_in(" ".join(text for text in texts if " " not in text))
+
+
+def test_only_the_table_names_programs() -> None:
+    """A mechanism asks for a program's profile."""
+    rooms = ("omprotocol", "omdiscd", "balancer", "migrated")
+    paths = {module_name(path): path for room in rooms for path in (ROOT / room).rglob("*.py")}
+    found = {module: names for module, path in paths.items() if (names := programs_named(path.read_text()))}
+    assert {module: names for module, names in found.items() if module not in NAMING_PROGRAMS} == {}
+    assert set(found) == set(NAMING_PROGRAMS)
+
+
+@pytest.mark.parametrize(
+    "source",
+    ['name == "cc1plus"', 'exe.endswith("/bin/javac")', "def is_gcc(): ...", 're.compile(rb"xz|gzip")', 'A = ".gcno"'],
+)
+def test_a_program_outside_the_table_would_be_seen(source: str) -> None:
+    assert programs_named(source)
 
 
 def state_changes(source: str) -> list[str]:

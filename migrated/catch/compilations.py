@@ -1,7 +1,4 @@
-"""Tells the runs that start in a compiler jail: those of GCC that translate source files and do nothing else.
-
-Clang is left out because it tells headers apart by device and inode number, which change when such a job is recalled.
-"""
+"""Reads the command line of a compiler: what a run does, and whether it may start in a compiler jail."""
 
 from __future__ import annotations
 
@@ -11,9 +8,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-_DRIVER: Final = re.compile(r"(.*-)?(cc|c\+\+|gcc|g\+\+|gfortran)(-[\d.]+)?")
+from omprotocol.known_programs import profile_of
+
 _WITHOUT_LINKING: Final = frozenset({b"-c", b"-S", b"-E"})
-_NEEDING_MORE: Final = (b"--coverage", b"-coverage", b"-ftest-coverage", b"-fmodule", b"-fplugin", b"-wrapper", b"@")
+_NEEDING_MORE: Final = (
+    *(b"--coverage", b"-coverage", b"-ftest-coverage", b"-fprofile-use", b"-fbranch-probabilities", b"-fauto-profile"),
+    *(b"-fmodule", b"-fplugin", b"-wrapper", b"@"),
+)
 """The beginnings of arguments with which a compiler locks or maps files, or may do anything."""
 _LINKED: Final = re.compile(rb"[^-].*\.(o|obj|a|so[.\d]*)|@.*")
 _TRANSLATED: Final = re.compile(
@@ -22,14 +23,9 @@ _TRANSLATED: Final = re.compile(
 _PRINTING: Final = re.compile(rb"-E|-MM?|(-o|-MF)?(-|/dev/std.*|/dev/fd/.*)|--emit.*=-|@.*")
 
 
-def is_gcc(program: str) -> bool:
-    """Whether this is a driver of GCC, by its path without symbolic links."""
-    return _DRIVER.fullmatch(os.path.basename(program)) is not None
-
-
 def is_compilation(program: str, arguments: Sequence[bytes]) -> bool:
-    """Whether a run of `program` belongs in a compiler jail."""
-    if not is_gcc(program) or _WITHOUT_LINKING.isdisjoint(arguments):
+    """Whether a run of `program` belongs in a compiler jail: it translates source files and does nothing else."""
+    if not profile_of(program).fits_compiler_jail or _WITHOUT_LINKING.isdisjoint(arguments):
         return False
     return not any(argument.startswith(_NEEDING_MORE) for argument in arguments)
 
@@ -51,6 +47,6 @@ def runs_compilation(pid: int) -> bool:
     """Like `is_compilation`, for a process that has just executed its program.  False if it has ended."""
     try:
         program = os.readlink(f"/proc/{pid}/exe")
-        return is_gcc(program) and is_compilation(program, Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"))
+        return is_compilation(program, Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"))
     except OSError:
         return False

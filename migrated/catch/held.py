@@ -29,7 +29,7 @@ from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, Call, Registers
 from migrated.linux.procfs import pending_for_process
 from migrated.linux.syscalls import pidfd_getfd
-from migrated.probe.status import ProcessVanished
+from migrated.probe.status import ProcessVanished, read_profile
 from migrated.ptrace.sandboxes import is_process_confined, origin_of
 from omprotocol.reason import Reason
 
@@ -54,6 +54,7 @@ class HeldProcess:
     def __init__(self, caught: Caught, report: Callable[[FromPlacer], None]) -> None:
         self.pid, self.node, self.is_ordered = caught.pid, caught.node, caught.is_ordered
         self.may_fork = caught.may_fork
+        self.profile = read_profile(caught.pid)
         self.pidfd = os.pidfd_open(caught.pid)
         self._caught = caught
         self._report = report
@@ -72,11 +73,6 @@ class HeldProcess:
     def time_left_s(self) -> float:
         """For how long the placer may still wait for the host."""
         return max(0.0, (self._caught.deadline_ns + self._caught.extra_ns - time.monotonic_ns()) / 1e9)
-
-    @property
-    def is_compiler(self) -> bool:
-        """Whether its program is a compiler's driver."""
-        return self._caught.is_compiler
 
     def describe(self) -> ProgramStart:
         """What the host needs to start the program.  Raises StaysHome."""

@@ -40,6 +40,7 @@ class Caught(msgspec.Struct, tag="Caught"):
     extra_ns: int = 0
     may_fork: bool = True
     is_compiler: bool = False
+    """Only for a placer of c0c5855f.  Later ones look up the profile of the process."""
 
 
 class OpenHosts(msgspec.Struct, tag="OpenHosts"):

@@ -8,7 +8,6 @@ when the process is reaped.
 from __future__ import annotations
 
 import os
-import re
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
@@ -16,15 +15,14 @@ from migrated.jail.served_paths import PROCESS_FILES, STAND_INS
 from migrated.linux import syscalls
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import status_field
+from omprotocol.known_programs import profile_of
 
 _CLONE_FS: Final = 0x200
-_NEVER_READING: Final = re.compile(r"(.*-)?(gcc|g\+\+|cc1|cc1plus|clang|as|collect2|ld(\.bfd|\.gold)?)(-\d+)?")
-"""The programs of a C compiler, which are spared the half millisecond that the mounts cost."""
 
 
 def cover_new_program(pid: int) -> None:
-    """Like `cover_process_files`, unless the program is known not to read them."""
-    if not _NEVER_READING.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe"))):
+    """Like `cover_process_files`, unless the program is known not to read them.  They cost half a millisecond."""
+    if profile_of(os.readlink(f"/proc/{pid}/exe")).reads_process_files:
         cover_process_files(pid)
 
 

@@ -58,7 +58,7 @@ class JobAtHome:
         self._supervisor: HeldSupervisor | None = None
         self._dispatcher: HomeDispatcher | None = None
         self._phase: DeputyPhase | None = None
-        self._is_watched = not (held.is_compiler or held.is_ordered)
+        self._is_watched = not (held.profile.is_driver or held.is_ordered)
         """Whether it is recalled for too many children, or for several busy ones."""
         self._is_committed = False
         self._is_wanted_home = False
@@ -103,11 +103,11 @@ class JobAtHome:
         return home
 
     async def _start_and_serve(self, home: JobState, session: HostSession, cleanup: contextlib.ExitStack) -> None:
-        await take_resources(home, session, is_compiler=self._held.is_compiler)
+        await take_resources(home, session, self._held.profile)
         home.points.choose_terms([home.placement.order.program.environment])
         if home.points.terms.is_on:
             session.undo = self._host.undo
-            session.diagnostics = _diagnostics_of(home) if self._held.is_compiler else None
+            session.diagnostics = _diagnostics_of(home) if self._held.profile.has_compiler_arguments else None
             session.undo.begin(session.job, session.diagnostics)
         await until_ready(home, session, self._host, self._held.time_left_s)
         await home.at("placer-ready")

@@ -98,7 +98,7 @@ class PlacerShim:
     async def _place(self, held: HeldProcess) -> None:
         job = None
         try:
-            is_compilation = held.is_compiler and runs_compilation(held.pid)
+            is_compilation = held.profile.fits_compiler_jail and runs_compilation(held.pid)
             host = await self._hosts.find(held.node, held.time_left_s / 2, is_compilation=is_compilation)
             if host is None and self._hosts.is_opening(held.node):
                 await held.release(NotPlaced.START_NO_LINK())

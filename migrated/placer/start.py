@@ -24,18 +24,19 @@ from migrated.resources.interface.placer_side import refusal_of
 from migrated.wire.link import LinkLost
 from migrated.wire.messages import AtBarrier, BadMessage, Failed, Prepare
 from migrated.wire.placement_messages import enclose
+from omprotocol.known_programs import ProgramProfile
 from omprotocol.portable import is_portable
 from omprotocol.reason import Reason
 
 _NAME_BYTES: Final = 15
 
 
-async def take_resources(home: JobState, session: HostSession, *, is_compiler: bool) -> None:
+async def take_resources(home: JobState, session: HostSession, profile: ProgramProfile) -> None:
     """Let the kinds take what stays at home, and complete the order.  Raises StaysHome."""
     order, theirs = home.placement.order, session.destination.processor
     is_wider = theirs is not None and theirs.has_avx512 and not home.spec.profile.processor.has_avx512
     hides_avx512 = is_wider and AVX512 not in home.spec.waived and not is_portable(order.program.environment)
-    if hides_avx512 and not is_compiler:  # it would see the variable, or use AVX-512 through another library
+    if hides_avx512 and not profile.may_hide_avx512:  # it would see the variable, or use it through another library
         raise StaysHome(NotPlaced.START_WIDER_HOST(node=session.node))
     try:
         descriptors = order.program.descriptors

@@ -12,20 +12,19 @@ from migrated.core.devices import KnownDevices, mount_point
 from migrated.linux.procfs import open_own_mountinfo, read_mounts
 from migrated.probe.status import read_comm
 from migrated.probe.tree import Survey
+from omprotocol.known_programs import profile_of
 
-_COMPARING_PROGRAMS = frozenset({"xz", "unxz", "lzma", "unlzma"})
-"""Programs that check, before they remove their input, that its device number has not changed since they opened it.
-
-Only for a shim of release 0.2.0, which keeps device numbers just for the trees that it is told about.
-"""
 _KERNEL_TYPES = frozenset({"sysfs", "cgroup", "cgroup2"})
 
 
 def compares_devices(pids: Iterable[int]) -> bool:
-    """Whether one of these processes is known to remember device numbers although it has no directory open."""
+    """Whether one of these processes is known to remember device numbers although it has no directory open.
+
+    Only for a shim of release 0.2.0, which keeps device numbers just for the trees that it is told about.
+    """
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
-            if read_comm(pid).decode(errors="replace") in _COMPARING_PROGRAMS:
+            if profile_of(read_comm(pid).decode(errors="replace")).compares_devices:
                 return True
     return False
 

@@ -20,6 +20,7 @@ import msgspec
 from migrated.core.watched_threads import WATCHED
 from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_field, status_fields
 from omprotocol.errors import MosixError
+from omprotocol.known_programs import UNKNOWN, ProgramProfile, profile_of
 from omprotocol.paths import Paths
 
 _LINE_BYTES = 256
@@ -287,12 +288,12 @@ def is_32_bit(pid: int) -> bool:
     return bool(int.from_bytes(read_auxv(pid)[:8], "little") >> 32)
 
 
-def is_javac(tid: int) -> bool:
-    """Whether the thread runs Java's compiler.  False if it has ended."""
+def read_profile(tid: int) -> ProgramProfile:
+    """What is known about the program that the thread runs; nothing if it has ended."""
     try:
-        return os.readlink(f"/proc/{tid}/exe").endswith("/bin/javac")
+        return profile_of(os.readlink(f"/proc/{tid}/exe"))
     except OSError:
-        return False
+        return UNKNOWN
 
 
 def read_auxv(pid: int) -> bytes:

@@ -2,7 +2,7 @@
 
 Where the order matters:
 
-* `javac` before `pipes` and `locks`, which would take its intercepted calls.
+* `counters` before `pipes` and `locks`, which would take its intercepted calls.
 * `unix` before `inet`: it claims its socket pairs before `inet` judges all other sockets, and putting unix datagrams
   back can still fail a return, after which UDP datagrams would have been delivered twice.
 * `anonfd` after any kind for one sort of anonymous descriptor: it judges all that are left.
@@ -17,12 +17,12 @@ from __future__ import annotations
 from typing import Final
 
 from migrated.resources.anonfd.kind import ANONYMOUS
+from migrated.resources.counters.kind import COUNTERS
 from migrated.resources.cputime.kind import CPU_TIME
 from migrated.resources.files.kind import FILES
 from migrated.resources.identity.kind import IDENTITY
 from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
-from migrated.resources.javac.kind import JAVAC
 from migrated.resources.locks.kind import LOCKS
 from migrated.resources.mappings.kind import MAPPINGS
 from migrated.resources.mpi.kind import MPI
@@ -40,7 +40,7 @@ RESOURCES: Final = (
     NAMES,
     TIMERS,
     TERMINALS,
-    JAVAC,
+    COUNTERS,
     PIPES,
     UNIX,
     SEMAPHORES,

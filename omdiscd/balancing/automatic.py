@@ -12,9 +12,9 @@ from fnmatch import fnmatchcase
 
 from migrated.linux import process_title
 from omdiscd.balancing.sampler import Seen
+from omprotocol.known_programs import profile_of
 from omprotocol.process_rows import FIRST_ORDINARY_UID
 
-SHELLS = frozenset({"bash", "sh", "dash", "zsh", "fish", "ksh", "csh", "tcsh", "login", "su", "sudo", "tmux", "screen"})
 OWN = frozenset({"omdiscd", "criu", *process_title.NAMES})
 """The processes that carry out moves."""
 COMMANDS = frozenset({
@@ -70,7 +70,7 @@ def exempt_reason(
         return "it is in exclude_programs in openmosix.toml"
     if _matches(lists.include_programs, seen, names):
         return ""
-    if seen.command in SHELLS and seen.terminal:
+    if profile_of(seen.command).serves_terminal and seen.terminal:
         return "it is a shell on a terminal"
     if seen.session == seen.pid and seen.terminal:
         return "it leads a login session"

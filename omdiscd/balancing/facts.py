@@ -43,6 +43,7 @@ from omdiscd.io.program_keys import (
 )
 from omdiscd.migration.recalls import Recalls
 from omprotocol.errors import MosixError
+from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
 
 REASONS_FOR_S = 5.0
@@ -277,7 +278,7 @@ class ProcessFactsOfHere:
 
 def _is_importing(entry: Seen, names: set[str]) -> bool:
     is_reading = entry.cpu_s < IMPORTING_S and entry.traffic.last_reads >= IMPORTING_READS
-    return is_reading and any(name.startswith("python") for name in names)
+    return is_reading and any(profile_of(name).imports_modules for name in names)
 
 
 def _program(pid: int) -> Hashable | None:

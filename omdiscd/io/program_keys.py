@@ -10,26 +10,11 @@ from collections.abc import Iterable
 
 from migrated.linux.procfs import read_proc
 from migrated.probe.status import ProcessVanished, read_facts, stat_fields
+from omprotocol.known_programs import SPAWNED_WORKER, profile_of
 
 _COMMAND_LINE_BYTES = 4096
 _LABEL_CHARACTERS = 40
-_INTERPRETER = re.compile(
-    r"(python|pypy|perl|ruby|php|lua|luajit|node|julia|java|dotnet|mono|R|octave(-cli)?|guile|[gm]?awk|(ba|da|z|tcl)?sh)"
-    r"[-\d.]*"
-)
-_OPTIONS_WITH_VALUE = {
-    "python": (b"-W", b"-X"),
-    "pypy": (b"-W", b"-X"),
-    "perl": (b"-I",),
-    "ruby": (b"-I", b"-r"),
-    "php": (b"-c", b"-d"),
-    "node": (b"-r", b"--require", b"--import"),
-    "julia": (b"-t", b"--threads", b"-p", b"--procs", b"-J"),
-    "java": (b"-cp", b"-classpath", b"--class-path", b"-p", b"--module-path", b"--add-opens", b"--add-modules"),
-    "bash": (b"-o", b"-O"),
-}
 _SPAWN_DEPTH = 3  # a worker, its fork server, and perhaps a pool within a pool
-_SPAWNED_WORKER = re.compile(rb"from multiprocessing\.(spawn|forkserver) |\.popen_loky_posix$|\.resource_tracker ")
 _TEMPORARY = re.compile(rb"(/var)?/tmp/[^/]+")
 _CODE = re.compile(rb"[\s;(]")
 _COMPILER_OPTION = re.compile(rb"-[cSE]$|-m.*|-[-f][^=]*|@")  # most values name a file, and differ between runs
@@ -45,7 +30,7 @@ def program_names(pid: int, command: str) -> set[str]:
             arguments = os.fsdecode(file.read(_COMMAND_LINE_BYTES)).split("\0")
         # The kernel names a process after its script, cut to 15 bytes; the interpreter may have one option.
         paths += [word for word in arguments[:3] if os.path.basename(word)[:15] == command]
-        if command.startswith("python") and "-m" in arguments[1:3]:
+        if profile_of(command).imports_modules and "-m" in arguments[1:3]:
             paths += arguments[arguments.index("-m") + 1 :][:1]
     return {name for path in paths for name in (path, os.path.basename(path))}
 
@@ -62,7 +47,7 @@ def spawner_arguments(pid: int, arguments: list[bytes]) -> list[bytes]:
     found: list[bytes] = []
     with contextlib.suppress(ProcessVanished, OSError):
         for _ in range(_SPAWN_DEPTH):
-            if not any(map(_SPAWNED_WORKER.search, arguments)):
+            if not any(map(SPAWNED_WORKER.search, arguments)):
                 break
             pid = int(stat_fields(pid)[1])
             found = arguments = arguments_of(pid)
@@ -78,26 +63,20 @@ def program_key(
     workers of all pools have the same operand, so that of their spawner is added.
     """
     names, operands = sorted(names), b""
-    if interpreter := next(filter(None, map(_INTERPRETER.fullmatch, (command, *names))), None):
-        operands = b"".join(_operand(interpreter[1], words) for words in (arguments, spawner))
+    if interpreter := next((name for name in (command, *names) if profile_of(name).is_interpreter), None):
+        operands = b"".join(_operand(interpreter, words) for words in (arguments, spawner))
     return " ".join([str(uid), *names, str(zlib.crc32(operands))])
-
-
-def is_interpreter(name: str) -> bool:
-    """Whether a program with this file name is known to run scripts."""
-    return _INTERPRETER.fullmatch(name) is not None
 
 
 def script_of(name: str, arguments: Iterable[bytes]) -> bytes | None:
     """The script, module or code that the interpreter `name` runs; None for any other program."""
-    interpreter = _INTERPRETER.fullmatch(name)
-    return _operand(interpreter[1], arguments) if interpreter else None
+    return _operand(name, arguments) if profile_of(name).is_interpreter else None
 
 
 def program_label(pid: int) -> str:
     """A process's program as its user would call it: its name, and the script of an interpreter.  Raises OSError."""
     name = read_proc(pid, "comm").removesuffix(b"\n").decode(errors="replace")
-    arguments = arguments_of(pid) if is_interpreter(name) else []
+    arguments = arguments_of(pid) if profile_of(name).is_interpreter else []
     script = script_of(name, spawner_arguments(pid, arguments) or arguments)
     if not script or _CODE.search(script):
         return name
@@ -126,9 +105,9 @@ def program_of(pid: int) -> str:
 
 
 def _operand(interpreter: str, arguments: Iterable[bytes]) -> bytes:
-    words = iter(arguments)
+    words, with_value = iter(arguments), profile_of(interpreter).options_with_value
     for word in words:
-        if word in _OPTIONS_WITH_VALUE.get(interpreter, ()):
+        if word in with_value:
             next(words, None)
         elif not word.startswith(b"-") or b"--file=" in word:
             return word[:_OPERAND_BYTES] if _CODE.search(word) else word
@@ -142,7 +121,7 @@ def arguments_key(arguments: Iterable[bytes]) -> int:
 
 def is_worker_without_semaphores(pid: int, arguments: Iterable[bytes]) -> bool:
     """Whether this is a worker or helper that `multiprocessing` or loky has spawned, and has no semaphore open."""
-    if any(map(_SPAWNED_WORKER.search, arguments)):
+    if any(map(SPAWNED_WORKER.search, arguments)):
         with contextlib.suppress(OSError), open(f"/proc/{pid}/maps", "rb") as maps:  # it has ended
             return b" /dev/shm/sem." not in maps.read()
     return False

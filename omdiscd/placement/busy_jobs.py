@@ -9,7 +9,8 @@ from typing import Final
 from balancer.lifetimes import BusyJob, Executable
 from migrated.probe.status import ProcessVanished, parent_of, stat_fields
 from omdiscd.balancing.traffic import Traffic, traffic_of
-from omdiscd.io.program_keys import arguments_of, is_interpreter, options_checksum, script_checksum, script_of
+from omdiscd.io.program_keys import arguments_of, options_checksum, script_checksum, script_of
+from omprotocol.known_programs import profile_of
 
 PATH_BYTES_MAX: Final = 255
 """So that all programs and rests fit into one message to the catcher."""
@@ -24,10 +25,10 @@ _PARENT, _FLAGS, _USER_TIME, _SYSTEM_TIME = 1, 6, 11, 12
 def executable_of(pid: int, path: str = "") -> Executable:
     """The program that a process runs.  `path`: its ELF file, if that is known.  Raises OSError."""
     path = path or os.readlink(f"/proc/{pid}/exe")
-    if Executable(path).is_compiler:
+    profile = profile_of(path)
+    if profile.has_compiler_arguments:
         return Executable(path, options_checksum(arguments_of(pid)))
-    name = os.path.basename(path)
-    return Executable(path, script_checksum(name, arguments_of(pid)) if is_interpreter(name) else 0)
+    return Executable(path, script_checksum(path, arguments_of(pid)) if profile.is_interpreter else 0)
 
 
 def source_of(pid: int) -> str:
@@ -51,7 +52,7 @@ def own_and_parents_file(pid: int) -> tuple[str, ...]:
 def busy_job(pid: int, cpu_s: float) -> BusyJob | None:
     """None for a process that has ended, or is only a fork.  A script's fork, such as a subshell, counts as its run.
 
-    Also None for one that works much in the kernel, unless it is a compiler, whose first runs load its libraries.
+    Also None for one that works much in the kernel, unless its program is known to be worth placing.
     """
     with contextlib.suppress(OSError, ProcessVanished):
         stat = stat_fields(pid)
@@ -60,7 +61,7 @@ def busy_job(pid: int, cpu_s: float) -> BusyJob | None:
         is_computing &= sum(traffic_of(pid, Traffic()).counters[2:]) <= CALLS_AT_START + CALLS_PER_CPU_S * cpu_s
         program = executable_of(pid)
         is_run = program.variant or not int(stat[_FLAGS]) & FORKED_WITHOUT_EXEC
-        if (is_computing or program.is_compiler) and is_run and _fits(program):
+        if (is_computing or program.profile.is_worth_placing) and is_run and _fits(program):
             parent = int(stat[_PARENT])
             return BusyJob(os.stat(f"/proc/{pid}").st_uid, program, cpu_s, parent, _parents_program(parent))
     return None

@@ -19,6 +19,7 @@ from omdiscd.balancing.sampler import Seen
 from omdiscd.io.program_keys import arguments_of, program_names
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
+from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
 
 
@@ -64,7 +65,7 @@ def allowed_nodes(pid: int, rules: CatchRules) -> frozenset[int] | None:
 
 def runnable_on(allowed: frozenset[int] | None, pid: int, path: str, loads: CatchLoads | None) -> frozenset[int] | None:
     """`allowed` without the hosts with AVX-512 from which the program at `path` could not be recalled."""
-    if loads is None or not loads.wider or Executable(path).is_compiler or is_portable_process(pid):
+    if loads is None or not loads.wider or profile_of(path).may_hide_avx512 or is_portable_process(pid):
         return allowed
     return (frozenset(host.node for host in loads.hosts) if allowed is None else allowed) - loads.wider
 
@@ -87,7 +88,7 @@ def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Ex
         command = read_stat_line(caller.pid)[0].decode(errors="replace")
         if _exempt(caller, command, program_names(caller.pid, command), lists):
             raise NotWanted
-    if program.is_compiler and only_links(arguments_of(caller.pid)):
+    if program.profile.has_compiler_arguments and only_links(arguments_of(caller.pid)):
         raise StaysHome(NotPlaced.START_ONLY_LINKS())
     return program
 

@@ -262,10 +262,10 @@ class Catcher:
         ticket, program = attempt.ticket, attempt.program
         ticket.allowed = allowed = self._allowed(attempt.pid, program.path)
         has_host = bool(self._slots.better_hosts(now, allowed, ticket.need_bytes))
-        if not has_host and not (program.is_compiler and self._slots.jobs_away and allowed != frozenset()):
+        if not has_host and not (program.profile.waits_for_room and self._slots.jobs_away and allowed != frozenset()):
             raise NotWanted
         caller = read_caller(attempt.pid)
-        ticket.build = (caller.owner, caller.session) if program.is_compiler else None
+        ticket.build = (caller.owner, caller.session) if program.profile.waits_for_room else None
         ticket.parent = caller.parent
         if not has_host and not self._admission.is_running(ticket.build):
             raise NotWanted
@@ -277,7 +277,7 @@ class Catcher:
         attempt.uid = caller.owner.uid
         if not attempt.is_ordered:
             attempt.program = check_after_exec(caller, attempt.program.path, self._wanted)
-            attempt.is_compilation = attempt.program.is_compiler and runs_compilation(caller.pid)
+            attempt.is_compilation = attempt.program.profile.fits_compiler_jail and runs_compilation(caller.pid)
             if is_first:
                 describe(caller.pid)  # no link is opened for a process that the placer would refuse
 
@@ -321,7 +321,7 @@ class Catcher:
         extra_s = DELAY_S * (self._slowness - 1)
         if self._admission.has_others(ticket):
             extra_s += BUILD_DELAY_S * self._slowness
-        is_compiler = attempt.program.is_compiler
-        may_fork = is_compiler or not attempt.is_ordered or self._wanted.may_all_fork
-        how = attempt.is_ordered, is_alike, int(extra_s * 1e9), may_fork, is_compiler
+        is_driver = attempt.program.profile.is_driver
+        may_fork = is_driver or not attempt.is_ordered or self._wanted.may_all_fork
+        how = attempt.is_ordered, is_alike, int(extra_s * 1e9), may_fork, is_driver
         self._starts.pass_on(attempt, Caught(attempt.pid, attempt.node, outcome, *how))

@@ -10,14 +10,14 @@ from typing import Final
 
 import msgspec
 
-from balancer.lifetimes import COMPILERS, Executable
+from balancer.lifetimes import Executable
 from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
+from omprotocol.known_programs import PLACED_AT_FIRST
 
 log = logging.getLogger(__name__)
 
 FILE_NAME: Final = "programs.json"
 _SEARCHED: Final = "/usr/local/bin:/usr/bin"
-_KNOWN: Final = (*COMPILERS, "javac")
 
 
 class _Stored(msgspec.Struct):
@@ -37,7 +37,7 @@ def load_programs(state_dir: Path) -> list[Executable]:
         stored = None
     if stored is not None:
         return stored.programs
-    compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in _KNOWN))
+    compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in PLACED_AT_FIRST))
     return [Executable(os.path.realpath(path)) for path in compilers]
 
 

@@ -133,8 +133,8 @@ class PlacementService:
 
     def takes_children_along(self, uid: int, program: Executable) -> bool:
         """Whether the program's runs are placed as a whole, or would be on a busy node."""
-        if program.is_compiler or not self._form.place_at_exec:
-            return program.is_compiler
+        if program.profile.is_driver or not self._form.place_at_exec:
+            return program.profile.is_driver
         return program in self._lifetimes.programs and not self._lifetimes.rest_of(uid, program, time.monotonic())
 
     def why_not_placed(self, uid: int, program: Executable) -> str:

@@ -13,11 +13,12 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from balancer.lifetimes import COMPILERS, Executable
+from balancer.lifetimes import Executable
 from omdiscd.placement.programs_file import save_programs
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess
 from omprotocol.errors import MosixError
+from omprotocol.known_programs import PLACED_AT_FIRST
 from omprotocol.paths import Paths
 from tests.corpus.runs import has_ended
 from tests.real.journey import tree_at
@@ -28,7 +29,7 @@ _PAUSE_PER_MOVE_TIME = 2.0
 """A move takes many seconds on a busy machine.  The pause grows with it, so that the build still makes progress."""
 _TOOLS = (
     *("as", "ld", "ld.gold", "ld.lld", "mold", "ar", "ranlib", "strip", "objcopy", "objdump", "ninja", "cmake"),
-    *("m4", "javac", "jar", "go", "cargo", "dune", "ocamlopt.opt", "ocamlc.opt", "tar", "gzip", "xz", "sort", "find"),
+    *("m4", "jar", "go", "cargo", "dune", "ocamlopt.opt", "ocamlc.opt", "tar", "gzip", "xz", "sort", "find"),
     *("install", "cp", "file", "dpkg-deb", "dpkg-query", "ctest", "ffmpeg"),
 )
 """Half of these are placed from the start, with the compilers.  The daemon learns scripts and the rest as usual."""
@@ -42,7 +43,7 @@ class Stress:
 
     def start_daemon(self) -> NodeProcess:
         """Start home's daemon."""
-        names = [*COMPILERS, *self._random.sample(_TOOLS, len(_TOOLS) // 2)]
+        names = [*PLACED_AT_FIRST, *self._random.sample(_TOOLS, len(_TOOLS) // 2)]
         paths = filter(None, (shutil.which(name, path="/usr/bin") for name in names))
         programs = [Executable(os.path.realpath(path)) for path in paths]
         save_programs(self._home.path_of(str(Paths.state_dir)), programs)

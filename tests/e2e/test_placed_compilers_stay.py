@@ -10,11 +10,16 @@ import shutil
 import pytest
 
 from omlab.node import Node
-from tests.e2e.conftest import PYTHON, ask
+from omlab.process import PIPE
+from tests.e2e.conftest import PYTHON, ask, read_line
 from tests.e2e.test_placed_jobs import USER, home, jobs, lab, placed_shell, recalled, run_at_home, shell  # noqa: F401
 from tests.e2e.test_placed_recalls import new_directory
 
 COVERAGE = "echo 'int f(int a) { return a; }' > a.c; $on gcc --coverage -frandom-seed=1 -c a.c; cksum a.o a.gcno"
+PROFILE = (
+    "echo 'int main(int n) { return n > 5; }' > a.c; nomig gcc -O2 -fprofile-generate -c a.c; "
+    "nomig gcc -fprofile-generate a.o; ./a.out; $on gcc -O2 -fprofile-use -Werror=missing-profile -c a.c; cksum a.o"
+)
 MODULES = (
     r"printf 'export module m;\nexport inline int f() { return 7; }\n' > m.cc; "
     r"printf 'import m;\nint main() { return f(); }\n' > u.cc; "
@@ -25,6 +30,16 @@ LOCKS = """
 import fcntl, os, sys
 fcntl.lockf(notes := open("a.gcno", "w"), fcntl.LOCK_EX)
 print(os.getpid(), flush=True); input(); notes.close(); print("closed", flush=True); input()
+"""
+READS_PROFILE = """
+import fcntl, os
+profile = os.open("a.gcda", os.O_RDONLY); print(os.pread(profile, 9, 0).decode(), flush=True)
+fcntl.lockf(profile, fcntl.LOCK_SH); print(os.pread(profile, 9, 0).decode(), flush=True); input()
+"""
+WRITES_PROFILE = """
+import fcntl, os, sys
+fcntl.lockf(profile := os.open(sys.argv[1], os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX); os.pwrite(profile, b"half", 0)
+print("locked", flush=True); sys.stdin.read(); os.pwrite(profile, b"whole", 0)
 """
 ASKS_FOR_HOLDER = """
 import fcntl, struct, sys
@@ -60,8 +75,13 @@ def python_named(home: Node, name: str, program: str) -> tuple[str, str]:
 
 @pytest.mark.parametrize(
     "script",
-    [COVERAGE, MODULES, pytest.param(JAVAC, marks=pytest.mark.skipif(not shutil.which("javac"), reason="needs javac"))],
-    ids=["coverage", "modules", "javac"],
+    [
+        COVERAGE,
+        PROFILE,
+        MODULES,
+        pytest.param(JAVAC, marks=pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")),
+    ],
+    ids=["coverage", "profile", "modules", "javac"],
 )
 def test_it_stays_away_and_writes_the_same_files(home: Node, script: str) -> None:
     output = shell(home, f"for on in '' 'mosrun -2'; do rm -rf ./*; {script}; echo =; done")
@@ -84,6 +104,17 @@ def test_the_lock_of_a_child_holds_at_home_and_comes_home_with_it(home: Node) ->
         assert holder() == child
         assert ask(process, "") == "closed"
         assert holder() == "free"
+
+
+def test_a_profile_is_read_only_when_its_writer_at_home_has_finished(home: Node) -> None:
+    top, command = python_named(home, "cc1", READS_PROFILE)
+    writes = [PYTHON, "-ISc", WRITES_PROFILE, f"{top}/a.gcda"]
+    with home.popen(writes, user=USER, stdin=PIPE, stdout=PIPE) as writer, placed_shell(home) as process:
+        assert read_line(writer) == "locked"
+        assert ask(process, command) == "half"
+        writer.stdin.close()
+        assert read_line(process) == "whole"
+        assert process.pid in jobs(home)
 
 
 def test_a_module_that_is_half_written_comes_home(home: Node) -> None:

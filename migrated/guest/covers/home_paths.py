@@ -18,7 +18,7 @@ from migrated.jail.served_paths import ANCESTORS, PROCESS_FILES, STAND_INS, is_f
 from migrated.mfs.protocol import fuse_structs
 from migrated.mfs.protocol.fuse_constants import Opcode, OpenReply
 from migrated.mfs.protocol.fuse_wire import pack_attr_out
-from migrated.probe.status import is_javac
+from migrated.probe.status import read_profile
 
 _WRITING: Final = os.O_ACCMODE | os.O_TRUNC
 _REMEMBERED_MAX: Final = 256
@@ -59,7 +59,7 @@ class HomePaths(RecallMount):
     def __init__(self, on_enter: Enter) -> None:
         super().__init__(on_enter)
         self._contents: dict[int, bytes] = {}
-        self._read_by_javac: dict[tuple[int, Path], bytes] = {}
+        self._polled: dict[tuple[int, Path], bytes] = {}
         self._handles = itertools.count(1)
 
     def _handle(self, head: fuse_structs.Header, body: memoryview) -> None:
@@ -97,21 +97,18 @@ class HomePaths(RecallMount):
         super()._hold(head, Path(_at_home(path)))
 
     def _fetch(self, head: fuse_structs.Header, path: Path, answer: _Answer) -> None:
-        """A thread of javac gets each file of a cgroup from home only once.
-
-        Its virtual machine reads the memory limit every 20 ms, and only to choose the number of its JIT threads.
-        """
+        """A thread of a program that only polls the files of its cgroup gets each from home once."""
         key = head.pid, path
 
         def remember(mode: int, content: bytes) -> None:
-            if len(self._read_by_javac) >= _REMEMBERED_MAX:
-                self._read_by_javac.clear()
-            self._read_by_javac[key] = content
+            if len(self._polled) >= _REMEMBERED_MAX:
+                self._polled.clear()
+            self._polled[key] = content
             answer(mode, content)
 
-        if not (path.is_relative_to("/sys/fs/cgroup") and is_javac(head.pid)):
+        if not (path.is_relative_to("/sys/fs/cgroup") and read_profile(head.pid).polls_cgroup):
             self._ask(head, path, answer, is_read=True)
-        elif (known := self._read_by_javac.get(key)) is None:
+        elif (known := self._polled.get(key)) is None:
             self._ask(head, path, remember, is_read=True)
         else:
             answer(0, known)

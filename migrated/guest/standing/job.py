@@ -39,6 +39,7 @@ from migrated.wire.messages import AtBarrier, Failed, Go
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.placement_messages import StartJob, enclosed_prepare
 from omprotocol.errors import MosixError
+from omprotocol.known_programs import COMPILATION, UNKNOWN
 from omprotocol.rhythm import BEAT_S
 
 _log = logging.getLogger(__name__)
@@ -125,7 +126,8 @@ class StandingJob:
             raise full
         if change := await site.account.check():
             raise StaysHome(NotPlaced.START_HOST_FAILED(node=guest.spec.node, error=change))
-        arrival = Arrival(enclosed_prepare(self._order.prepare), [], is_compilation=site.jail.spec.for_compilers)
+        profile = COMPILATION if site.jail.spec.for_compilers else UNKNOWN
+        arrival = Arrival(enclosed_prepare(self._order.prepare), [], profile=profile)
         begin_body(guest, self._calls, self._maker, arrival)
         await complete_body(guest, self._calls, self._maker, arrival)
         guest.link.updates = guest.kinds_updates

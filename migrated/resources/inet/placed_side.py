@@ -1,7 +1,7 @@
 """A placed process has no network: creating a TCP or UDP socket causes a recall.
 
-Only javac may create TCP sockets, because every Java virtual machine probes for IPv4 and IPv6 in that way.  Any use of
-such a socket causes a recall.  This kind also reports on the job's other sockets, which a return needs.
+Only a program that is known to probe for IPv4 and IPv6 in that way may create TCP sockets.  Any use of such a socket
+causes a recall.  This kind also reports on the job's other sockets, which a return needs.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final
 
 from migrated.core.compatibility import COMPILERS_REVISION
 from migrated.linux.seccomp_notify import InterceptedCall, answer
-from migrated.probe.status import is_javac
+from migrated.probe.status import read_profile
 from migrated.resources.inet.guest_side import GuestInet
 from migrated.resources.inet.home_interfaces import SOCKET
 
@@ -25,7 +25,7 @@ class PlacedInet(GuestInet):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         family, kind, protocol = call.integer(0), call.integer(1) & _SOCKET_TYPE, call.integer(2)
         is_tcp = family in (socket.AF_INET, socket.AF_INET6) and kind == socket.SOCK_STREAM and not protocol
-        is_allowed = is_tcp and self.guest.home_revision >= COMPILERS_REVISION and is_javac(call.tid)
+        is_allowed = is_tcp and self.guest.home_revision >= COMPILERS_REVISION and read_profile(call.tid).probes_tcp
         if is_allowed:
             answer(listener, call, None)
         return is_allowed

@@ -21,6 +21,7 @@ from migrated.ptrace.tracee import Tracee
 from migrated.relay.guest_table import GuestRelays
 from migrated.wire.message_link import MessageLink
 from migrated.wire.messages import BodyEnded, Captured, Dumped, Message, Prepare
+from omprotocol.known_programs import UNKNOWN, ProgramProfile
 
 
 class Guest(Protocol):
@@ -80,8 +81,8 @@ class Arrival:
     """From `at_barrier` on: PID in the jail -> PID on this machine."""
     streamed_bytes: int = 0
     """What the last pass of the page stream has carried."""
-    is_compilation: bool = False
-    """Whether the body is a job in a compiler jail, which should cost its host no wake-ups."""
+    profile: ProgramProfile = UNKNOWN
+    """What is known about the body because of the jail that it is in."""
 
     def in_background(self, work: Callable[[], Awaitable[None]]) -> Awaitable[None]:
         """Run `work` once the jail is built and all earlier work has ended, while the body is being made.

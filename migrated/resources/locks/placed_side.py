@@ -1,9 +1,10 @@
 """File locks in a placed job.  The file server holds those that no other process can tell from a lock at home.
 
-These are an flock(2) that is taken without waiting, as by rustc, and the record lock that GCC takes on its notes for
-gcov.  Any other lock causes a recall: one on a directory would stay on the host, one on an inherited file belongs to
-home's open file description, and a job that waits for a lock might as well wait at home.  A record lock in the file
-server shows no PID to F_GETLK and takes no part in the detection of deadlocks; GCC and gcov need neither.
+These are an flock(2) that is taken without waiting, and the record locks that a compiler takes on its notes for gcov
+and on profiles.  Any other lock causes a recall: one on a directory would stay on the host, one on an inherited file
+belongs to home's open file description, and a job that waits for a lock might as well wait at home.  A record lock in
+the file server shows no PID to F_GETLK and takes no part in the detection of deadlocks; users of those files need
+neither.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from migrated.probe.maps import read_status
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.locks.flock_holders import add_unlocked
 from migrated.resources.locks.messages import InheritedInodes, Lockers
+from omprotocol.known_programs import LOCKED_TO_READ, LOCKED_TO_WRITE
 
 _LOCKERS_MAX: Final = 1024
-_GCOV_NOTES: Final = ".gcno"
 
 
 class PlacedLocks(GuestSide):
@@ -56,8 +57,9 @@ class PlacedLocks(GuestSide):
         is_own = stat.S_ISREG(file.st_mode) and file.st_dev == root.st_dev and file.st_ino not in self._inherited
         if call.number == Call.FLOCK:
             return is_own and bool(call.integer(1) & (fcntl.LOCK_NB | fcntl.LOCK_UN))
-        is_for_notes = call.integer(1) == fcntl.F_SETLKW and is_written and name.endswith(_GCOV_NOTES)
-        return is_own and is_for_notes and self.guest.home_revision >= COMPILERS_REVISION
+        suffixes = LOCKED_TO_WRITE if is_written else LOCKED_TO_READ
+        is_known = call.integer(1) == fcntl.F_SETLKW and name.endswith(suffixes)
+        return is_own and is_known and self.guest.home_revision >= COMPILERS_REVISION
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:

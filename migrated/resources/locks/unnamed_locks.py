@@ -14,11 +14,11 @@ from migrated.core.file_locks import NONE, OFD_GETLK, from_kernel
 from migrated.core.x86 import Call
 from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
+from omprotocol.known_programs import LOCKED_WITHOUT_PID
 
 TESTS: Final = (fcntl.F_GETLK, OFD_GETLK)
 _DATABASE_BYTES: Final = range(1 << 30, (1 << 30) + 512)
 """The lock-byte page of SQLite's file format."""
-_COVERAGE_FILES: Final = (".gcda", ".gcno")
 _FLOCK_BYTES: Final = 32
 
 
@@ -31,7 +31,7 @@ def involves_pid(call: InterceptedCall) -> bool:
     if kind == NONE or (start in _DATABASE_BYTES and end in _DATABASE_BYTES):
         return False
     return call.integer(1) in TESTS or not os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}").endswith(
-        _COVERAGE_FILES
+        LOCKED_WITHOUT_PID
     )
 
 

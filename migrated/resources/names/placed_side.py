@@ -20,7 +20,7 @@ class PlacedNames(GuestNames):
 
     def at_barrier(self, arrival: Arrival) -> None:
         super().at_barrier(arrival)
-        self._keeps_names = arrival.is_compilation  # GCC's driver executes no other program itself
+        self._keeps_names = arrival.profile.keeps_name
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.integer(0) != PR_SET_NAME:

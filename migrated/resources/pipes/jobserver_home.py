@@ -22,9 +22,9 @@ from migrated.resources.interface.placer_side import JobStart, PlacerSide
 from migrated.resources.interface.return_side import ProcessReturn, Return, ReturnSide
 from migrated.resources.pipes.messages import JobserverFifo, JobserverOpened, JobserverPipe, Tokens, TokenWanted
 from migrated.wire.messages import Message, Prepare
+from omprotocol.known_programs import JOBSERVER_VARIABLES
 
 _log = logging.getLogger(__name__)
-_VARIABLES: Final = (b"MAKEFLAGS=", b"CARGO_MAKEFLAGS=")
 _FIFO: Final = re.compile(rb"--jobserver-auth=fifo:(/\S+)")
 
 
@@ -146,5 +146,5 @@ class _ReturningJobserver(ReturnSide):
 
 def _jobserver_in(environment: list[bytes]) -> bytes:
     """The path of the FIFO that these variables name; empty if none.  Of several, the last one counts."""
-    paths = [path for one in environment if one.startswith(_VARIABLES) for path in _FIFO.findall(one)]
+    paths = [path for one in environment if one.startswith(JOBSERVER_VARIABLES) for path in _FIFO.findall(one)]
     return os.path.normpath(paths[-1]) if paths else b""

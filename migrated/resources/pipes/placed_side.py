@@ -43,7 +43,7 @@ class PlacedPipes(GuestPipes):
         self._opens = ThreadedSyscalls(threads)
         self.emulators.append(self._opens)
         self._recalled_for: set[int] = set()
-        self._can_open_fifos = not arrival.is_compilation
+        self._can_open_fifos = arrival.profile.opens_fifos
 
     async def run(self) -> None:
         if self._can_open_fifos:

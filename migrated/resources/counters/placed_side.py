@@ -1,4 +1,4 @@
-"""Keeps javac's virtual machine away from the directory of the counters.
+"""Keeps a program's virtual machine away from the directory of the counters.
 
 Every new virtual machine opens and locks all files there, to find stale ones.  If it cannot create its own, it keeps
 its counters in memory and says nothing.
@@ -8,25 +8,22 @@ from __future__ import annotations
 
 import errno
 import os
-from typing import Final
 
 from migrated.core.x86 import Call
 from migrated.linux.seccomp_notify import OPENAT, InterceptedCall, answer
-from migrated.probe.status import is_javac
+from migrated.probe.status import read_profile
 from migrated.resources.interface.guest_side import GuestSide
 
-_COUNTERS: Final = "/tmp/hsperfdata_"  # HotSpot ignores TMPDIR
 
-
-class PlacedJavac(GuestSide):
+class PlacedCounters(GuestSide):
     syscalls = (OPENAT, Call.FLOCK)
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if not is_javac(call.tid):
+        if not (counters := read_profile(call.tid).optional_counters):
             return False
-        if call.number == OPENAT and call.integer(2) & os.O_CREAT and _link(call, "cwd").startswith(_COUNTERS):
+        if call.number == OPENAT and call.integer(2) & os.O_CREAT and _link(call, "cwd").startswith(counters):
             answer(listener, call, errno.EROFS)
-        elif call.number == Call.FLOCK and _link(call, f"fd/{call.integer(0)}").startswith(_COUNTERS):
+        elif call.number == Call.FLOCK and _link(call, f"fd/{call.integer(0)}").startswith(counters):
             answer(listener, call, errno.EWOULDBLOCK)  # while it held the lock, the file's creator could not get it
         else:
             return False

@@ -1,1 +1,0 @@
-"""Keeps a placed Java compiler away while its virtual machine starts."""
