@@ -115,6 +115,7 @@ def test_jobs_go_on_when_a_node_gets_another_address_and_a_third_takes_its_old_o
             chain.ends()
 
 
+@pytest.mark.timeout(300)  # a minute of steps, and twice that beside two other tests on one core
 def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str) -> None:
     with own_cluster(4, f"{run_label}-remove", start_daemon=False) as cluster:
         home, admin, stolen, absent = cluster.nodes.values()
