@@ -22,6 +22,7 @@ from typing import NamedTuple
 from bench import rig
 from bench.counts.meter import helpers_of
 from bench.own_work import ended_programs, start_accounting
+from bench.spread_jobs import give_precedence
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
@@ -84,8 +85,10 @@ def build(cluster: Cluster, files: int, seconds: float) -> WideBuild:
         start_accounting(node)
     home.wait_for(lambda: "catcher" in _helpers_ms(home), "the catcher")
     before, compilers = _helpers_ms(home), []
-    command = ["sh", "-c", "LD_PRELOAD=$PWD/busy.so make -s -j$(mosctl nproc)"]
+    command = ["sh", "-c", "LD_PRELOAD=$PWD/busy.so exec make -s -j$(mosctl nproc)"]
     with home.popen(command, user=ORDINARY_USER, directory=f"{ORDINARY_HOME}/wide") as make:
+        # On a wide node it would find a processor at once.  Its children do not inherit this priority.
+        home.run(["sh", "-c", f"chrt --reset-on-fork --other --pid 0 {make.pid} && renice -n -20 {make.pid}"])
         while (status := make.poll()) is None:
             compilers.append([_compilers_on(node) for node in nodes])
             time.sleep(_LOOK_S)
@@ -158,8 +161,10 @@ def main() -> int:
     rig.require(parser, ["gcc", "make"])
     os.environ[EMULATED_VARIABLE] = str(options.cpus)
     how = {"start_daemon": False, "different_usr": True, "real_time": True}
-    with Cluster(options.nodes, name=options.name, **how) as cluster, rig.daemons(cluster, ""):
-        result = build(cluster, options.files, options.seconds)
+    with Cluster(options.nodes, name=options.name, **how) as cluster:
+        give_precedence(cluster)
+        with rig.daemons(cluster, ""):
+            result = build(cluster, options.files, options.seconds)
     _report(result, options.cpus)
     return 0 if result.is_right else 1
 
