@@ -16,13 +16,14 @@ from typing import Final
 from migrated.linux import fs_syscalls
 from migrated.mfs.protocol.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenReply
 from migrated.mfs.protocol.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
-from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes
+from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
 from migrated.mfs.server.lookup_prefetch import prefetch_end
 from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, DirectoryListing, PrefetchedListing
 from migrated.mfs.server.readdirplus import look_up_all
 from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, FuseOperation, OpenDirectory, ServerSession
+from migrated.probe.file_users import is_installed
 
 _GETDENTS_BYTES: Final = 32 << 10
 _MAX_READ_BYTES: Final = 1 << 20
@@ -98,6 +99,9 @@ def readdirplus(session: ServerSession, header: Header, body: memoryview) -> byt
     may_promise = session.may_lease(parent) and not session.options.is_standing
     if session.watch is not None:
         session.watch.enter(parent)
+    if session.options.is_standing and is_installed(f"{os.readlink(str(parent.fd))}/", os.stat(parent.fd)):
+        # An interpreter lists its library at each start.  Attributes would make that listing expire within a second.
+        return b"".join(dirent_plus(None, *entry) for entry in _read(session, args, directory, ENTRY_BYTES)[0])
     if args.offset == 0 and (made := walk.enters(parent, args.size, time.monotonic(), may_promise=may_promise)):
         listing, is_end = made.listing, made.is_end
         _seek(directory, made.position)

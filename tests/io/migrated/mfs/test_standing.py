@@ -16,6 +16,7 @@ import pytest
 
 from migrated.linux import fs_syscalls
 from migrated.mfs.modes import ServerConfig, ServerMode
+from migrated.mfs.server import ops_directories
 from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.standing import leases
 from omlab.kernel import MS_SHARED
@@ -426,6 +427,30 @@ def test_a_check_compares_only_what_inotify_has_reported_or_does_not_cover(tmp_p
                 memory[:] = b"new"  # no event reports this
                 lab.before_job()
                 assert (AWAY / "data").stat().st_mtime_ns == (HOME / "data").stat().st_mtime_ns
+
+    in_lab(tmp_path, work)
+
+
+def test_a_listing_of_an_installed_directory_is_kept_until_it_changes(tmp_path: Path) -> None:
+    def work() -> None:
+        reads, read = memoryview(mmap.mmap(-1, 8)).cast("q"), ops_directories._read
+
+        def counted(*arguments: object) -> object:
+            reads[0] += 1
+            return read(*arguments)
+
+        ops_directories._read = counted
+        paths = [Path(name) for name in installed(1)]
+        directory, names = paths[0].parent, {path.name for path in paths}
+        time.sleep(SETTLED_S)
+        with standing() as lab:
+            assert set(os.listdir(AWAY / directory)) == names
+            reads[0] = 0
+            time.sleep(1.5 * STANDING.cache_s)
+            lab.before_job()
+            assert (set(os.listdir(AWAY / directory)), reads[0]) == (names, 0)
+            (HOME / directory / "new").touch()
+            assert set(os.listdir(AWAY / directory)) == {*names, "new"}
 
     in_lab(tmp_path, work)
 
