@@ -31,6 +31,7 @@ from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.standing.compiler_handles import ALL_JOBS, CompilerHandles
 from migrated.mfs.server.standing.leases import LONG_LEASE_S, StandingLeases
 from migrated.mfs.server.undo.recorder import UndoRecorder
+from omprotocol.known_programs import COMPILATION
 
 _NOT_DROPPED: Final = -2
 """In `Inode.pages`: the file has changed, and its pages are to be dropped at the next request for its attributes."""
@@ -195,13 +196,13 @@ class CompilerCaching:
             self._undo.opened_under_lease(header.pid, node.id)
 
     def _send_contents(self, fd: int, node: Inode, status: os.stat_result, *, may_push: bool) -> None:
-        """Offer the digest of a large file, or send a small one unless it is an object that is about to be replaced."""
+        """Offer the digest of a large file, or send a small one unless it is about to be replaced."""
         session = self._session
         if status.st_size > PUSH_MAX_BYTES:
             if session.offers is not None and (offer := session.offers.offer(fd, node, status)):
                 session.ahead += offer
                 self._count_if_read_unseen(node, status)
-        elif may_push and status.st_size and not node.name.endswith(b".o"):
+        elif may_push and status.st_size and not node.name.endswith(COMPILATION.replaces):
             with contextlib.suppress(OSError):  # the kernel will read it
                 if len(contents := self._read_unnoticed(fd, node, status)) == status.st_size:
                     node.origin = FileOrigin.of(fd)
