@@ -1,7 +1,7 @@
 """What a user can do about each cause for which a run stays at home or comes home, or that nothing would help.
 
 A cause often arrives only as words, inside another: "a run was brought home because ...".  So it is recognised by the
-template from which its words were made.
+template from which its words were made.  Tests compare the templates with the causes in the source, in both directions.
 """
 
 from __future__ import annotations
@@ -61,8 +61,6 @@ _NOT_PLACED: Final = {
     **dict.fromkeys((NotPlaced.START_ENDED, NotPlaced.START_SIGNAL_PENDING, NotPlaced.START_FILE_CHANGED), PASSING),
 }
 _BY_WORDS: Final = {
-    **{rule.text: _AFTER_RECALL.get(cause, NOTHING) for cause, rule in RULES.items()},
-    **{why.sentence: why.advice or _NOT_PLACED.get(why, NOTHING) for why in NotPlaced},
     "it was about to lock a file": _AFTER_THE_RUNS,
     "it was about to use an OFD lock": _AFTER_THE_RUNS,
     "it was about to ask which process holds a lock": _AFTER_THE_RUNS,
@@ -91,6 +89,7 @@ _BY_WORDS: Final = {
     "a move of it failed": _DOCTOR,
     "is to move first": PASSING,
     "being moved first": PASSING,
+    "processes have settings of their own": "Set the lock or the nodes once, on their common parent.",
     "it was brought home and": "Remove the cause for which it came home.",
     "ago and rests": PASSING,
     "in openmosix.toml": _ADMINISTRATOR,
@@ -105,9 +104,25 @@ _BY_WORDS: Final = {
     "it is a shell on a terminal": "Let it start the work as a program of its own.",
     "it leads a login session": "Start it from a shell, not in place of one.",
     "it is connected to a {kind} server": "Start it without a display and without sound, if it can do without.",
+    "it is part of openMosix": "Nothing needs to be done.",
+    "it is not using the CPU": "Nothing needs to be done.",
+    "no process is busy here": "Nothing needs to be done.",
+    "it is suspended until memory is free": _FEWER,
+    "this node is being drained": _ADMINISTRATOR,
+    "processes stay where they started": _ADMINISTRATOR,
+    "no node is known to be less loaded": _FULL,
+    "no move lowers the sum": _FULL,
+    "is best off here": _FULL,
+    "no process has run for a second": _MORE_WORK,
+    "is down or does not report its load": _DOCTOR,
     "its host was lost": PASSING,
 }
 """Advice by a part of a cause's words.  A field in braces stands for any text."""
+_TEMPLATES: Final = {
+    **{rule.text: _AFTER_RECALL.get(cause, NOTHING) for cause, rule in RULES.items()},
+    **{why.sentence: why.advice or _NOT_PLACED.get(why, NOTHING) for why in NotPlaced},
+    **_BY_WORDS,
+}
 
 
 def with_advice(why: str, advice: str = "") -> Reason:
@@ -128,6 +143,6 @@ def _advice_for(why: str) -> str:
 def _patterns() -> list[tuple[re.Pattern[str], str]]:
     """The template with the most words of its own comes first."""
     field = re.compile(r"\\\{(\w+)\\\}")
-    templates = [(re.escape(words), advice) for words, advice in _BY_WORDS.items()]
+    templates = [(re.escape(words), advice) for words, advice in _TEMPLATES.items()]
     templates.sort(key=lambda one: -len(field.sub("", one[0])))
     return [(re.compile(field.sub(r"(?P<\1>.+?)", words)), advice) for words, advice in templates]
