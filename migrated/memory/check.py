@@ -109,11 +109,15 @@ def _overlaps(line: MapsLine, runs: Sequence[Run]) -> bool:
 
 
 def _moves_if_internal(name: str, *, is_written: bool) -> bool:
-    """Whether a shared mapping can migrate provided that no process outside the tree maps it too."""
+    """Whether a shared mapping can migrate provided that no process outside the tree maps it too.
+
+    A file that the tree only reads may have other readers (see resources/mappings), unless it moves as a copy.
+    """
     if name.startswith(("/memfd:", "/dev/zero")):
         return name.endswith(DELETED)
-    is_file = name.startswith("/") and not name.startswith(("/dev/", "/SYSV"))
-    return name.startswith("/dev/shm/") or (is_file and is_written)
+    if name.startswith("/dev/shm/"):
+        return is_written or name.endswith(DELETED)
+    return is_written and name.startswith("/") and not name.startswith(("/dev/", "/SYSV"))
 
 
 def _mapped_elsewhere(pids: set[int], wanted: set[tuple[str, str]]) -> bool:
