@@ -1,4 +1,4 @@
-"""The balancer is pure: no I/O, no clock, no randomness of its own, no import of a sibling package."""
+"""The balancer is pure: no I/O, no clock, no randomness of its own, no import of a sibling package but one table."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ ALLOWED = {
     "heapq",
     "math",
     "msgspec",
+    "omprotocol.known_programs",  # tests/test_architecture.py checks that it is pure too
     "operator",
     "re",
     "struct",
@@ -32,7 +33,8 @@ def imported(path: pathlib.Path) -> set[str]:
             names |= {alias.name.split(".")[0] for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0
-            names.add((node.module or "").split(".")[0])
+            module = node.module or ""
+            names.add(module if module in ALLOWED else module.split(".")[0])
     return names
 
 
