@@ -41,6 +41,8 @@ _PASSED_ON = (
     "OPENMOSIX_ETC_DIR",
 )
 _LINE_BYTES = 4096
+_FIRST_REQUESTS_MAX = 8
+"""So many requests may time out while a zygote loads its code.  On a slow node a new one would be no faster."""
 
 
 class Shims:
@@ -79,8 +81,9 @@ class Shims:
                 os.close(ours_in)
                 ours_in = -1
                 line = await _first_line(ours_out)
-        except (OSError, TimeoutError):
-            self._drop_zygote()
+        except OSError as error:
+            if not (isinstance(error, TimeoutError) and self._zygote is not None and self._zygote.is_loading):
+                self._drop_zygote()
         finally:
             for descriptor in (theirs_in, ours_in, theirs_out, ours_out):
                 if descriptor >= 0:
@@ -97,14 +100,9 @@ class Shims:
 
     async def _fork(self, name: str, descriptors: list[int]) -> int:
         async with self._fork_lock:
-            loop = asyncio.get_running_loop()
             self.prepare()
             assert self._zygote is not None
-            socket.send_fds(self._zygote.requests, [name.encode()], descriptors)
-            reply = await loop.sock_recv(self._zygote.requests, _LINE_BYTES)
-            if not reply:
-                raise OSError("the zygote has ended")
-            return int(reply)
+            return await self._zygote.fork(name, descriptors)
 
     def _drop_zygote(self) -> None:
         """End the zygote.  The next `start` creates a new one."""
@@ -165,6 +163,22 @@ class _Zygote:
             start_new_session=True,
         )
         theirs.close()
+        self._asked = self._answered = 0
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether it has answered no request yet, and may still do so."""
+        return not self._answered and self._asked < _FIRST_REQUESTS_MAX
+
+    async def fork(self, name: str, descriptors: list[int]) -> int:
+        """The PID of a new shim.  One for a request that was given up gets no specification, and exits."""
+        socket.send_fds(self.requests, [name.encode()], descriptors)
+        self._asked += 1
+        while reply := await asyncio.get_running_loop().sock_recv(self.requests, _LINE_BYTES):
+            self._answered += 1
+            if self._answered == self._asked:
+                return int(reply)
+        raise OSError("the zygote has ended")
 
     def end(self) -> None:
         """Kill and reap the zygote.  The shims keep running."""

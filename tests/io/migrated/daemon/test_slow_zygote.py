@@ -1,0 +1,30 @@
+"""A node on which the zygote needs longer to load than a shim may take to start."""
+
+import asyncio
+import os
+import signal
+
+import pytest
+
+from migrated.linux import spawn
+from omprotocol.errors import MosixError
+
+pytestmark = pytest.mark.root
+
+
+async def test_a_zygote_that_is_still_loading_is_not_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    shims, ended = spawn.Shims(), asyncio.Event()
+    try:
+        shims.prepare()
+        os.kill(zygote := shims._zygote._process.pid, signal.SIGSTOP)
+        with monkeypatch.context() as patch:
+            patch.setattr(spawn, "START_TIMEOUT_S", 0.1)
+            with pytest.raises(MosixError, match="did not start"):
+                await shims.start("hold", b"", pytest.fail)
+        os.kill(zygote, signal.SIGCONT)
+        with pytest.raises(MosixError, match="did not start"):  # it is forked, and refuses the empty specification
+            await shims.start("hold", b"", ended.set)
+        await asyncio.wait_for(ended.wait(), 30)
+        assert shims._zygote._process.pid == zygote
+    finally:
+        shims.close()
