@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shlex
 import shutil
 import struct
@@ -344,7 +345,9 @@ def test_a_program_on_a_noexec_mount_does_not_run(home, shell):
 def test_a_library_on_a_noexec_mount_is_not_loaded(home, shell):
     shutil.copy("/usr/lib/x86_64-linux-gnu/libm.so.6", home.path_of("/run"))
     assert ask(shell, "LD_PRELOAD=/run/libm.so.6 /bin/true 2>&1 | grep -c 'cannot be preloaded'") == "1"
-    assert "about to load code from a noexec mount" in why_it_came(home, shell)
+    # Not `explain`, which no longer tells of the recall once a placed job has been sent back to its node.
+    recall = rf"\b{shell.pid}\b.*about to load code from a noexec mount"
+    home.wait_for(lambda: re.search(recall, home.log() + home.run(["mosctl", "decisions"]).stdout), "the cause")
 
 
 def test_a_file_has_its_time_of_birth(home, shell):

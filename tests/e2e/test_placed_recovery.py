@@ -41,7 +41,7 @@ class Job:
 
     def until_waiting(self) -> None:
         self._lab.home.wait_for((self.directory / "waits").exists, "the job's wait")
-        assert self._lab.is_placed(self.process.pid)
+        assert self._lab.is_placed(self.process.pid), self._lab.ask("explain", pid=self.process.pid)["text"]
 
     def until_recovered(self) -> None:
         self._lab.home.wait_for(lambda: not self._lab.is_placed(self.process.pid), "its recovery")

@@ -19,6 +19,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
+from tests.support.clusters import stay
 from tests.support.fault_lab import barring
 from tests.support.placed_lab import processes_named
 from tests.support.tiers import slow
@@ -157,6 +158,7 @@ print("closed", "away" if "Seccomp:\\t2" in open("/proc/self/status").read() els
 
 @pytest.fixture(scope="module", autouse=True)
 def obstacles(lab: Cluster) -> None:
+    stay(lab.nodes[1])  # a crowded home would learn the program, and place the runs that are to start at home
     shutil.copytree(PROGRAMS / "obstacles", lab.nodes[1].path_of("/tmp/obstacles"), dirs_exist_ok=True)
 
 
