@@ -11,9 +11,12 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from moscmd.checkpoint_program import save
 from moscmd.command import EXIT_INTERRUPTED, CommandParser, print_json, printable, run
 from moscmd.node_argument import FORMS, node_number
 from moscmd.node_argument import MAX_NODE as MAX_NODE
+from moscmd.progress_line import MB as MB
+from moscmd.progress_line import ProgressDisplay
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 from omprotocol.timeouts import scaled
@@ -24,7 +27,8 @@ SILENCE_S = scaled(600.0)
 """Timeout between two messages from the daemon, which has its own deadline for every step."""
 MAX_PID = 2**22
 USAGE = "Usage: migrate pid {OpenMosix-ID|home|balance}"
-MB = 1 << 20
+AFTER_SAVE = {"checkpoint": "run", "chkstop": "stop", "chkexit": "exit"}
+"""MOSIX's words for a checkpoint, and what the job does afterwards."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -36,13 +40,19 @@ def parser() -> CommandParser:
     """Build the argument parser of migrate."""
     arg_parser = CommandParser(
         "migrate",
-        "Move a process to another node of the cluster, or bring it home.",
+        "Move a process to another node of the cluster, bring it home, or save it to a file.",
         """migrate 4711 3          to node 3
            migrate 4711 home       back to the node where it was started
-           migrate 4711 balance    wherever the balancer finds best""",
+           migrate 4711 balance    wherever the balancer finds best
+           migrate 4711 chkexit a  save it to the file a and end it; mosrun --restart a goes on""",
     )
     arg_parser.add_argument("pid", help="the process, by its PID on this node, its home")
-    arg_parser.add_argument("to", metavar="{NODE|home|balance}", help=f"where to; NODE is a {FORMS}")
+    arg_parser.add_argument(
+        "to",
+        metavar="{NODE|home|balance|checkpoint|chkstop|chkexit}",
+        help=f"where to, NODE being a {FORMS}; or save it, and then let it run, stop it or end it",
+    )
+    arg_parser.add_argument("file", nargs="?", metavar="FILE", help="where to save it; by default ckpt.PID")
     arg_parser.add_argument(
         "--stats",
         action="store_true",
@@ -54,15 +64,19 @@ def parser() -> CommandParser:
 def _migrate(arguments: Sequence[str]) -> int:
     words = [word for word in arguments if not word.startswith("--")]
     dashed = {word for word in arguments if word.startswith("--")}
-    if len(words) != 2 and not dashed & {"--help", "--version"} and "-h" not in words:
+    is_save = len(words) in (2, 3) and words[1] in AFTER_SAVE
+    if len(words) != 2 and not is_save and not dashed & {"--help", "--version"} and "-h" not in words:
         return _usage()
-    options = parser().parse_args(arguments)
+    options = parser().parse_intermixed_args(arguments)
     if not options.pid.isdecimal() or not 1 <= int(options.pid) <= MAX_PID:
         return _usage()
     pid = int(options.pid)
-    progress = _Progress()
+    progress = ProgressDisplay()
     try:
-        result = request("migrate", {"pid": pid, "to": _destination(options.to)}, progress.show, SILENCE_S)
+        if is_save:
+            result = save(pid, options.file or f"ckpt.{pid}", AFTER_SAVE[options.to], progress.show)
+        else:
+            result = request("migrate", {"pid": pid, "to": _destination(options.to)}, progress.show, SILENCE_S)
     except MosixError as error:
         if error.code == "improper-value":
             return _usage()
@@ -72,13 +86,14 @@ def _migrate(arguments: Sequence[str]) -> int:
         raise _as_original(error, pid) from None
     except KeyboardInterrupt:
         progress.clear()
-        raise MosixError("interrupted", _call_off(pid), EXIT_INTERRUPTED) from None
+        text = f"Interrupted. Process {pid} runs on, unless its checkpoint was complete." if is_save else _call_off(pid)
+        raise MosixError("interrupted", text, EXIT_INTERRUPTED) from None
     finally:
         progress.clear()
     for notice in result.get("notices", ()):
         print(f"Warning: {printable(notice)}", file=sys.stderr)
     if options.json:
-        print_json("migrate", result)
+        print_json("checkpoint" if is_save else "migrate", result)
     elif options.stats:
         print(_statistics(result))
     return EXIT_OK
@@ -128,36 +143,6 @@ def _as_original(error: MosixError, pid: int) -> MosixError:
 def _usage() -> int:
     print(USAGE)
     return EXIT_FAILED
-
-
-class _Progress:
-    """Shows the phases of a move on a terminal."""
-
-    def __init__(self) -> None:
-        self._is_shown = False
-
-    def show(self, body: dict[str, Any]) -> None:
-        """Show one progress line of the daemon."""
-        phase = body.get("phase")
-        if not isinstance(phase, str) or not sys.stderr.isatty():
-            return
-        match body:
-            case {"round": int(number), "left_bytes": int(left), "bytes_per_s": int(rate)}:
-                amount = f" round {number}: {left / MB:.0f} MB left" + (f", {rate / MB:.0f} MB/s" if rate else "")
-            case {"bytes": int(sent) | float(sent)}:
-                amount = f" {sent / MB:.1f} MB"
-            case _:
-                amount = ""
-        shown = "".join(character for character in phase if character.isprintable())[:40]
-        sys.stderr.write(f"\r{shown}{amount}\x1b[K")
-        sys.stderr.flush()
-        self._is_shown = True
-
-    def clear(self) -> None:
-        """Erase the progress line."""
-        if self._is_shown:
-            sys.stderr.write("\r\x1b[K")
-            sys.stderr.flush()
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ from typing import Any
 
 from moscmd.command import CommandParser, run
 from moscmd.mosctl_request import problems_of_nodes
+from moscmd.mosrun_checkpoints import save_own_program, use_checkpoint
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
@@ -62,12 +63,17 @@ def parser() -> CommandParser:
            mosrun -3 simulate         on node 3, locked there
            mosrun -j1-4,7 simulate    on one of nodes 1, 2, 3, 4 and 7
            mosrun -c -l simulate      a CPU job, free to migrate
-           mosrun -h ./daemon         at home, locked""",
+           mosrun -h ./daemon         at home, locked
+           mosrun --checkpoint a sim  saved to the file a every hour
+           mosrun --restart a         go on from that file""",
         has_json=False,
     )
     arg_parser.usage = (
         "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
-        "[--no-recovery|--inexact-recovery] [--portable] [--wide] PROGRAM [ARG ...]"
+        "[--no-recovery|--inexact-recovery] [--portable] [--wide] [--checkpoint FILE [--every SECONDS]] "
+        "PROGRAM [ARG ...]\n"
+        "       mosrun --restart FILE [--force] [--new-input] [--every SECONDS]\n"
+        "       mosrun --inspect FILE [--json]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -106,6 +112,20 @@ def parser() -> CommandParser:
     other.add_argument(
         "--wide", action="store_true", help="let nproc, ninja, process pools and the like count the cluster; implies -l"
     )
+    saving = arg_parser.add_argument_group("checkpoints")
+    saving.add_argument("--checkpoint", metavar="FILE", help="save the program to this new file, again and again")
+    saving.add_argument(
+        "--every", metavar="SECONDS", help="the time between two saves; with --checkpoint, 3600 by default"
+    )
+    saving.add_argument("--restart", metavar="FILE", help="go on from a checkpoint, if that is exact")
+    saving.add_argument(
+        "--force", action="store_true", help="restart even if the job has run on, and set its files back"
+    )
+    saving.add_argument("--new-input", action="store_true", help="restart a job that was reading a pipe from outside")
+    saving.add_argument(
+        "--inspect", metavar="FILE", help="show what a checkpoint holds, and whether it can be restarted"
+    )
+    saving.add_argument("--json", action="store_true", help="with --inspect: print one JSON object")
     return arg_parser
 
 
@@ -113,7 +133,11 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in ("--help", "--version"):
         parser().parse_args(arguments)
         return EXIT_OWN_FAULT
+    if arguments and arguments[0] in ("--restart", "--inspect"):
+        return use_checkpoint(arguments)
     options = parse_wishes(list(arguments))
+    if options.checkpoint is not None:
+        save_own_program(options.checkpoint, options.every_s)
     if options.is_mpi:
         os.environ.update(MPI_ENVIRONMENT | os.environ)
     if not options.has_io_uring:

@@ -44,6 +44,8 @@ class Wishes:
     is_portable: bool = False
     is_wide: bool = False
     may_be_inexact: bool = False
+    checkpoint: str | None = None
+    every_s: int | None = None
 
     @property
     def names_a_node(self) -> bool:
@@ -75,6 +77,16 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             result.is_portable = True
         elif word == "--wide":
             result.is_wide = True
+        elif word in ("--checkpoint", "--every"):
+            if position >= len(arguments):
+                raise usage(f"{word} needs a value")
+            if word == "--every":
+                result.every_s = interval(arguments[position])
+            else:
+                result.checkpoint = arguments[position]
+            position += 1
+        elif word in ("--restart", "--inspect"):
+            raise usage(f"{word} must come first, and takes no program")
         elif word == "--node":
             if position >= len(arguments):
                 raise usage("--node needs a node")
@@ -117,6 +129,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
     result.program = arguments[position:]
     if not result.program:
         raise usage("no program is named")
+    if result.every_s is not None and result.checkpoint is None:
+        raise usage("--every needs --checkpoint")
     if takes_argv0:
         if len(result.program) < 2:
             raise usage("-z needs the program and its argv[0]")
@@ -138,6 +152,11 @@ def node_list(text: str) -> list[int]:
             raise usage(f"-j: {part!r} is not a range of nodes")
         nodes.extend(range(low, high + 1))
     return nodes
+
+
+def interval(text: str) -> int:
+    """The value of --every, in seconds. Raises MosixError `usage`."""
+    return _number(text, "--every", 1, 999_999)
 
 
 def usage(why: str) -> MosixError:

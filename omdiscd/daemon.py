@@ -52,6 +52,7 @@ from omdiscd.joining.granting import Granting
 from omdiscd.joining.inviting import Inviting
 from omdiscd.joining.joining import Joining, Restart
 from omdiscd.joining.removing import Removing
+from omdiscd.migration.checkpoints import Checkpoints
 from omdiscd.migration.log import MoveLog
 from omdiscd.migration.service import Migration
 from omdiscd.placement.service import PlacementService
@@ -134,6 +135,7 @@ class Daemon:
             ClusterVerbs(self.node, self.membership, self.peers, self.control, settings),
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
+            Checkpoints(migration),
             UsersElsewhere(self.node),
             recorder := ActivityRecorder(administration.service, migration),
             refused := RefusedUsers(self.node, migration.refusal_of_user),

@@ -15,12 +15,14 @@ sys.path[:0] = [str(ROOT), str(ROOT / "packaging")]
 
 from parsers import COMMANDS, options_of, parser_of  # noqa: E402
 
+from moscmd.migrate import AFTER_SAVE  # noqa: E402
 from moscmd.mosctl import ALIASES, SUBCOMMANDS  # noqa: E402
 
 TARGET = ROOT / "packaging/completions"
 NODES = '$(ls "${OPENMOSIX_HPC:-/run/openmosix/hpc}/nodes" 2>/dev/null)'
 PIDS = '$(ps -o pid= -u "$(id -u)" 2>/dev/null)'
 WRAPPERS = ("nomig", "runhome", "runon", "cpujob", "iojob", "nodecay", "slowdecay", "fastdecay")
+DESTINATIONS = " ".join(["home", "balance", *AFTER_SAVE])
 RUN_A_COMMAND = (*WRAPPERS, "mosrun", "mostime")
 WITH_NODE = [name for name, subcommand in SUBCOMMANDS.items() if subcommand.arguments.startswith("[NODE")]
 
@@ -91,7 +93,8 @@ def _bash(command: str) -> str:
         lines += [
             "    case $previous in",
             f'    migrate|--json|--stats) COMPREPLY=($(compgen -W "{PIDS}" -- "$current")) ;;',
-            f'    *) COMPREPLY=($(compgen -W "home balance {NODES}" -- "$current")) ;;',
+            f'    {"|".join(AFTER_SAVE)}) COMPREPLY=($(compgen -f -- "$current")) ;;',
+            f'    *) COMPREPLY=($(compgen -W "{DESTINATIONS} {NODES}" -- "$current")) ;;',
             "    esac",
         ]
     elif command == "setpe":
@@ -99,6 +102,13 @@ def _bash(command: str) -> str:
     elif command == "runon":
         lines.append(f'    [[ $previous == runon ]] && COMPREPLY=($(compgen -W "{NODES}" -- "$current")) && return')
         lines.append('    COMPREPLY=($(compgen -c -- "$current"))')
+    elif command == "mosrun":
+        lines += [
+            "    case $previous in",
+            '    --checkpoint|--restart|--inspect) COMPREPLY=($(compgen -f -- "$current")) ;;',
+            '    *) COMPREPLY=($(compgen -c -- "$current")) ;;',
+            "    esac",
+        ]
     elif command in RUN_A_COMMAND:
         lines.append('    COMPREPLY=($(compgen -c -- "$current"))')
     return "\n".join([*lines, "}", f"complete -F {name} {command}"]) + "\n"
@@ -109,7 +119,7 @@ def _zsh(command: str) -> str:
     if command == "mosctl":
         rest = [f"'1:command:({' '.join([*SUBCOMMANDS, *ALIASES])})'", f"'*:argument:({NODES})'"]
     elif command == "migrate":
-        rest = [f"'1:process:({PIDS})'", f"'2:destination:(home balance {NODES})'"]
+        rest = [f"'1:process:({PIDS})'", f"'2:destination:({DESTINATIONS} {NODES})'", "'3:file:_files'"]
     elif command == "runon":
         rest = [f"'1:node:({NODES})'", "'*::command:_normal'"]
     elif command in RUN_A_COMMAND:
@@ -134,7 +144,8 @@ def _fish(command: str) -> str:
             lines.append(f"complete -c mosctl -n {first} -a '{name}' -d '{_plain(subcommand.summary)}'")
         lines.append(f"complete -c mosctl -n '__fish_seen_subcommand_from {' '.join(WITH_NODE)}' -a '{nodes}'")
     elif command == "migrate":
-        lines.append(f"complete -c migrate -a 'home balance {nodes} (__fish_complete_pids)'")
+        lines.append(f"complete -c migrate -a '{DESTINATIONS} {nodes} (__fish_complete_pids)'")
+        lines.append(f"complete -c migrate -n '__fish_seen_subcommand_from {' '.join(AFTER_SAVE)}' -F")
     elif command in RUN_A_COMMAND:
         lines.append(f"complete -c {command} -x -a '(__fish_complete_subcommand)'")
     return "\n".join(lines) + "\n"

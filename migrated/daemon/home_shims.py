@@ -35,6 +35,7 @@ from migrated.wire.requests import (
     MovingRequest,
     NoResult,
     ReportProgress,
+    SaveRequest,
     ShimStatus,
     StatusRequest,
 )
@@ -201,6 +202,10 @@ class HomeShims:
         else:
             self._away[pid] = Away(pid, facts.start_ticks, to, facts.uid, moves, report.members)
         return report
+
+    async def save(self, pid: int, request: SaveRequest, progress: ReportProgress) -> None:
+        """Have the shim of a process at home send it to the caller.  Raises MosixError."""
+        await self._request(pid, request, progress)
 
     async def _request(self, pid: int, request: MovingRequest, progress: ReportProgress) -> MoveReport:
         self._outcomes.pop(pid, None)

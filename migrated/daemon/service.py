@@ -47,6 +47,7 @@ from migrated.wire.requests import (
     RecoverRequest,
     RejoinRequest,
     ReportProgress,
+    SaveRequest,
     ShimStatus,
 )
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
@@ -76,6 +77,7 @@ class MigrationService:
         self._jails = StandingJails(node, self.shims, veto, lambda: MAX_GUESTS - len(self._hosting.guests()), ports)
         self.crossing: set[int] = set()
         """The trees that need AVX-512 now, and so may go to a node that has it although this one has not."""
+        self._saving: set[int] = set()
         self._kinds = [resource.daemon() for resource in RESOURCES]
 
     async def run(self) -> None:
@@ -131,6 +133,7 @@ class MigrationService:
         tree.  `hints` go to the destination's balancer.  Raises a MosixError that says where the process is now.
         """
         advice = msgspec.convert(hints or {}, Hints)
+        self._refuse_while_saving(pid)
 
         async def pass_on(step: MoveProgress) -> None:
             await progress(as_json(step))
@@ -168,6 +171,30 @@ class MigrationService:
         if report is None:
             raise MosixError("not-away", f"Process {pid} runs at home; there is nothing to recover.", 255)
         return as_json(report)
+
+    async def save(self, pid: int, request: SaveRequest) -> None:
+        """Have a tree sent to the caller for a checkpoint, after bringing home what is still away of it.
+
+        No move of `pid` may be in progress, and none begins meanwhile.  Raises MosixError.
+        """
+
+        async def ignore(_step: MoveProgress) -> None:
+            return
+
+        self._refuse_while_saving(pid)
+        self._saving.add(pid)
+        try:
+            if self._homes.entry(root := self.root_of(pid)) is not None:  # a local guest
+                await self._ask_shim(read_facts(root), RejoinRequest(), ignore)
+            await self._bring_descendants_home(pid, ignore)
+            await self._homes.start(read_facts(pid))
+            await self._homes.save(pid, request, ignore)
+        finally:
+            self._saving.discard(pid)
+
+    def _refuse_while_saving(self, pid: int) -> None:
+        if pid in self._saving:
+            raise MosixError("busy", f"Process {pid} is being saved, and stays at home; try again afterwards.", 255)
 
     async def _move(self, pid: int, to: int, progress: ReportProgress, hints: Hints) -> MoveReport | None:
         """Returns None if the process is there already."""

@@ -6,6 +6,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Iterator
+from contextvars import ContextVar
 
 from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
 from migrated.core.reasons.returning import WhyNotBack
@@ -19,6 +20,8 @@ _CLONE_THREAD = 0x100 | 0x200 | 0x400 | 0x800 | 0x10000 | 0x40000
 # How long to retry: another process may take the wanted ID first, but is usually short-lived.
 _CLONE_TIMEOUT_S = scaled(3.0)
 _EXIT_TIMEOUT_S = scaled(10.0)
+ID_CHOOSER: ContextVar[Callable[[int], contextlib.AbstractContextManager[None]]] = ContextVar("ID_CHOOSER")
+"""What does the work of `next_id` in a process that may not set the kernel's counter itself."""
 
 
 def match_threads(pid: int, tracees: list[Tracee], wanted: set[int], prepare: Callable[[Tracee], None]) -> None:
@@ -50,13 +53,17 @@ def _create(pid: int, tid: int, tracees: list[Tracee], prepare: Callable[[Tracee
     raise InPlaceRestoreFailed(pid, WhyNotBack.THREAD_ID_TAKEN(tid=tid))  # by a thread, a group or a session
 
 
-@contextlib.contextmanager
-def next_id(tid: int) -> Iterator[None]:
+def next_id(tid: int) -> contextlib.AbstractContextManager[None]:
     """Within the block, make the next new thread or process get the ID `tid` if it is free.
 
     The kernel's counter is put back afterwards, because the IDs after `tid` may belong to other tasks created on the
     host.
     """
+    return ID_CHOOSER.get(_counter_below)(tid)
+
+
+@contextlib.contextmanager
+def _counter_below(tid: int) -> Iterator[None]:
     with open("/proc/sys/kernel/ns_last_pid", "r+b", buffering=0) as counter:
         last = counter.read()
         os.pwrite(counter.fileno(), b"%d" % (tid - 1), 0)

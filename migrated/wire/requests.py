@@ -7,7 +7,7 @@ fields with defaults.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import msgspec
 
@@ -89,7 +89,26 @@ class ShutOutRequest(msgspec.Struct, frozen=True, tag_field="op", tag="shut-out"
         return node_id in self.node_ids if node_id else node in self.nodes
 
 
-MovingRequest = MoveRequest | HomeRequest | RejoinRequest | RecoverRequest
+class CallerSocket(msgspec.Struct, frozen=True):
+    """A command as the control socket has shown it, and its descriptor of one end of a socket pair that it has made."""
+
+    pid: int
+    uid: int
+    gid: int
+    fd: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+
+
+AfterSave = Literal["run", "stop", "exit"]
+
+
+class SaveRequest(msgspec.Struct, frozen=True, tag_field="op", tag="save"):
+    """Send the tree, which is at home, to the caller for a checkpoint.  The result is an empty MoveReport."""
+
+    caller: CallerSocket
+    then: AfterSave
+
+
+MovingRequest = MoveRequest | HomeRequest | RejoinRequest | RecoverRequest | SaveRequest
 ShimRequest = MovingRequest | StatusRequest | CancelRequest | ShutOutRequest
 
 

@@ -3,7 +3,7 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from migrated.jail.guest_records import Away, GuestRecord
-from migrated.wire.requests import MoveReport
+from migrated.wire.requests import AfterSave, MoveReport
 from omdiscd.control.verb_form import PID, VerbArgument, VerbForm
 from omdiscd.migration.log import Cursor, LoggedMove
 from omdiscd.migration.recalls import RecallOrder
@@ -66,6 +66,14 @@ class MovesResult(TypedDict):
     nodes: Annotated[dict[str, MovesOfNode], "by home node; another node is left out if it is silent or has no news"]
 
 
+class CheckpointResult(TypedDict):
+    notices: list[str]
+
+
+class RestartResult(TypedDict):
+    """Empty."""
+
+
 FORMS = {
     "migrate": VerbForm(
         "Moves a process tree, and returns when it runs at the destination. Progress lines name the `phase`.",
@@ -84,6 +92,24 @@ FORMS = {
         "Brings a process tree home at once: from its recovery point, unless its host answers.",
         MoveReport,
         {"pid": PID, "inexact": VerbArgument(bool, "do so even if other processes have used what it has written")},
+    ),
+    "checkpoint": VerbForm(
+        "Sends a process tree to its own user, for a [checkpoint](checkpoints.md). For `migrate` only.",
+        CheckpointResult,
+        {
+            "pid": PID,
+            "fd": VerbArgument(int, "the caller's descriptor of one end of a socket pair", is_required=True),
+            "then": VerbArgument(AfterSave, "what the tree does once it is stored", is_required=True),
+        },
+    ),
+    "restart": VerbForm(
+        "Starts a keeper with the caller's rights, for a [restart](checkpoints.md). For `mosrun` only.",
+        RestartResult,
+        {
+            "fd": VerbArgument(int, "the caller's descriptor of one end of a socket pair", is_required=True),
+            "ids": VerbArgument(list[int], "the process and thread ids that it may choose", is_required=True),
+            "clocks_ns": VerbArgument(list[int], "the least CLOCK_MONOTONIC and CLOCK_BOOTTIME", is_required=True),
+        },
     ),
     "where": VerbForm("Where a process runs.", WhereResult, {"pid": PID}),
     "cantmove": VerbForm("Why a process cannot move.", CantmoveResult, {"pid": PID}),

@@ -26,6 +26,19 @@ import json, omprotocol.control
 print(json.dumps({verb: omprotocol.control.request(verb) for verb in ("follow.begin", "follow.end")}))
 """
 """These verbs are about their caller, which must therefore run in the node."""
+CHECKPOINTS = """
+import json, socket, subprocess, threading
+from migrated.checkpoint.file.frames import read_frames
+from migrated.checkpoint.saving.handshake import STORED
+from omprotocol.control import request
+null = subprocess.DEVNULL
+job = subprocess.Popen(["sleep", "600"], stdin=null, stdout=null, stderr=null)
+(ours, theirs), (_, keepers) = socket.socketpair(), socket.socketpair(type=socket.SOCK_SEQPACKET)
+threading.Thread(target=lambda: list(read_frames(ours.makefile("rb"))) and ours.send(STORED), daemon=True).start()
+saved = request("checkpoint", {"pid": job.pid, "fd": theirs.fileno(), "then": "exit"})
+started = request("restart", {"fd": keepers.fileno(), "ids": [], "clocks_ns": [0, 0]})
+print(json.dumps({"checkpoint": saved, "restart": started}))
+"""
 
 
 def assert_fields(value: Any, kind: Any) -> None:
@@ -92,8 +105,9 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
             (row,) = call(host, "node.ask", node=1, verb="process.table", args={"pid": pid})["rows"]
             call(home, "process.renice", pid=pid, start=row["start"], value=5)
             call(home, "process.signal", pid=pid, start=row["start"], name="SIGKILL")
-        for verb, result in json.loads(home.run([sys.executable, "-c", FOLLOW]).stdout).items():
-            check(verb, result)
+        for program in FOLLOW, CHECKPOINTS:
+            for verb, result in json.loads(home.run([sys.executable, "-c", program]).stdout).items():
+                check(verb, result)
         call(home, "admin.decay", interval=2, slow=975, fast=926)
         call(home, "node.find", name=call(home, "node.whois", node=2)["address"])
         for verb in sorted(FORMS.keys() - called, reverse=True):

@@ -21,6 +21,7 @@ from migrated.home.precopy import precopy_back, resuming_on_failure
 from migrated.home.recovery.keeper import PointKeeper, recover_by_daemon
 from migrated.home.recovery.recover import recover
 from migrated.home.requests.retries import Retries, RetryRule
+from migrated.home.requests.save import save_tree
 from migrated.home.reservation import cancelling_on_failure, offering_early
 from migrated.home.state import HomeState, HostSession
 from migrated.home.supervise import Supervisor
@@ -35,6 +36,7 @@ from migrated.wire.requests import (
     RecoverRequest,
     RejoinRequest,
     ReportProgress,
+    SaveRequest,
 )
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -116,6 +118,8 @@ class HomeMoves:
     async def _carry_out(self, request: MovingRequest, progress: ReportProgress, *, is_recall: bool) -> MoveReport:
         home = self._home
         home.request.begin(is_recall=is_recall)
+        if isinstance(request, SaveRequest):
+            return await save_tree(home, request)
         if isinstance(request, RecoverRequest):
             if not await self._host_answers():
                 return await self._recover(progress, may_be_inexact=request.may_be_inexact)

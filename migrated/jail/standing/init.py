@@ -24,10 +24,10 @@ from migrated.jail.standing.packets import SPAWNER_DIR
 from migrated.jail.standing.spawner_program import PROGRAM
 from migrated.linux import seqpacket, syscalls
 from migrated.linux.cgroup_limits import GuestLimits
+from migrated.linux.clock import CLONE_NEWTIME, advance_clocks
 from migrated.linux.process_title import PREFIX
 from migrated.probe.sched_attributes import Attributes, change_attributes, read_attributes
 
-_CLONE_NEWTIME: Final = 0x80
 _NAME: Final = f"{PREFIX}jail"
 
 
@@ -52,8 +52,8 @@ def _build(spec: JailSpec, fuse_fd: int | None, sock: socket.socket) -> None:
     os.umask(0o022)
     os.setsid()
     namespaces = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS
-    syscalls.unshare(namespaces | _CLONE_NEWTIME)
-    _advance_clocks(spec.clocks_ahead_ns)
+    syscalls.unshare(namespaces | CLONE_NEWTIME)
+    advance_clocks(spec.clocks_ahead_ns)
     disable_imports()
     rootfs.build(spec, fuse_fd, None, lambda: send_event(sock, RootMounted()))
     set_host_names(spec)
@@ -65,16 +65,6 @@ def _reset_attributes() -> None:
     change_attributes(1, msgspec.structs.replace(read_attributes([1])[1], processors=[]), Attributes())
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-
-def _advance_clocks(ahead_ns: tuple[int, int]) -> None:
-    """Set the offsets of the children's time namespace.  They begin as those of the caller's (time_namespaces(7))."""
-    file = Path("/proc/self/timens_offsets")
-    lines = []
-    for line, more_ns in zip(file.read_bytes().splitlines(), ahead_ns, strict=True):
-        clock, seconds, nanoseconds = line.split()
-        lines.append(b"%b %d %d\n" % (clock, *divmod(int(seconds) * 10**9 + int(nanoseconds) + more_ns, 10**9)))
-    file.write_bytes(b"".join(lines))
 
 
 def _become_spawner(sock: socket.socket) -> NoReturn:

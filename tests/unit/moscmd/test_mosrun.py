@@ -91,3 +91,19 @@ def test_any_arguments_parse_or_give_a_usage_error(words: list[str]) -> None:
     except MosixError as error:
         program = [error.code]
     assert program
+
+
+def test_checkpoints_go_with_the_other_options() -> None:
+    wishes = parse_wishes(["--every", "60", "-l", "--checkpoint", "-file", "prog", "--restart"])
+    assert (wishes.checkpoint, wishes.every_s, wishes.lock, wishes.program) == (
+        "-file",
+        60,
+        False,
+        ["prog", "--restart"],
+    )
+
+
+@pytest.mark.parametrize("words", ["--checkpoint", "--every 5 p", "--checkpoint f --every 0 p", "-l --restart f"])
+def test_incomplete_options_for_checkpoints_are_refused(words: str) -> None:
+    with pytest.raises(MosixError, match="mosrun --help"):
+        parse_wishes(words.split())

@@ -1,0 +1,1 @@
+"""Checkpoints to a file.  Root never opens the file; see docs/dev/checkpoints.md."""

@@ -1,0 +1,90 @@
+"""The framing of a checkpoint: a first line, and then frames with a tag, a length and a CRC.
+
+A frame's CRC begins with its number, so that a frame which is missing or out of place is noticed too.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Callable, Iterator
+from typing import BinaryIO, Final, NamedTuple
+
+from omprotocol.errors import MosixError
+
+MAGIC: Final = b"openMosix checkpoint "
+FIRST_LINE: Final = MAGIC + b"1\n"
+FATE, JOB, PAGES, DATA, FILES, END = b"FATE", b"JOB ", b"PAGE", b"DATA", b"FILE", b"END "
+PLACE: Final = struct.Struct("<IQ")
+"""Begins a PAGES frame (PID and address) and a DATA frame (number of the copy, and offset)."""
+FRAME_BYTES_MAX: Final = 256 << 20
+_HEAD: Final = struct.Struct("<4sII")
+_KNOWN: Final = frozenset({FATE, JOB, PAGES, DATA, FILES})
+
+
+class CheckpointFrame(NamedTuple):
+    """One frame.  `offset`: that of its payload in the file."""
+
+    tag: bytes
+    payload: bytes
+    offset: int
+
+
+class FrameWriter:
+    """Writes the first line, and then frames."""
+
+    def __init__(self, write: Callable[[bytes], object]) -> None:
+        self._write, self._count = write, 0
+        write(FIRST_LINE)
+
+    def add(self, tag: bytes, *parts: bytes) -> None:
+        """Write one frame, whose payload is `parts`.  Raises OSError, MosixError."""
+        if sum(map(len, parts)) > FRAME_BYTES_MAX:
+            raise MosixError("too-large", f"its description is larger than {FRAME_BYTES_MAX >> 20} MiB")
+        for part in (head_of(self._count, tag, *parts), *filter(None, parts)):
+            self._write(part)
+        self._count += 1
+
+
+def head_of(number: int, tag: bytes, *parts: bytes) -> bytes:
+    """The bytes that precede the payload `parts` in the frame with this number, counted from 0."""
+    crc = zlib.crc32(tag, number & 0xFFFF_FFFF)
+    for part in parts:
+        crc = zlib.crc32(part, crc)
+    return _HEAD.pack(tag, sum(map(len, parts)), crc)
+
+
+def read_frames(source: BinaryIO) -> Iterator[CheckpointFrame]:
+    """Read from the first line to END, and yield the frames in between that this release knows.
+
+    Raises MosixError, whose message is a clause about "it", and OSError.
+    """
+    if (line := source.readline(2 * len(FIRST_LINE))) != FIRST_LINE:
+        is_newer = line.startswith(MAGIC) and line[len(MAGIC) : -1].isdigit() and line.endswith(b"\n")
+        raise _too_new() if is_newer else MosixError("no-checkpoint", "it is not a checkpoint")
+    number, offset = 0, len(FIRST_LINE)
+    while len(head := source.read(_HEAD.size)) == _HEAD.size:
+        tag, length, _ = _HEAD.unpack(head)
+        if length > FRAME_BYTES_MAX:
+            raise damaged(f"frame {number} is too long")
+        if len(payload := source.read(length)) < length:
+            break
+        if head != head_of(number, tag, payload):
+            raise damaged(f"frame {number} has a wrong checksum")
+        if tag == END:
+            return
+        if tag in _KNOWN:
+            yield CheckpointFrame(tag, payload, offset + _HEAD.size)
+        elif not tag.islower():
+            raise _too_new()
+        number, offset = number + 1, offset + _HEAD.size + length
+    raise MosixError("incomplete", "it is incomplete")
+
+
+def damaged(how: str) -> MosixError:
+    """The error for a file that breaks the format."""
+    return MosixError("damaged", f"it is damaged ({how})")
+
+
+def _too_new() -> MosixError:
+    return MosixError("too-new", "it needs a later release of openMosix")

@@ -1,0 +1,117 @@
+"""Reads and checks a checkpoint file.  Errors are MosixError, with a clause about "it" as the message, and OSError."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import BinaryIO, Final, TypeVar
+
+import msgspec
+
+from migrated.checkpoint.file import frames
+from migrated.checkpoint.file.frames import PLACE, CheckpointFrame, damaged, read_frames
+from migrated.checkpoint.file.records import ID_LIMIT, IDS_MAX, JobFate, SavedFile, SavedFiles, SavedJob
+from migrated.core.msgpack_paths import decode
+
+_Record = TypeVar("_Record")
+_JOB: Final = msgspec.msgpack.Decoder(SavedJob)
+_FILES: Final[msgspec.msgpack.Decoder[list[SavedFile]]] = msgspec.msgpack.Decoder(SavedFiles)
+
+
+@dataclass
+class CheckpointFile:
+    """A file that has been checked from end to end.
+
+    `pieces`: for each copy, the offset in it, the offset in `source` and the length of each of its DATA frames.
+    """
+
+    source: BinaryIO
+    fate: JobFate
+    job: SavedJob
+    files: list[SavedFile]
+    pieces: dict[int, list[tuple[int, int, int]]]
+    memory_bytes: int
+
+    def pages(self) -> Iterator[tuple[int, int, bytes]]:
+        """Read the file again, and yield PID, address and contents of each run of pages."""
+        self.source.seek(0)
+        for frame in read_frames(self.source):
+            if frame.tag == frames.PAGES:
+                yield *_place_of(frame), frame.payload[PLACE.size :]
+
+    def unpack(self, copy: int, size: int, fd: int) -> None:
+        """Replace the contents of the file `fd` by those of a copy."""
+        os.ftruncate(fd, 0)
+        os.ftruncate(fd, size)
+        with open(fd, "wb", closefd=False) as target:
+            for at, offset, length in self.pieces.get(copy, ()):
+                target.seek(at)
+                target.write(os.pread(self.source.fileno(), length, offset))
+
+
+def read_checkpoint(source: BinaryIO) -> CheckpointFile:
+    """Read the whole file.  Keeps the descriptions in memory, but no pages and no copies."""
+    source.seek(0)
+    rest = read_frames(source)
+    fate, job = read_beginning(rest)
+    files: list[SavedFile] | None = None
+    pieces: dict[int, list[tuple[int, int, int]]] = {}
+    pids, memory_bytes = {state.pid for state in job.states}, 0
+    for frame in rest:
+        length = len(frame.payload) - PLACE.size
+        if frame.tag == frames.PAGES and _place_of(frame)[0] in pids:
+            memory_bytes += length
+        elif frame.tag == frames.DATA:
+            copy, at = _place_of(frame)
+            pieces.setdefault(copy, []).append((at, frame.offset + PLACE.size, length))
+        elif frame.tag == frames.FILES and files is None:
+            files = _decoded(frame, _FILES)
+        else:
+            raise damaged("a frame is out of place")
+    if files is None or source.read(1):
+        raise damaged("its end is out of place")
+    if not all(one.path.startswith("/") and "\0" not in one.path for one in files):
+        raise damaged("a path is invalid")
+    return CheckpointFile(source, fate, job, files, pieces, memory_bytes)
+
+
+def read_beginning(rest: Iterator[CheckpointFrame]) -> tuple[JobFate, SavedJob]:
+    """Take the first two frames."""
+    fate, job = next(rest, None), next(rest, None)
+    if fate is None or job is None or (fate.tag, job.tag) != (frames.FATE, frames.JOB):
+        raise damaged("a frame is out of place")
+    if fate.payload not in set(JobFate):
+        raise damaged("the job's fate is unknown")
+    return JobFate(fate.payload), decode_job(job)
+
+
+def decode_job(frame: CheckpointFrame) -> SavedJob:
+    """Decode a JOB frame."""
+    job = _decoded(frame, _JOB)
+    pids = [*(state.pid for state in job.states), *job.zombies]
+    if sorted(pids) != sorted(job.states[0].kin) or not all(state.threads for state in job.states):
+        raise damaged("its processes do not form a tree")
+    if len(ids := job.ids) > IDS_MAX or not all(1 < one < ID_LIMIT for one in ids):
+        raise damaged("its ids are out of range")
+    return job
+
+
+def set_fate(fd: int, fate: JobFate) -> None:
+    """Rewrite the first frame, durably.  It lies within one sector, so a power cut leaves the old one or the new."""
+    os.pwrite(fd, frames.head_of(0, frames.FATE, fate.value) + fate.value, len(frames.FIRST_LINE))
+    os.fsync(fd)
+
+
+def _place_of(frame: CheckpointFrame) -> tuple[int, int]:
+    if len(frame.payload) < PLACE.size:
+        raise damaged("a frame is too short")
+    owner, position = PLACE.unpack_from(frame.payload)
+    return owner, position
+
+
+def _decoded(frame: CheckpointFrame, decoder: msgspec.msgpack.Decoder[_Record]) -> _Record:
+    try:
+        return decode(frame.payload, decoder)
+    except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
+        raise damaged(str(error)) from None

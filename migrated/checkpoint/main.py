@@ -1,0 +1,89 @@
+"""The program through which `migrate` and `mosrun` use checkpoints, since a command cannot import this package.
+
+    save PID FILE run|stop|exit     write a checkpoint
+    inspect                         describe the one at standard input, and say whether it could be restarted
+    order                           the arguments of the verb `restart` for it, unless its job is running
+
+It runs as the user, and prints the lines of the control protocol: progress, and then a result or an error.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+from typing import Any, BinaryIO
+
+import msgspec
+
+from migrated.checkpoint.file.frames import read_frames
+from migrated.checkpoint.file.reader import read_beginning, read_checkpoint
+from migrated.checkpoint.restarting.assessment import assess, owner_reason, running_reason
+from migrated.checkpoint.saving.writer import save
+from migrated.wire.requests import AfterSave
+from omprotocol.at_home import require_home
+from omprotocol.errors import MosixError
+
+
+def main() -> None:
+    """Carry out one of the three."""
+    for signo in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(signo, signal.default_int_handler)  # so that a draft with a name is removed
+    try:
+        require_home()
+        _print(ok=True, result=_carry_out(sys.argv[1:]))
+    except MosixError as error:
+        _print(ok=False, error=error.to_wire())
+    except OSError as error:
+        _print(ok=False, error=MosixError("failed", str(error.strerror)).to_wire())
+    except KeyboardInterrupt:
+        sys.exit(128 + signal.SIGINT)
+
+
+def _carry_out(words: list[str]) -> dict[str, Any]:
+    match words:
+        case ["save", pid, path, then]:
+            return save(int(pid), path, msgspec.convert(then, AfterSave), lambda step: _print(progress=step))
+        case ["inspect"]:
+            return _inspect(sys.stdin.buffer)
+        case ["order"]:
+            _, job = read_beginning(read_frames(sys.stdin.buffer))
+            if why := running_reason(job):
+                raise MosixError("running", why)
+            return {"ids": job.ids, "clocks_ns": job.clocks_ns}
+    raise MosixError("usage", "this program is for migrate and mosrun")
+
+
+def _inspect(source: BinaryIO) -> dict[str, Any]:
+    checkpoint = read_checkpoint(source)
+    job, assessment = checkpoint.job, assess(checkpoint)
+    return {
+        "command": job.command,
+        "pid": job.pid,
+        "uid": job.uid,
+        "host": job.host,
+        "time_s": job.time_ns / 1e9,
+        "directory": job.states[0].cwd,
+        "processes": len(job.states),
+        "threads": sum(len(state.threads) for state in job.states),
+        "memory_bytes": checkpoint.memory_bytes,
+        "fate": checkpoint.fate.name.lower().replace("_", "-"),
+        "files": [{"path": one.path, "role": one.role, "is_stored": one.copy is not None} for one in checkpoint.files],
+        "obstacles": [*filter(None, (owner_reason(source.fileno(), job), running_reason(job))), *assessment.obstacles],
+        "doubts": assessment.doubts,
+        "needs_new_input": job.reads_stream,
+    }
+
+
+def _print(**line: Any) -> None:
+    data = json.dumps(line).encode() + b"\n"
+    try:
+        while data:
+            data = data[os.write(1, data) :]
+    except BrokenPipeError:
+        raise KeyboardInterrupt from None  # the command has been killed
+
+
+if __name__ == "__main__":
+    main()

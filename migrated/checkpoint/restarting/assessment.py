@@ -1,0 +1,151 @@
+"""Decides whether a checkpoint can be restarted here and now, and whether that would be exact.  Only reads."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of
+from migrated.checkpoint.file.reader import CheckpointFile
+from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
+from migrated.core.processor import lacking
+from migrated.linux.cpuid import this_processor
+from migrated.linux.procfs import innermost_id
+from migrated.probe.status import boot_id, read_auxv, read_facts
+from omprotocol.errors import MosixError
+
+SET_ASIDE_SUFFIX: Final = ".after-checkpoint-"
+_SEARCHED_MAX, _SHOWN = 20_000, 5
+
+
+@dataclass
+class RestartAssessment:
+    """`obstacles` forbid a restart, and `doubts` need --force.  Each is a clause.
+
+    `grown`: output files that are to be cut back.  `rewritten`: those that are to be replaced by their copies.
+    `outdated`: mapped files in place of which the job gets their copies.
+    """
+
+    obstacles: list[str] = field(default_factory=list)
+    doubts: list[str] = field(default_factory=list)
+    grown: list[SavedFile] = field(default_factory=list)
+    rewritten: list[SavedFile] = field(default_factory=list)
+    outdated: list[SavedFile] = field(default_factory=list)
+
+
+def assess(checkpoint: CheckpointFile) -> RestartAssessment:
+    """Reads the job's files.  The caller checks `running_reason` itself, which depends on its namespaces."""
+    job, result = checkpoint.job, RestartAssessment()
+    result.obstacles += [*_machine_obstacles(job), *_directory_obstacles(job)]
+    if checkpoint.fate is not JobFate.ENDED:
+        result.doubts.append(_ran_on(checkpoint))
+    for file in checkpoint.files:
+        try:
+            _compare(file, result, has_ended=checkpoint.fate is JobFate.ENDED)
+        except OSError as error:
+            result.obstacles.append(f"{file.path} cannot be opened ({error.strerror})")
+    if result.grown:
+        result.doubts.append(f"these have grown, and would be cut back: {few([one.path for one in result.grown])}")
+    if result.rewritten:
+        result.doubts.append(f"these have changed, and would be set back: {few([x.path for x in result.rewritten])}")
+    return result
+
+
+def running_reason(job: SavedJob) -> str:
+    """Why the job seems to be running on this node, as its original or after any restart; "" if it does not."""
+    vectors = {state.pid: state.program.vector for state in job.states}  # they have addresses that are random
+    originals = job.originals if job.boot_id == boot_id() else {}
+    for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+        with contextlib.suppress(OSError, MosixError):  # it has ended, or is another user's
+            vector = vectors.get(innermost_id(pid))
+            if (vector is None and pid not in originals) or (facts := read_facts(pid)).state in "ZX":
+                continue
+            if originals.get(pid) == facts.start_ticks or vector == read_auxv(pid):
+                return f"the job is still there, as process {pid}"
+    return ""
+
+
+def owner_reason(fd: int, job: SavedJob) -> str:
+    """A restart runs whatever the file holds, so nobody else may have written it."""
+    status = os.fstat(fd)
+    if status.st_uid != os.getuid() or job.uid != os.getuid():
+        return "the file or its job belongs to another user"
+    return "other users may write to the file" if status.st_mode & (stat.S_IWGRP | stat.S_IWOTH) else ""
+
+
+def few(names: list[str]) -> str:
+    """The first few in one line."""
+    return ", ".join(names[:_SHOWN]) + (f" and {len(names) - _SHOWN} more" if len(names) > _SHOWN else "")
+
+
+def _machine_obstacles(job: SavedJob) -> Iterator[str]:
+    if job.gid != os.getgid():
+        yield f"the job had the group {job.gid}, and this command has {os.getgid()}"
+    if missing := lacking(this_processor(), job.processor):
+        yield f"this processor lacks {few(missing)}"
+    elif this_processor().xsave != job.processor.xsave:  # the dynamic loader has noted how much room they take
+        yield "this processor has other vector registers"
+
+
+def _directory_obstacles(job: SavedJob) -> Iterator[str]:
+    opened = [file for state in job.states for file in state.files if file.kind == "directory"]
+    opened = [file for file in opened if not file.link.startswith(KERNEL_FILES)]
+    for path in dict.fromkeys([*(state.cwd for state in job.states), *(file.link for file in opened)]):
+        if not os.path.isdir(path):
+            yield f"the directory {path} is missing"
+    for file in opened:
+        if file.offset and os.path.isdir(file.link) and os.stat(file.link).st_ino != file.inode:
+            yield f"the job was reading the directory {file.link}, which has been replaced"
+
+
+def _compare(file: SavedFile, result: RestartAssessment, *, has_ended: bool) -> None:
+    more_bytes = _growth(file)
+    # What follows in the log of a job that has ended is from others, and the job would have appended behind it.
+    if more_bytes == 0 or (more_bytes and file.role == "appended" and has_ended):
+        return
+    if more_bytes and file.is_output:
+        result.grown.append(file)
+    elif file.copy is None or (file.is_output and not os.path.isdir(os.path.dirname(file.path))):
+        result.obstacles.append(f"{file.path} {'has changed' if os.path.exists(file.path) else 'is missing'}")
+    else:
+        (result.rewritten if file.is_output else result.outdated).append(file)
+
+
+def _growth(file: SavedFile) -> int | None:
+    """By how much the file has grown; None if it is missing or no longer begins as it did.  Raises OSError."""
+    try:
+        fd = os.open(file.path, (os.O_RDWR if file.is_output else os.O_RDONLY) | os.O_NONBLOCK)
+    except FileNotFoundError:
+        return None
+    try:
+        if not stat.S_ISREG((status := os.fstat(fd)).st_mode):
+            raise OSError(0, "Not a regular file")
+        is_alike = digest_of(fd, file.size) == file.sha256 if file.sha256 else status.st_mtime_ns == file.mtime_ns
+        return status.st_size - file.size if is_alike else None
+    finally:
+        os.close(fd)
+
+
+def _ran_on(checkpoint: CheckpointFile) -> str:
+    how = "has been restarted from it before" if checkpoint.fate is JobFate.RESTARTED else "ran on after it"
+    changed = list(_changed_near(checkpoint))
+    hint = f" (changed since, and not set back: {few(changed)})" if changed else ""
+    return f"the job {how}, and what it has written to files that it did not have open then is not known{hint}"
+
+
+def _changed_near(checkpoint: CheckpointFile) -> Iterator[str]:
+    """A hint only: some files below the working directory that are newer than the checkpoint."""
+    job, own = checkpoint.job, os.fstat(checkpoint.source.fileno())
+    known = {file.path for file in checkpoint.files}
+    paths = (os.path.join(top, name) for top, inner, names in os.walk(job.states[0].cwd) for name in (*names, *inner))
+    for path in itertools.islice(paths, _SEARCHED_MAX):
+        with contextlib.suppress(OSError):
+            status = os.lstat(path)
+            is_newer = stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.time_ns
+            if is_newer and path not in known and SET_ASIDE_SUFFIX not in path and not os.path.samestat(status, own):
+                yield path

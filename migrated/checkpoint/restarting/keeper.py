@@ -1,0 +1,127 @@
+"""The keeper: the user's process that restarts a job, and then stays as its parent.
+
+It talks to `mosrun --restart` over a SEQPACKET socket, in JSON.  It gets the options, with descriptors for the standard
+streams and the checkpoint.  It sends `progress`, `notice`, and then either `error`, or `started` with a pidfd of the
+job and at last its wait `status`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import resource
+import select
+import socket
+import time
+from functools import partial
+from typing import Any, BinaryIO, Final
+
+from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint, set_fate
+from migrated.checkpoint.file.records import JobFate
+from migrated.checkpoint.restarting.assessment import RestartAssessment, assess, few, owner_reason
+from migrated.checkpoint.restarting.id_server import borrowed_id
+from migrated.checkpoint.restarting.restore import restore_job
+from migrated.checkpoint.restarting.set_back import OutputFiles
+from migrated.checkpoint.restarting.stand_in_files import StandInFiles
+from migrated.inplace.restore_threads import ID_CHOOSER
+from omprotocol.errors import MosixError
+
+_OPTIONS_BYTES, _PROGRESS_S = 4096, 0.2
+_APART: Final = "One of its process ids is taken here, so it has a PID namespace of its own, and cannot move."
+
+
+class _Command:
+    """The line to the command."""
+
+    def __init__(self, line: socket.socket) -> None:
+        self._line, self._shown_s = line, 0.0
+
+    def tell(self, fds: list[int] | None = None, **message: Any) -> None:
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # the job does not depend on it
+            socket.send_fds(self._line, [json.dumps(message).encode()], fds or [])
+
+    def show_pages(self, written_bytes: int) -> None:
+        if time.monotonic() > self._shown_s + _PROGRESS_S:
+            self.tell(progress={"phase": "restore", "bytes": written_bytes})
+            self._shown_s = time.monotonic()
+
+    def require_waiting(self) -> None:
+        events = select.poll()
+        events.register(self._line, 0)
+        if events.poll(0):
+            raise MosixError("interrupted", "the command has ended")
+
+
+def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
+    """Returns when the job has ended or was refused.  As PID 1 (`is_apart`) it also waits for the job's orphans."""
+    command = _Command(line)
+    options, (*streams, file), _, _ = socket.recv_fds(line, _OPTIONS_BYTES, 4)
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    ID_CHOOSER.set(partial(borrowed_id, ids))
+    with open(file, "rb") as source:  # the command has locked it, and the lock lasts as long as the job
+        try:
+            with ids:
+                pid = _restart(source, streams, command, **json.loads(options))
+        except Exception as error:  # an edited file can hold any value
+            why = str(error).rstrip(".") if isinstance(error, MosixError | OSError) else repr(error)
+            command.tell(error={"code": getattr(error, "code", "not-restarted"), "message": why})
+            return
+        finally:
+            for fd in streams:
+                os.close(fd)
+        if is_apart:
+            command.tell(notice=_APART)
+        command.tell([os.pidfd_open(pid)], started=True)
+        while (ended := os.wait())[0] != pid:
+            pass
+    command.tell(status=ended[1])
+    with contextlib.suppress(ChildProcessError):
+        while is_apart:
+            os.wait()
+
+
+def _restart(source: BinaryIO, streams: list[int], command: _Command, *, is_forced: bool, has_new_input: bool) -> int:
+    command.tell(progress={"phase": "check"})
+    checkpoint = read_checkpoint(source)
+    assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input)
+    outputs = OutputFiles(checkpoint, assessment)
+    with contextlib.closing(StandInFiles(checkpoint)) as stand_ins:
+
+        def commit() -> None:
+            stand_ins.close()
+            outputs.set_aside()
+            command.require_waiting()
+            if checkpoint.fate is JobFate.ENDED:
+                set_fate(source.fileno(), JobFate.RESTARTED)
+            outputs.set_back()
+
+        try:
+            stand_ins.provide(assessment.outdated)
+            outputs.create_missing()
+            restore_job(checkpoint, streams, command.show_pages, commit)
+        finally:
+            outputs.undo()
+            for notice in outputs.notices:
+                command.tell(notice=notice)
+    if assessment.outdated:
+        command.tell(notice=f"It goes on with its stored copies of {few([one.path for one in assessment.outdated])}.")
+    if checkpoint.job.states[0].stop_signal:
+        command.tell(notice="It is stopped, as it was when it was saved; SIGCONT continues it.")
+    return checkpoint.job.pid
+
+
+def _permitted(checkpoint: CheckpointFile, *, is_forced: bool, has_new_input: bool) -> RestartAssessment:
+    if why := owner_reason(checkpoint.source.fileno(), checkpoint.job):
+        raise MosixError("permission", why)
+    assessment = assess(checkpoint)
+    if assessment.obstacles:
+        raise MosixError("not-restarted", few(assessment.obstacles))
+    if assessment.doubts and not is_forced:
+        advice = "--force restarts it anyway, and keeps what it sets back"
+        raise MosixError("inexact", f"it might not be exact: {'; '.join(assessment.doubts)}. {advice}")
+    if checkpoint.job.reads_stream and not has_new_input:
+        advice = "with --new-input it reads on from this command's standard input"
+        raise MosixError("input-lost", f"the job was reading a pipe or socket from outside; {advice}")
+    return assessment

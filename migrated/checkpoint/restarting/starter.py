@@ -1,0 +1,180 @@
+"""The root part of a restart: starts a keeper for the caller, with no right that the caller lacks.
+
+The caller could fork one itself, but could give it neither the job's clocks nor the job's ids.  The daemon runs this
+module in a new interpreter, not in a fork of the zygote: the keeper's user can read its memory, which must hold no key.
+It reads a StartOrder, and prints one error as JSON, or nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import resource
+import signal
+import socket
+import sys
+from pathlib import Path
+from typing import Final, NoReturn
+
+import msgspec
+
+from migrated.checkpoint.callers import checked_caller
+from migrated.checkpoint.restarting import keeper
+from migrated.checkpoint.restarting.id_server import serve_ids
+from migrated.checkpoint.restarting.keeper_title import ROLE
+from migrated.checkpoint.restarting.order import StartOrder
+from migrated.inplace.reserve_pids import read_counter
+from migrated.inplace.sessions import has_group
+from migrated.linux import fs_syscalls, syscalls
+from migrated.linux.cgroups import groups_of
+from migrated.linux.clock import CLONE_NEWTIME, advance_clocks, uptimes_ns
+from migrated.linux.process_title import set_title
+from migrated.probe.sched_attributes import add_process_attributes, attributes_of_thread
+from migrated.probe.status import read_facts, read_rlimits
+from migrated.ptrace.capabilities import credentials_of
+from migrated.ptrace.tracee import raw_syscall
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+_READY: Final = b"ready"
+_START_S: Final = scaled(20.0)
+_NEAR: Final = 64
+"""The ids just ahead of the kernel's counter are as good as taken."""
+_MODEST_POLICIES: Final = os.SCHED_BATCH, os.SCHED_IDLE
+_SYS_KEYCTL, _JOIN_SESSION_KEYRING = 250, 1
+
+
+class _Inheritance:
+    """What a child of the caller would get from it."""
+
+    def __init__(self, order: StartOrder) -> None:
+        pid, self._uid, self._gid = order.caller.pid, order.caller.uid, order.caller.gid
+        self._groups, self._limits = read_facts(pid).groups, read_rlimits(pid)
+        self._cgroups = {one.path for one in groups_of(pid)} - {one.path for one in groups_of()}
+        self._nice, self._processors = os.getpriority(os.PRIO_PROCESS, pid), os.sched_getaffinity(pid)
+        self._attributes = attributes_of_thread(pid)
+        add_process_attributes(pid, self._attributes)
+        login = Path(f"/proc/{pid}/loginuid")
+        self._login = login.read_text() if login.exists() else ""
+
+    def take_settings(self) -> None:
+        """As root.  Raises OSError."""
+        for path in self._cgroups:
+            Path(path, "cgroup.procs").write_text("0")
+        os.sched_setaffinity(0, self._processors)
+        os.setpriority(os.PRIO_PROCESS, 0, self._nice)
+        policy = self._attributes.policy & ~os.SCHED_RESET_ON_FORK
+        os.sched_setscheduler(0, policy if policy in _MODEST_POLICIES else os.SCHED_OTHER, os.sched_param(0))
+        if self._attributes.io_priority != syscalls.io_priority(0):
+            syscalls.set_io_priority(0, self._attributes.io_priority)
+        with contextlib.suppress(PermissionError):  # only a value that is lower than ours is refused
+            Path("/proc/self/oom_score_adj").write_text(str(self._attributes.oom_score_adj))
+        with contextlib.suppress(OSError):  # it is for the audit log, and cannot be changed once it is set
+            Path("/proc/self/loginuid").write_text(self._login)
+
+    def take_rights(self) -> None:
+        """Give up root.  Raises OSError, also if the user may have no further process."""
+        may_raise, own = syscalls.has_capability(syscalls.CAP_SYS_RESOURCE), read_rlimits(os.getpid())
+        for number, limits in self._limits.items():
+            soft, hard = (one if may_raise else min(one, own[number][1]) for one in limits)
+            resource.setrlimit(number, (_as_rlimit(soft), _as_rlimit(hard)))
+        os.setgroups(self._groups)
+        os.setresgid(self._gid, self._gid, self._gid)
+        os.setresuid(self._uid, self._uid, self._uid)
+        if self._uid and credentials_of(os.getpid(), 0).permitted:
+            raise PermissionError("the daemon's secure bits would leave it capabilities")
+        with contextlib.suppress(OSError):  # then no process here can use a keyring
+            raw_syscall(_SYS_KEYCTL, _JOIN_SESSION_KEYRING, 0)  # or it would possess the daemon's
+        if (child := os.fork()) == 0:  # setresuid(2) does not enforce RLIMIT_NPROC
+            os._exit(0)
+        os.waitpid(child, 0)
+
+
+def main() -> None:
+    """Returns once the keeper runs as the user."""
+    try:
+        _start(msgspec.json.decode(sys.stdin.buffer.read(), type=StartOrder))
+    except MosixError as error:
+        print(json.dumps(error.to_wire()))
+    except OSError as error:
+        print(json.dumps(MosixError("not-restarted", f"The job was not restarted: {error}.").to_wire()))
+
+
+def _start(order: StartOrder) -> None:
+    with checked_caller(order.caller) as line:
+        inheritance = _Inheritance(order)
+    ahead_ns = [max(0, saved - now) for saved, now in zip(order.clocks_ns, uptimes_ns(), strict=True)]
+    if any(ahead_ns):  # or a sleep until a given time would last as long as the old uptime
+        syscalls.unshare(CLONE_NEWTIME)
+        advance_clocks((ahead_ns[0], ahead_ns[1]))
+    if is_apart := _is_any_taken(order.ids):
+        syscalls.unshare(syscalls.CLONE_NEWPID)
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    if (child := os.fork()) == 0:
+        _become_keeper(order, inheritance, line, theirs, is_apart=is_apart)
+    theirs.close()
+    ours.settimeout(_START_S)
+    said = b""
+    with contextlib.suppress(TimeoutError):
+        said = ours.recv(4096)
+    if said != _READY:
+        os.kill(child, signal.SIGKILL)
+        raise OSError(said.decode(errors="replace") or "its keeper did not start")
+
+
+def _is_any_taken(ids: list[int]) -> bool:
+    last, limit = read_counter()
+    return any(
+        0 < one - last <= _NEAR or one >= limit or os.path.exists(f"/proc/{one}") or has_group(one) for one in ids
+    )
+
+
+def _become_keeper(
+    order: StartOrder, inheritance: _Inheritance, line: socket.socket, starter: socket.socket, *, is_apart: bool
+) -> NoReturn:
+    try:
+        try:
+            ids = _leave_root(order, inheritance, {line.fileno(), starter.fileno()}, is_apart=is_apart)
+        except OSError as error:
+            starter.send(str(error).encode())
+            raise
+        starter.send(_READY)
+        starter.close()
+        fs_syscalls.prctl(fs_syscalls.PR_SET_DUMPABLE, 1)  # its children inherit that, and it must trace them
+        keeper.keep(line, ids, is_apart=is_apart)
+    finally:
+        os._exit(0)
+
+
+def _leave_root(order: StartOrder, inheritance: _Inheritance, kept: set[int], *, is_apart: bool) -> socket.socket:
+    """Returns the socket of the id server."""
+    os.setsid()
+    set_title(ROLE, "")
+    null = os.open(os.devnull, os.O_RDWR)
+    for fd in range(3):
+        os.dup2(null, fd)
+    syscalls.close_descriptors_except({0, 1, 2, *kept})
+    if is_apart:
+        syscalls.unshare(syscalls.CLONE_NEWNS)
+        syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
+        syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
+    inheritance.take_settings()
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    if os.fork() == 0:
+        try:
+            syscalls.close_descriptors_except({0, 1, 2, theirs.fileno()})
+            serve_ids(theirs, set(order.ids))
+        finally:
+            os._exit(0)
+    theirs.close()
+    inheritance.take_rights()
+    return ours
+
+
+def _as_rlimit(value: int) -> int:
+    return value if value < 1 << 63 else resource.RLIM_INFINITY
+
+
+if __name__ == "__main__":
+    main()

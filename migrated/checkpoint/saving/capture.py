@@ -1,0 +1,202 @@
+"""Reads a frozen tree, as root, and turns it into frames.
+
+The tree is traced only while its state is read, which takes milliseconds: it would die with its tracer.  Its memory is
+copied while it is merely frozen, and the daemon thaws it if the shim dies then.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import socket
+import stat
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from migrated.checkpoint.file import frames
+from migrated.checkpoint.file.frames import PLACE, FrameWriter
+from migrated.checkpoint.file.records import FILES_MAX, NamelessFile, SavedJob
+from migrated.checkpoint.saving.obstacles import SavableTree, Unsavable, check_captured
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.msgpack_paths import encode
+from migrated.deputy.file_locks import read_file_locks
+from migrated.inplace.displaced_watches import find_displaced
+from migrated.inplace.sessions import read_relations
+from migrated.inplace.snapshot import BodySnapshot, set_remaining_timeouts
+from migrated.inplace.sparse_file import data_in
+from migrated.linux.clock import uptimes_of_ns
+from migrated.linux.cpuid import this_processor
+from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.procfs import innermost_id
+from migrated.probe.maps import read_stat
+from migrated.probe.status import EXIT_CODE, boot_id
+from migrated.probe.thread_activity import until_asleep
+from migrated.probe.timed_waits import Wait
+from migrated.probe.unix_diag import unix_sockets
+from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
+from migrated.ptrace.fd_state import find_shared
+from migrated.ptrace.freezer import Freezer
+from migrated.ptrace.process_state import BodyState
+from migrated.ptrace.sandboxes import outsiders, sandbox_reason
+from migrated.ptrace.seize import release_all, seize_tree
+from migrated.resources.cputime.counters import tree_usage
+from migrated.resources.pipes.internal import read_pipes
+from migrated.resources.unix.internal import read_sockets
+from omprotocol.errors import MosixError
+
+_KEEPER: Final = 1
+
+
+class _FrozenSnapshot(BodySnapshot):
+    """Stays attached even after a failure, so that the tree can be frozen again before it is released."""
+
+    def release(self, kill: bool) -> None:
+        for tracee in self._tracees:
+            with contextlib.suppress(OSError, MosixError):
+                tracee.put_back()
+
+
+class CapturedTree:
+    """The state of a frozen tree, which is frozen again afterwards.  The caller must call `close`.
+
+    The constructor blocks, and raises Unsavable, another MosixError or OSError.
+    """
+
+    def __init__(
+        self, tree: SavableTree, freezer: Freezer, waits: list[Wait], user: Credentials, *, with_cpu_time: bool
+    ) -> None:
+        _refuse_hidden_state(tree, freezer)
+        self._snapshots = _take_snapshots(tree.pids, freezer)
+        set_remaining_timeouts(self._snapshots, waits)
+        states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
+        self.job = _describe(tree, states, user)
+        self.job.cpu = tree_usage(tree.pids[0], {}) if with_cpu_time else {}
+        check_captured(self.job)
+        self._nameless: list[int] = []
+        try:
+            self._open_nameless(states, user)
+        except BaseException:
+            self.close()
+            raise
+
+    def send(self, out: FrameWriter) -> None:
+        """Write all that only root can read.  Blocks for as long as that takes."""
+        out.add(frames.JOB, encode(self.job))
+        for snapshot in self._snapshots.values():
+            shared = {(one.inode, one.offset) for one in snapshot.state.mappings}  # it is among the nameless files
+            for address, data in snapshot.pages(shared):
+                out.add(frames.PAGES, PLACE.pack(snapshot.state.pid, address), data)
+        for file, fd in zip(self.job.nameless, self._nameless, strict=True):
+            for offset, data in data_in(fd, 0, file.size):
+                out.add(frames.DATA, PLACE.pack(file.copy, offset), data)
+        out.add(frames.END)
+
+    def close(self) -> None:
+        """Close the nameless files."""
+        while self._nameless:
+            os.close(self._nameless.pop())
+
+    def _open_nameless(self, states: dict[int, BodyState], user: Credentials) -> None:
+        links = {(name, inode): link for name, inode, link, _ in _nameless_uses(states)}
+        writable = {(name, inode) for name, inode, _, may_write in _nameless_uses(states) if may_write}
+        if len(links) > FILES_MAX:
+            raise Unsavable(f"it has more than {FILES_MAX} deleted files")
+        for (name, inode), link in links.items():
+            self._nameless.append(fd := _open_as(user, link, name))
+            status = os.fstat(fd)
+            if status.st_nlink and (name, inode) in writable:
+                raise Unsavable(f"it writes to {name}, which still has another name")
+            if name.startswith("/memfd:") and fcntl.fcntl(fd, fcntl.F_GET_SEALS) & ~fcntl.F_SEAL_SEAL:
+                raise Unsavable(f"{name} is sealed")
+            mode = status.st_mode & 0o777
+            self.job.nameless.append(NamelessFile(name, inode, status.st_size, mode, len(self.job.nameless)))
+
+
+def _refuse_hidden_state(tree: SavableTree, freezer: Freezer) -> None:
+    with outsiders() as outsider_for:
+        outsider_for(tree.pids[0])
+        why = sandbox_reason((lambda _: _KEEPER) if tree.is_apart else outsider_for, tree.pids, freezer)
+    _until_frozen(tree.pids, freezer)
+    if not why and has_amx():
+        why = USES_AMX if is_permitted(tree.pids, freezer) else why
+        _until_frozen(tree.pids, freezer)
+    if why:
+        raise Unsavable(why.sentence)
+
+
+def _take_snapshots(pids: list[int], freezer: Freezer) -> dict[int, BodySnapshot]:
+    held = seize_tree(pids, freezer)
+    snapshots: dict[int, BodySnapshot] = {}
+    try:
+        for pid, tracees in held.items():
+            snapshots[pid] = _FrozenSnapshot(pid, held=tracees)
+    finally:
+        for snapshot in snapshots.values():
+            snapshot.release(kill=False)
+        freezer.refreeze()
+        release_all([tracee for tracees in held.values() for tracee in tracees])
+        _until_frozen(pids, freezer)
+    if len(snapshots) < len(pids):
+        raise Unsavable("one of its processes has just been killed")
+    return snapshots
+
+
+def _until_frozen(pids: list[int], freezer: Freezer) -> None:
+    freezer.freeze()
+    until_asleep(pids)
+
+
+def _describe(tree: SavableTree, states: dict[int, BodyState], user: Credentials) -> SavedJob:
+    found, files = tree.survey, {pid: state.files for pid, state in states.items()}
+    states[found.facts.pid].kin = read_relations([*states, *found.zombies])
+    find_shared(states)
+    find_displaced(files, {pid: state.pid for pid, state in states.items()})
+    has_sockets = any(file.kind == "socket" for entries in files.values() for file in entries)
+    return SavedJob(
+        command=found.facts.comm,
+        uid=user.uid,
+        gid=user.gid,
+        host=socket.gethostname(),
+        boot_id=boot_id(),
+        time_ns=time.time_ns(),
+        clocks_ns=uptimes_of_ns(found.facts.pid),
+        processor=this_processor(),
+        originals={one.facts.pid: one.facts.start_ticks for one in found.all_processes},
+        states=list(states.values()),
+        zombies={innermost_id(pid): int(read_stat(pid)[EXIT_CODE]) for pid in found.zombies},
+        pipes=read_pipes(files, tree.outer_links),
+        sockets=read_sockets(files, tree.outer_links, unix_sockets()) if has_sockets else [],
+        outer=tree.outer,
+        reads_stream=tree.reads_stream,
+        locks=[replace(lock, pid=state.pid) for pid, state in states.items() for lock in read_file_locks(pid)],
+    )
+
+
+def _nameless_uses(states: dict[int, BodyState]) -> Iterator[tuple[str, int, str, bool]]:
+    """For each use of a file without a name: its name and inode number, a link to it, and whether it may write."""
+    for pid, state in states.items():
+        for one in state.mappings:
+            if one.is_file and one.name.endswith(DELETED):
+                may_write = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
+                yield one.name, one.inode, f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}", may_write
+        for file in state.files:
+            if file.kind == "file" and file.link.endswith(DELETED):
+                yield file.link, file.inode, f"/proc/{pid}/fd/{file.fd}", bool(file.flags & os.O_ACCMODE)
+
+
+def _open_as(user: Credentials, link: str, name: str) -> int:
+    """Only root can follow every `link`, but the user's rights must decide whether the file is read."""
+    handle = os.open(link, os.O_PATH)
+    try:
+        if not stat.S_ISREG(os.fstat(handle).st_mode):
+            raise Unsavable(f"{name} is not a regular file")
+        with acting_as(user):
+            return os.open(f"/proc/self/fd/{handle}", os.O_RDONLY)
+    except PermissionError:
+        raise Unsavable(f"its user may not read {name}") from None
+    finally:
+        os.close(handle)

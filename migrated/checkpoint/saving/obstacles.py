@@ -1,0 +1,176 @@
+"""Finds what a checkpoint cannot hold.  Only reads.
+
+A job must be able to move, since a restart is a restore in place.  But no deputy keeps its peers for it, so it must
+also be complete in itself, except for its standard streams and its files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+from collections.abc import Iterator
+from pathlib import Path
+
+from migrated.checkpoint.file.records import IDS_MAX, OuterDescriptor, SavedJob
+from migrated.checkpoint.restarting.keeper_title import is_keeper_as_init
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.reasons.staying import Why
+from migrated.core.refusals import listed
+from migrated.inplace.fd_diff import plan_descriptors
+from migrated.inplace.replace_exe import can_replace_program
+from migrated.inplace.shared_descriptions import first_holders
+from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.procfs import fdinfo_lines, innermost_id
+from migrated.linux.syscalls import copy_descriptor
+from migrated.memory.check import flag_reasons
+from migrated.probe.fds import COUNTER, SET, SIGNALS, TIMER, Descriptor
+from migrated.probe.maps import read_layout
+from migrated.probe.paths import read_path
+from migrated.probe.tree import Survey
+from migrated.probe.unix_diag import unix_sockets
+from migrated.ptrace.capabilities import credentials_of
+from migrated.ptrace.process_state import BodyState
+from migrated.survey.check import survey
+from omprotocol.errors import MosixError
+
+_EVENTS = frozenset({COUNTER, SET, SIGNALS, TIMER, "anon_inode:[pidfd]"})
+_WORDS = {"fifo": "a named pipe", "master": "a pseudo terminal", "device": "a device"}
+_YAMA, _ADMIN_ONLY = Path("/proc/sys/kernel/yama/ptrace_scope"), 2
+
+
+class Unsavable(MosixError):
+    """The job has something that a checkpoint cannot hold.  The message is a clause about "it"."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__("not-saved", why, 255)
+
+
+class SavableTree:
+    """A tree in which a survey has found no obstacle for `user`.  The constructor raises Unsavable, ProcessVanished."""
+
+    def __init__(self, root: int, user: Credentials) -> None:
+        self.survey = found = survey(root)
+        self.pids = [one.facts.pid for one in found.all_processes]
+        self.is_apart = is_keeper_as_init(found.facts.ppid)
+        """Whether a restart has given it a PID namespace."""
+        known = {Why.NAMESPACE(namespaces="PID and mount")} if self.is_apart else set()
+        reasons = [reason for one in found.all_processes for reason in one.reasons if reason not in known]
+        if reasons := list(dict.fromkeys(reasons)) or flag_reasons(self.pids):
+            raise Unsavable(listed(reasons))
+        self.outer_links = {
+            entry.target for pid, entry in found.relayed if entry.kind != "pipe" or not _is_alone(pid, entry)
+        }
+        if why := next(_obstacles(found, user, self.outer_links), ""):
+            raise Unsavable(why)
+        self.outer, self.reads_stream = _standard_streams(found, self.outer_links)
+
+
+def check_captured(job: SavedJob) -> None:
+    """Raise Unsavable for what shows only in the state of a stopped tree."""
+    if len(job.ids) > IDS_MAX:
+        raise Unsavable(f"it has more than {IDS_MAX} processes and threads")
+    kin, inherited = job.states[0].kin, first_holders(job.states, {state.pid for state in job.states[1:]})
+    if any(one.has_terminal and one.session != kin[job.pid].session for one in kin.values()):
+        raise Unsavable("one of its processes has a terminal of its own")
+    held = {*(one.link for one in job.pipes), *(one.link for one in job.sockets if not one.name)}
+    outer = {(one.pid, one.fd) for one in job.outer}
+    for state in job.states:
+        _check_rights(state, job)
+        if state.confined:
+            raise Unsavable(state.confined[0])
+        for file in state.files:
+            if file.kind in ("pipe", "socket") and file.link not in held and (state.pid, file.fd) not in outer:
+                raise Unsavable(f"the state of the {file.kind} at descriptor {file.fd} cannot be stored")
+        given = {file.fd for file in state.files if file.kind != "anonymous" or (state.pid, file.fd) in inherited}
+        if reasons := plan_descriptors([], state.files, {}, given).reasons:
+            raise Unsavable(listed(reasons))
+
+
+def _check_rights(state: BodyState, job: SavedJob) -> None:
+    """The file shows all memory, so the kernel must be willing to let the user trace each thread."""
+    if state.dumpable != 1:
+        raise Unsavable(f"process {state.pid} has closed its memory to its user")
+    for rights in (thread.rights for thread in state.threads):
+        usual = {job.uid}, {job.gid}, 0 if job.uid else rights.bounding, 0
+        if (set(rights.uids), set(rights.gids), rights.permitted, rights.securebits) != usual:
+            raise Unsavable(f"process {state.pid} has other ids or capabilities than its user")
+
+
+def _obstacles(found: Survey, user: Credentials, outer_links: set[str]) -> Iterator[str]:
+    if not can_replace_program(found.facts.pid):
+        yield "a restart needs unprivileged user namespaces, which this node forbids"
+    with contextlib.suppress(FileNotFoundError):
+        if user.uid and int(_YAMA.read_text()) >= _ADMIN_ONLY:
+            yield "kernel.yama.ptrace_scope closes the memory of processes to their users"
+    has_sockets = any(entry.kind == "socket" for one in found.all_processes for entry in one.descriptors)
+    pairs = {inode for inode, one in unix_sockets().items() if not one.name} if has_sockets else set()
+    for one in found.all_processes:
+        pid = one.facts.pid
+        rights = credentials_of(pid, 0)
+        if (set(rights.uids), set(rights.gids)) != ({user.uid}, {user.gid}) or (user.uid and rights.permitted):
+            yield f"process {pid} has other ids or capabilities than this command"
+        if read_path(f"/proc/{pid}/cwd").endswith(DELETED):
+            yield f"the working directory of process {pid} has been removed"
+        if any(mapping.name.startswith("/SYSV") for mapping in read_layout(pid)):
+            yield f"process {pid} has System V shared memory"
+        for entry in one.descriptors:
+            is_outer = entry.target in outer_links and entry.kind != "fifo"
+            if not is_outer and (what := _lacking(pid, entry, user, pairs)):
+                yield f"descriptor {entry.fd} of process {pid} is {what}"
+
+
+def _lacking(pid: int, entry: Descriptor, user: Credentials, pairs: set[int]) -> str:
+    if entry.flags & os.O_ASYNC:
+        return "set to raise SIGIO"
+    match entry.kind:
+        case "socket" if entry.inode not in pairs:
+            return "a network socket, or a socket with a name"
+        case "anon" if entry.target not in _EVENTS:
+            return entry.target
+        case "directory" if entry.target.endswith(DELETED):
+            return "a removed directory"
+        case "file" | "deleted" if any(" LEASE " in line for line in fdinfo_lines(pid, entry.fd)):
+            return "a file with a lease"
+        case "file" | "directory" if not entry.target.startswith("/proc/") and not _may_reopen(entry, user):
+            return f"{entry.target}, which its user may not open"
+    return _WORDS.get(entry.kind, "")
+
+
+def _may_reopen(entry: Descriptor, user: Credentials) -> bool:
+    with acting_as(user):
+        return os.access(entry.target, os.R_OK | (os.W_OK if entry.access else 0), effective_ids=True)
+
+
+def _is_alone(pid: int, entry: Descriptor) -> bool:
+    """Whether the other end of a pipe has been closed, as by an earlier program of a pipeline."""
+    end, events = copy_descriptor(pid, entry.fd), select.poll()
+    try:
+        events.register(end, 0)
+        return bool(events.poll(0))
+    finally:
+        os.close(end)
+
+
+def _standard_streams(found: Survey, outer_links: set[str]) -> tuple[list[OuterDescriptor], bool]:
+    """Say for each outer descriptor which standard stream it is, and whether one of them is input that a restart lacks.
+
+    The first process that has it as a standard descriptor decides.
+    """
+    outer = [(one.facts.pid, entry) for one in found.all_processes for entry in one.descriptors]
+    outer = [(pid, entry) for pid, entry in outer if entry.target in outer_links]
+    deciders: dict[str, int] = {}
+    links: dict[int, str] = {}
+    for pid, entry in outer:
+        if entry.fd <= 2 and deciders.setdefault(entry.target, pid) == pid:
+            links.setdefault(entry.fd, entry.target)
+    result, reads_stream = [], False
+    for pid, entry in outer:
+        fitting = {os.O_RDONLY: (0,), os.O_WRONLY: (1, 2)}.get(entry.access, (1, 2, 0))
+        streams = [stream for stream in fitting if links.get(stream) == entry.target]
+        if not streams:
+            raise Unsavable(f"descriptor {entry.fd} of process {pid} leads out of the job, and is no standard stream")
+        stream = entry.fd if entry.fd in streams else streams[0]
+        result.append(OuterDescriptor(innermost_id(pid), entry.fd, stream))
+        reads_stream |= stream == 0 and entry.kind != "tty"
+    return result, reads_stream

@@ -1,0 +1,242 @@
+"""Writes a checkpoint file, with the user's rights: the frames of the home shim, and then the job's named files.
+
+The file gets its name only when it is complete and durable.  Until the shim has heard STORED, any failure or the death
+of this process lets the job run on.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import stat
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from typing import Any, Final, Literal, NamedTuple
+
+from migrated.checkpoint.file import frames
+from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of, sync_path
+from migrated.checkpoint.file.frames import PLACE, FrameWriter, read_frames
+from migrated.checkpoint.file.reader import decode_job, set_fate
+from migrated.checkpoint.file.records import FILES_MAX, JobFate, SavedFile, SavedJob
+from migrated.checkpoint.saving.handshake import DONE, STORED
+from migrated.core.deleted_suffix import DELETED
+from migrated.core.msgpack_paths import encode
+from migrated.inplace.sparse_file import data_in
+from migrated.ptrace.tracee import raw_syscall
+from migrated.wire.requests import AfterSave
+from omprotocol.control import request
+from omprotocol.errors import MosixError
+
+COPIED_BYTES_MAX: Final = 64 << 20
+"""Of a file that is not code, the contents are stored only up to this size."""
+_ROLES: Final = "read", "mapped", "appended", "written"
+"""A later one takes precedence."""
+_ANSWER_S: Final = 7 * 86400.0
+"""The daemon is silent during the copy.  The shim has its own deadlines."""
+_PROGRESS_S: Final = 0.2
+_SYS_SYNCFS: Final = 306
+_Progress = Callable[[dict[str, Any]], None]
+
+
+class _Use(NamedTuple):
+    """`is_same`: whether a file that is found under the name is the one in use."""
+
+    path: str
+    role: Literal["read", "mapped", "appended", "written"]
+    is_code: bool
+    is_same: Callable[[os.stat_result], bool]
+
+
+def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str, Any]:
+    """Replace `path` by a checkpoint of the tree of `pid`, and return the facts for `migrate`.  Raises MosixError."""
+    path, began = os.path.realpath(path), time.monotonic()
+    ours, theirs = socket.socketpair()
+    with ours, ours.makefile("rb") as stream, contextlib.ExitStack() as held:
+        with _as_failure(f"Process {pid} was not saved, and runs on"):
+            draft = held.enter_context(contextlib.closing(_Draft(path)))
+        answer = _ask(pid, theirs, then, progress)
+        if not stream.peek(1):
+            answer.result()
+        with _as_failure(f"Process {pid} was not saved, and runs on"):
+            job = draft.add_job(read_frames(stream), progress)
+            files = _add_files(job, draft.frames)
+            if then == "run":
+                ours.sendall(STORED)
+            stopped_ns = time.time_ns() - job.time_ns
+            progress({"phase": "sync"})
+            draft.publish(files)
+        if then != "run":
+            with _as_failure(f"Process {pid} is saved in {path}, but may have run on"):
+                ours.sendall(STORED)
+                if stream.read(1) != DONE:
+                    raise MosixError("shim-lost", "its shim has not answered")
+                stopped_ns = time.time_ns() - job.time_ns
+        if then == "exit":
+            with _as_failure(f"Process {pid} is saved in {path} and has ended, but its restart will need --force"):
+                _sync_file_systems(
+                    {*(state.cwd for state in job.states), *(one.path for one in files if one.is_output)}
+                )
+                set_fate(draft.file.fileno(), JobFate.ENDED)
+        size = draft.file.tell()
+    notices = [str(error)] if (error := answer.exception()) else answer.result()["notices"]
+    if job.reads_stream:
+        notices.append(f"Process {pid} reads a pipe or socket from outside, so a restart will need --new-input.")
+    times = {"frozen_ms": stopped_ns / 1e6, "total_ms": (time.monotonic() - began) * 1e3}
+    return {"pid": pid, "path": path, "bytes": size, **times, "notices": notices}
+
+
+@contextlib.contextmanager
+def _as_failure(outcome: str) -> Iterator[None]:
+    try:
+        yield
+    except MosixError as error:
+        why = "its shim has broken off" if error.code == "incomplete" else error.message
+        raise MosixError("not-saved", f"{outcome}: {why}.", 255) from None
+    except OSError as error:
+        where = f" ({error.filename})" if isinstance(error.filename, str) else ""
+        raise MosixError("not-saved", f"{outcome}: {error.strerror}{where}.", 255) from None
+
+
+def _ask(pid: int, theirs: socket.socket, then: AfterSave, progress: _Progress) -> Future[dict[str, Any]]:
+    """Send the request from a thread.  That closes `theirs` at its end, so that the stream ends after a refusal."""
+    answer: Future[dict[str, Any]] = Future()
+
+    def ask() -> None:
+        with theirs:
+            try:
+                arguments = {"pid": pid, "fd": theirs.fileno(), "then": then}
+                answer.set_result(request("checkpoint", arguments, progress, _ANSWER_S))
+            except (MosixError, OSError) as error:
+                answer.set_exception(error)
+
+    threading.Thread(target=ask, daemon=True).start()
+    return answer
+
+
+class _Draft:
+    """The new file.  It has no name, or a temporary one on a file system without O_TMPFILE, such as NFS."""
+
+    def __init__(self, path: str) -> None:
+        _require_replaceable(path)
+        self._path, self._directory = path, os.path.dirname(path)
+        self._temporary = os.path.join(self._directory, f".checkpoint-{os.urandom(6).hex()}")
+        try:
+            fd, self._is_named = os.open(self._directory, os.O_TMPFILE | os.O_WRONLY, 0o600), False
+        except OSError:
+            fd, self._is_named = os.open(self._temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600), True
+        self.file = open(fd, "wb")  # noqa: SIM115
+        self.frames = FrameWriter(self.file.write)
+        self.frames.add(frames.FATE, JobFate.RAN_ON.value)
+
+    def add_job(self, rest: Iterator[frames.CheckpointFrame], progress: _Progress) -> SavedJob:
+        job = decode_job(first := next(rest))
+        self.frames.add(first.tag, first.payload)
+        shown_s = 0.0
+        for frame in rest:
+            self.frames.add(frame.tag, frame.payload)
+            if time.monotonic() > shown_s + _PROGRESS_S:
+                progress({"phase": "save", "bytes": self.file.tell()})
+                shown_s = time.monotonic()
+        return job
+
+    def publish(self, files: list[SavedFile]) -> None:
+        """The job's output reaches the disk first: after a power cut it must not be older than the checkpoint."""
+        self.frames.add(frames.FILES, encode(files))
+        self.frames.add(frames.END)
+        self.file.flush()
+        for one in files:
+            with contextlib.suppress(FileNotFoundError):  # the job has run on
+                if one.is_output:
+                    sync_path(one.path)
+        os.fsync(self.file.fileno())
+        if not self._is_named:
+            own = os.open("/proc/self/fd", os.O_PATH)
+            try:
+                os.link(str(self.file.fileno()), self._temporary, src_dir_fd=own)
+            finally:
+                os.close(own)
+            self._is_named = True
+        _require_replaceable(self._path)
+        os.rename(self._temporary, self._path)
+        self._is_named = False
+        sync_path(self._directory)
+
+    def close(self) -> None:
+        if self._is_named:
+            os.unlink(self._temporary)
+        with contextlib.suppress(OSError):  # what is still buffered belongs to a draft that has failed
+            self.file.close()
+
+
+def _require_replaceable(path: str) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        if stat.S_ISREG(os.stat(path).st_mode):
+            with open(path, "rb") as old:
+                if old.read(len(frames.MAGIC)) in (frames.MAGIC, b""):
+                    return
+        raise MosixError("exists", f"{path} exists, and is not a checkpoint")
+
+
+def _add_files(job: SavedJob, out: FrameWriter) -> list[SavedFile]:
+    uses: dict[str, list[_Use]] = {}
+    for use in _uses(job):
+        if not use.path.endswith(DELETED) and not use.path.startswith(KERNEL_FILES):
+            uses.setdefault(use.path, []).append(use)
+    if len(uses) > FILES_MAX:
+        raise MosixError("too-large", f"it has more than {FILES_MAX} files")
+    files = (_add_file(of_one, copy, out) for copy, of_one in enumerate(uses.values(), len(job.nameless)))
+    return [one for one in files if one is not None]
+
+
+def _uses(job: SavedJob) -> Iterator[_Use]:
+    for state in job.states:
+        for one in (one for one in state.mappings if one.is_file):
+            may_write = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
+            is_same = _has_version(state.program.versions.get(one.name))
+            yield _Use(one.name, "written" if may_write else "mapped", "x" in one.flags, is_same)
+        for file in (file for file in state.files if file.kind == "file"):
+            if file.flags & os.O_ACCMODE == os.O_RDONLY:
+                yield _Use(file.link, "read", False, _has_inode(file.inode))
+            else:
+                is_log = file.flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
+                yield _Use(file.link, "appended" if is_log else "written", False, _has_inode(file.inode))
+
+
+def _has_inode(inode: int) -> Callable[[os.stat_result], bool]:
+    return lambda status: status.st_ino == inode
+
+
+def _has_version(version: tuple[int, int] | None) -> Callable[[os.stat_result], bool]:
+    return lambda status: version in (None, (status.st_size, status.st_mtime_ns))
+
+
+def _add_file(uses: list[_Use], copy: int, out: FrameWriter) -> SavedFile | None:
+    """Describe one file, and store its contents if a restart may need them.  None for a mapped device."""
+    path, role = uses[0].path, max((use.role for use in uses), key=_ROLES.index)
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        status = os.fstat(fd := file.fileno())
+        if not all(use.is_same(status) for use in uses):
+            raise MosixError("replaced", f"{path} has just been replaced")
+        if not stat.S_ISREG(status.st_mode):
+            return None
+        size = status.st_size
+        is_small = size <= (sys.maxsize if any(use.is_code for use in uses) else COPIED_BYTES_MAX)
+        digest = digest_of(fd, size) if is_small or role != "read" else b""
+        if is_stored := is_small and role != "read":
+            for offset, data in data_in(fd, 0, size):
+                out.add(frames.DATA, PLACE.pack(copy, offset), data)
+    return SavedFile(path, role, size, status.st_mtime_ns, status.st_mode & 0o777, digest, copy if is_stored else None)
+
+
+def _sync_file_systems(paths: set[str]) -> None:
+    """For the files that the job has written and closed."""
+    for path in {os.stat(path).st_dev: path for path in paths}.values():
+        fd = os.open(path, os.O_RDONLY)
+        try:
+            raw_syscall(_SYS_SYNCFS, fd)
+        finally:
+            os.close(fd)
