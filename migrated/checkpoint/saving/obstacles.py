@@ -35,6 +35,7 @@ from migrated.survey.check import survey
 from omprotocol.errors import MosixError
 
 _EVENTS = frozenset({COUNTER, SET, SIGNALS, TIMER, "anon_inode:[pidfd]"})
+_PAIRED = "pipe", "unix"
 _WORDS = {"fifo": "a named pipe", "master": "a pseudo terminal", "device": "a device"}
 _YAMA, _ADMIN_ONLY = Path("/proc/sys/kernel/yama/ptrace_scope"), 2
 
@@ -59,7 +60,7 @@ class SavableTree:
         if reasons := list(dict.fromkeys(reasons)) or flag_reasons(self.pids):
             raise Unsavable(listed(reasons))
         self.outer_links = {
-            entry.target for pid, entry in found.relayed if entry.kind != "pipe" or not _is_alone(pid, entry)
+            entry.target for pid, entry in found.relayed if entry.kind not in _PAIRED or not _is_alone(pid, entry)
         }
         if why := next(_obstacles(found, user, self.outer_links), ""):
             raise Unsavable(why)
@@ -143,7 +144,7 @@ def _may_reopen(entry: Descriptor, user: Credentials) -> bool:
 
 
 def _is_alone(pid: int, entry: Descriptor) -> bool:
-    """Whether the other end of a pipe has been closed, as by an earlier program of a pipeline."""
+    """Whether the other end of a pipe or socket pair has been closed, as by an earlier program of a pipeline."""
     end, events = copy_descriptor(pid, entry.fd), select.poll()
     try:
         events.register(end, 0)

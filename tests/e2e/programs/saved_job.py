@@ -60,11 +60,12 @@ def zombie(_held):
 
 
 def unread(_held):
-    """Data waits in a socket pair, and in a pipe whose writer has gone."""
+    """Data waits in a pipe and in a socket whose writers have gone."""
     (reader, writer), (near, far) = os.pipe(), socket.socketpair()
     os.write(writer, bytes(range(60)))
     os.close(writer)
     near.send(bytes(range(60)))
+    near.close()
     for number in itertools.count():
         yield os.read(reader, 1) == far.recv(1) == bytes([number])
 
