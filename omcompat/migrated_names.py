@@ -489,6 +489,8 @@ NAMES: dict[str, dict[str, str]] = {
     "mfs.syscalls": {"long_attribute": "getxattr_once"},
     "mfs.teller": {"Teller": "EventReplayer"},
     "mfs.view": {"View": "Export"},
+    "mfs.server.export": {"NETWORK_TYPES": "omcompat.file_systems.NETWORK_TYPES"},
+    "linux.fs_syscalls": {"may_have_quotas": "omcompat.file_systems.may_have_quotas"},
     "mfs.walks": {"Made": "PrefetchedListing", "Walk": "TreeWalk"},
     "mfs.server.invalidation": {"watch": "omcompat.adapters.watch_if_possible"},
     "mfs.watch": {

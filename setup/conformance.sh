@@ -1,5 +1,5 @@
 #!/bin/sh
-# The programs that rows of tests/conformance run, only those that are missing.
+# The programs that rows of tests/conformance run, and that make disks for the tests, only those that are missing.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/say.sh"
@@ -12,6 +12,8 @@ packages=$(missing_packages "
 /usr/bin/tmux=tmux
 /usr/bin/time=time
 /usr/bin/btrfs:/bin/btrfs=btrfs-progs
+/usr/sbin/mkfs.xfs:/sbin/mkfs.xfs=xfsprogs
+/usr/sbin/mkfs.ext4:/sbin/mkfs.ext4=e2fsprogs
 ")
 # Without root no row is run.
 # shellcheck disable=SC2086

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from migrated.linux.fs_syscalls import file_system_type
+from migrated.linux.file_systems import file_system_of
 from migrated.linux.libc import libc
 from migrated.linux.limits.notify_account import fanotify_group
 from migrated.linux.limits.shortage import check_spare_descriptors, is_shortage
@@ -34,10 +34,6 @@ _AT_FDCWD: Final = -100
 _EVENT: Final = struct.Struct("=8xQii")  # struct fanotify_event_metadata
 _RESPONSE: Final = struct.Struct("=iI")
 _READ_BYTES: Final = 16 * _EVENT.size
-_LOCAL_FILE_SYSTEMS: Final = frozenset(
-    # ext4, XFS, Btrfs, tmpfs, overlayfs, ZFS, F2FS, SquashFS, EROFS, bcachefs
-    (0xEF53, 0x58465342, 0x9123683E, 0x01021994, 0x794C7630, 0x2FC12FC1, 0xF2F52010, 0x73717368, 0xE0F5E1E2, 0xCA451A4E)
-)
 _SET_IDS: Final = 0o6000
 
 
@@ -74,7 +70,7 @@ def markable(path: str) -> ProgramFile | None:
         if not os.path.isfile(path) or os.path.basename(path).startswith(("ld-", "ld.so")):
             return None
         with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as file:
-            status, is_local = os.fstat(file.fileno()), file_system_type(file.fileno()) in _LOCAL_FILE_SYSTEMS
+            status, is_local = os.fstat(file.fileno()), file_system_of(file.fileno()).is_local
             if is_local and not status.st_mode & _SET_IDS and file.read(5) == b"\x7fELF\x02":
                 return ProgramFile(path, status.st_dev, status.st_ino)
     return None

@@ -1,19 +1,17 @@
 """File system calls that Python's os module lacks, through ctypes.
 
 Covers mounts (mount, fsmount, umount2, open_tree, move_mount, pivot_root), setns, unshare, prctl, renameat2, fallocate,
-utimensat, getdents64, fstatfs, setfsuid, setfsgid, getxattr, inotify, file handles and quotactl_fd.
+utimensat, getdents64, fstatfs, setfsuid, setfsgid, getxattr, inotify and file handles.
 Each wrapper raises OSError with the kernel's errno; none of them keeps state or decides anything.
 """
 
 from __future__ import annotations
 
 import ctypes
-import errno
 import fcntl
 import os
 import struct
 import termios
-import uuid
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -56,18 +54,10 @@ _AT_SYMLINK_NOFOLLOW: Final = 0x100
 _SYS_OPEN_TREE: Final = 428
 _SYS_MOVE_MOUNT: Final = 429
 _SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT = 430, 431, 432
-_SYS_QUOTACTL_FD: Final = 443
 """System calls from 424 on have one number on every architecture."""
 _CAPABILITY_VERSION_3: Final = 0x20080522
-_GET_QUOTA: Final = 0x800007 << 8
-_OF_GROUP: Final = 1
-_QUOTA_BYTES: Final = 72
 _STATFS_WORDS: Final = 32
-_BTRFS_FS_INFO: Final = 0x8400941F  # linux/btrfs.h
-_BTRFS_INFO: Final = struct.Struct("=16x16s992x")
 _TIMESPECS: Final = struct.Struct("=qqqq")
-LOCAL_FILE_SYSTEMS: Final = frozenset({0xEF53, 0x58465342, 0x9123683E, 0xF2F52010, 0x01021994})
-"""ext2 to ext4, XFS, btrfs, F2FS, tmpfs: their listings are complete, and only this kernel changes them."""
 MODIFY, ATTRIB, MOVED, CREATE, DELETE = 0x2, 0x4, 0xC0, 0x100, 0x200
 DIRECTORY_EVENTS: Final = MODIFY | ATTRIB | MOVED | CREATE | DELETE | 0x01000000  # IN_ONLYDIR
 
@@ -248,27 +238,3 @@ def open_by_handle(kind: int, handle: bytes) -> int:
     """open_by_handle_at(2) with O_PATH, in the file system of the working directory."""
     packed = _HANDLE.pack(len(handle), kind) + handle
     return _check(libc.open_by_handle_at(_AT_FDCWD, packed, os.O_PATH | os.O_CLOEXEC), "open_by_handle_at")
-
-
-def may_have_quotas(fd: int) -> bool:
-    """Whether a write to this file may fail because this process's user or group has a quota (quotactl_fd(2))."""
-    if _has_quota_groups(fd):
-        return True
-    errors = _quota_error(fd, 0, os.geteuid()), _quota_error(fd, _OF_GROUP, os.getegid())
-    return any(error not in (errno.ENOSYS, errno.ESRCH) for error in errors)
-
-
-def _has_quota_groups(fd: int) -> bool:
-    """Whether the file is on a btrfs with quotas, which quotactl does not report.  Also true if /sys cannot tell."""
-    try:
-        (name,) = _BTRFS_INFO.unpack(fcntl.ioctl(fd, _BTRFS_FS_INFO, bytes(_BTRFS_INFO.size)))
-    except OSError:
-        return False
-    facts = f"/sys/fs/btrfs/{uuid.UUID(bytes=name)}"
-    return os.path.exists(f"{facts}/qgroups") or not os.path.exists(facts)
-
-
-def _quota_error(fd: int, kind: int, number: int) -> int:
-    found = ctypes.create_string_buffer(_QUOTA_BYTES)
-    result = libc.syscall(_l(_SYS_QUOTACTL_FD), _l(fd), _l(_GET_QUOTA | kind), _l(number), found)
-    return ctypes.get_errno() if result < 0 else 0

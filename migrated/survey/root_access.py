@@ -13,13 +13,12 @@ from collections.abc import Iterator
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import mount_point
 from migrated.core.reasons.staying import Why
+from migrated.linux.file_systems import file_system_named
 from migrated.probe.maps import maps_lines
 from migrated.probe.mounts import kinds_of_mounts
 from migrated.probe.tree import Survey
 from omprotocol.reason import Reason
 
-_SERVED_ELSEWHERE = ("nfs", "fuse", "cifs", "smb3", "ceph", "lustre", "gpfs", "beegfs", "afs", "9p")
-"""Name prefixes of the file system types on which a server, not this kernel, decides what root may do."""
 _BY_PATH = ("file", "deleted", "directory", "fifo")
 
 
@@ -32,7 +31,7 @@ def served_paths(found: Survey) -> dict[str, tuple[str, bool]]:
     paths: dict[str, tuple[str, bool]] = {}
     for path, is_read in (named for one in found.all_processes for named in _paths(one)):
         kind = kinds.get(mount_point(path, kinds), "")
-        if kind.startswith(_SERVED_ELSEWHERE) and (is_read or path not in paths):
+        if file_system_named(kind).is_served and (is_read or path not in paths):
             paths[path] = kind, is_read
     return paths
 

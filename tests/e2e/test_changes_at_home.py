@@ -11,11 +11,12 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate
+from tests.e2e.conftest import PYTHON, ask, migrate, tmp_on_disk
 from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, lab, shell  # noqa: F401
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+disk = tmp_on_disk("ext4")
 EVALUATES = """
 import ctypes, mmap, os, select, shutil, sys
 def watch(path):

@@ -9,10 +9,11 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.e2e.conftest import PYTHON, ask, migrate, start, tmp_on_disk
 from tests.e2e.test_onward import where
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+disk = tmp_on_disk("overlay")
 
 
 MAKE = """

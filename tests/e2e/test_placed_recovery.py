@@ -15,6 +15,7 @@ import pytest
 
 from omlab.process import PIPE, NodeProcess
 from tests.support.clusters import wait_for_map
+from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
 from tests.support.fault_lab import LEASE_S
 from tests.support.placed_lab import SHELL, PlacedLab, placed_lab, processes_named, send_signal
 
@@ -23,9 +24,10 @@ SLEEP = ": > waits; until test -e go; do sleep 0.05; done"
 COMPUTE = ": > waits; until test -e go; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; done"
 
 
-@pytest.fixture(scope="module")
-def lab(run_label: str) -> Iterator[PlacedLab]:
+@pytest.fixture(scope="module", params=shared_out("xfs", RECOVERABLE))
+def lab(run_label: str, request: pytest.FixtureRequest) -> Iterator[PlacedLab]:
     with placed_lab(f"{run_label}-placed-recovery", f"lease_s = {LEASE_S}\n") as made:
+        cover_tmp(made.home, request.param)
         yield made
 
 

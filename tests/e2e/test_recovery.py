@@ -18,6 +18,7 @@ import pytest
 
 from omlab.process import PIPE, TERMINAL, NodeProcess
 from tests.support.clusters import ask
+from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
 from tests.support.fault_lab import PYTHON, FaultLab, Mover, held
 from tests.support.recovery_lab import (
     FREQUENT,
@@ -36,9 +37,11 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 RARE = "point_share = 0.001\nhold_output_s = 600\nrecover_after_s = 600\n"
 
 
-@pytest.fixture(scope="module")
-def whole_lab(run_label: str) -> Iterator[FaultLab]:
+@pytest.fixture(scope="module", params=shared_out("btrfs", RECOVERABLE))
+def whole_lab(run_label: str, request: pytest.FixtureRequest) -> Iterator[FaultLab]:
     with recovery_lab(f"{run_label}-recovery", FREQUENT, "", RARE) as lab:
+        for home in (1, 3):
+            cover_tmp(lab.cluster.nodes[home], request.param)
         yield lab
 
 

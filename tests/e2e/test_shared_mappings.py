@@ -9,10 +9,11 @@ import pytest
 
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start, tmp_on_disk
 from tests.support.fault_lab import barring, held
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+disk = tmp_on_disk("btrfs")
 Start = Callable[..., NodeProcess]
 
 

@@ -12,9 +12,10 @@ from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.inotify_marks import inotify_descriptors
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start, tmp_on_disk
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+disk = tmp_on_disk("xfs")
 OPEN, CREATE, DELETE, DELETE_SELF, MOVE_SELF, OVERFLOW, IGNORED = 0x20, 0x100, 0x200, 0x400, 0x800, 0x4000, 0x8000
 
 

@@ -15,7 +15,7 @@ class NotUndone(Catalog):
     UNDO_CLUSTER_FILES = "it has used /mfs"
     UNDO_UNSUPPORTED = "it has changed a file or directory in a way that cannot be undone"
     UNDO_NOT_OWNER = "it has changed or removed a file of another user"
-    UNDO_FILE_SYSTEM = "it has changed a file on a file system that may have users on other machines"
+    UNDO_FILE_SYSTEM = "it has changed a file on a file system whose other users cannot be watched"
     UNDO_OPEN_FILE_REMOVED = "it has overwritten, renamed or removed a file that it had open at its recovery point"
     UNDO_USED_BY_OTHERS = "another process has used a file that it has changed"
     UNDO_INPUT_CHANGED = "a file that it has read has been changed, moved or removed since"
@@ -24,7 +24,7 @@ class NotUndone(Catalog):
     UNDO_INTERRUPTED = "its files could not be prepared for a recovery in time"
     UNDO_UNATTRIBUTED = "a file was changed from its host, and it is not known by which job"
     UNDO_TOO_LARGE = "it has changed too many files, or overwritten or removed too much"
-    UNDO_DISK_FULL = "a disk at home is nearly full or has quotas, so that the old contents of files cannot be kept"
+    UNDO_DISK_FULL = "a disk or a quota at home is nearly full, so that the old contents of files cannot be kept"
     UNDO_UNREADABLE = "a file that it has changed could not be read or watched"
     UNDO_SERVER_ENDED = "its file server has ended"
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
-from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS, file_system_type
+from migrated.linux.file_systems import file_system_of
 from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.protocol.inode import Key
 from migrated.ptrace.process_state import BodyState
@@ -74,7 +74,7 @@ class PinnedFiles:
                 self._fds[path] = os.open(f"/proc/{self._pid}/root{path}", os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
             status = os.fstat(self._fds[path])
             self.keys.add((status.st_dev, status.st_ino))
-            if len(self._fds) > self._most_fds or file_system_type(self._fds[path]) not in LOCAL_FILE_SYSTEMS:
+            if len(self._fds) > self._most_fds or not file_system_of(self._fds[path]).is_watched:
                 self._versions[path] = _version(status)
                 os.close(self._fds.pop(path))
         except OSError as error:

@@ -23,8 +23,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
-from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
+from migrated.linux.file_systems import file_system_of
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.dir_leases import ANY_USER, User, caching_allowed, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking
@@ -154,9 +153,7 @@ class DirLeaseGranter:
 
     def _can_watch(self, directory: Inode) -> bool:
         watch = self._session.watch
-        return (watch is None or watch.enter(directory)) and fs_syscalls.file_system_type(
-            directory.fd
-        ) in LOCAL_FILE_SYSTEMS
+        return (watch is None or watch.enter(directory)) and file_system_of(directory.fd).is_watched
 
     def _tally(self, directory: Inode, user: User, now: float) -> _Tally:
         tally = self._tallies.get((directory.id, user))

@@ -15,8 +15,10 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
+from migrated.linux.file_systems import file_system_named
 from migrated.linux.limits.notify_account import NO_ACCOUNT, charged_uids
 from migrated.linux.procfs import open_own_mountinfo, parse_mounts
+from migrated.linux.quotas import keep_quotas_readable
 
 HIDDEN_TYPES: Final = frozenset(
     {
@@ -45,8 +47,6 @@ HIDDEN_TYPES: Final = frozenset(
         "fuse.mfs",
     }
 )
-NETWORK_TYPES: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "afs", "9p", "ncpfs", "lustre", "glusterfs"})
-"""File systems that report errors of earlier writes when a file is closed."""
 SHARED_MEMORY: Final = "/dev/shm"
 """Where POSIX shared memory has its names: the one part of /dev that is exported."""
 _FOR_EVERYBODY: Final = 0b11011111
@@ -79,6 +79,7 @@ class Export:
         Afterwards the process has the export's root and user, and /proc/self/fd as its working directory. `as_root` is
         called just before privileges are dropped. Raises OSError.
         """
+        keep_quotas_readable()
         proc_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         fds_fd = os.open("/proc/self/fd", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -101,8 +102,7 @@ class Export:
             _become(self.credentials)
         fs_syscalls.prctl(fs_syscalls.PR_SET_NO_NEW_PRIVS, 1)
         fs_syscalls.prctl(fs_syscalls.PR_SET_DUMPABLE, 0)
-        network = any(kind in NETWORK_TYPES or kind.startswith("fuse") for kind in types)
-        return root_fd, network
+        return root_fd, any(file_system_named(kind).is_served for kind in types)
 
 
 def _enter_root_of(pid: int) -> None:

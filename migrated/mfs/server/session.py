@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from migrated.core.devices import mix_in_device, tag_atime, unique_inode
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
+from migrated.linux.file_systems import file_system_of
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
@@ -335,7 +335,7 @@ class ServerSession:
         if self.watch is None:
             return False
         if self.has_no_opens:  # a compiler waits for no file, and each job's start waits for the invalidations
-            return fs_syscalls.file_system_type(directory.fd) in LOCAL_FILE_SYSTEMS
+            return file_system_of(directory.fd).is_watched
         status = os.stat(directory.fd)
         is_system_directory = status.st_uid == 0 != self.uid and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
         return is_system_directory and time.time() - status.st_mtime > SETTLED_S

@@ -5,30 +5,20 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.linux import fs_syscalls
+from migrated.linux.file_systems import ROOM_BYTES, file_system_of, room_bytes
 from migrated.mfs.protocol.fuse_wire import notification
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, CREDIT_LIFETIME_S
 from migrated.mfs.server.open_file import ServedFile
 
 CREDIT_BYTES: Final = 16 << 20
-ROOM_BYTES: Final = 1 << 30
-"""Free space required for a credit: more than can be filled in twice the credit's lifetime."""
-_FAT: Final = 0x4D44
-"""Its files end at 4 GiB, and a job must get that error from its write."""
-
-
-def has_room(fd: int, more_bytes: int = 0) -> bool:
-    """Whether this file's disk has ROOM_BYTES and `more_bytes` free, and no quota for its user. Raises OSError."""
-    disk = os.fstatvfs(fd)
-    return disk.f_bavail * disk.f_frsize >= ROOM_BYTES + more_bytes and not fs_syscalls.may_have_quotas(fd)
 
 
 class Credits:
     """Grants write-behind credit, and caches which disks have room. `now` is in monotonic seconds."""
 
     def __init__(self) -> None:
-        self._disks: dict[int, tuple[float, bool]] = {}
+        self._disks: dict[tuple[int, int, int], tuple[float, bool]] = {}  # by device, and the owners that are charged
         self._inherited: dict[Key, set[int]] = {}  # the handles of inherited files that have a credit
 
     def withdrawal(self, key: Key) -> bytes:
@@ -47,12 +37,13 @@ class Credits:
                 del self._inherited[file.node.key]
 
     def of(self, handle: int, file: ServedFile, now: float) -> bytes:
-        """Build the credit message for `file`. Empty if its disk is nearly full or its user may have a quota."""
-        device = file.node.key[0]
-        looked_s, is_roomy = self._disks.get(device, (-CREDIT_LIFETIME_S, False))
+        """Build the credit message for `file`. Empty if its disk or a quota is nearly full."""
+        status = os.fstat(file.fd)
+        disk = status.st_dev, status.st_uid, status.st_gid
+        looked_s, is_roomy = self._disks.get(disk, (-CREDIT_LIFETIME_S, False))
         if now - looked_s >= CREDIT_LIFETIME_S:
-            is_roomy = has_room(file.fd) and fs_syscalls.file_system_type(file.fd) != _FAT
-            self._disks[device] = now, is_roomy
+            is_roomy = room_bytes(file.fd) >= ROOM_BYTES and file_system_of(file.fd).has_large_files
+            self._disks[disk] = now, is_roomy
         if file.node.is_inherited:
             self._inherited.setdefault(file.node.key, set()).add(handle)
         return notification(CREDIT, CREDIT_BODY.pack(handle, CREDIT_BYTES)) if is_roomy else b""

@@ -15,6 +15,7 @@ from typing import Final
 
 from migrated.core.devices import mount_point
 from migrated.core.x86 import WORD
+from migrated.linux.file_systems import file_system_named
 from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.mounts import kinds_of_mounts
@@ -22,30 +23,12 @@ from migrated.relay.emulated_syscalls import EmulatedSyscalls
 
 _FUSE: Final = 0x65735546
 _STATFS_BYTES, _ID_AT, _FLAGS_AT, _ST_VALID = 120, 56, 80, 0x20
-MAGIC: Final = {
-    "bcachefs": 0xCA451A4E,
-    "btrfs": 0x9123683E,
-    "cgroup": 0x27E0EB,
-    "cgroup2": 0x63677270,
-    "devtmpfs": 0x01021994,
-    "ext2": 0xEF53,
-    "ext3": 0xEF53,
-    "ext4": 0xEF53,
-    "f2fs": 0xF2F52010,
-    "overlay": 0x794C7630,
-    "ramfs": 0x858458F6,
-    "sysfs": 0x62656572,
-    "tmpfs": 0x01021994,
-    "xfs": 0x58465342,
-    "zfs": 0x2FC12FC1,
-}
-"""The magic numbers of local file systems.  Files on any other type keep reporting FUSE."""
 
 
 def mount_facts() -> dict[str, tuple[int, int]]:
     """At home: the id and flags of each local mount.  Those below another kind are left out, as its server may hang."""
     kinds, facts = kinds_of_mounts(os.getpid()), {}
-    others = dict.fromkeys(point for point, kind in kinds.items() if kind not in MAGIC)
+    others = dict.fromkeys(point for point, kind in kinds.items() if not file_system_named(kind).is_local)
     for point in kinds:
         if not mount_point(point, others):
             with contextlib.suppress(OSError):  # it has been unmounted
@@ -70,8 +53,8 @@ class FstatfsEmulator(EmulatedSyscalls):
         try:
             buffer = ctypes.create_string_buffer(_STATFS_BYTES)
             path = os.readlink(f"/proc/self/fd/{fd}")
-            magic = MAGIC.get(self.kinds.get(point := mount_point(path, self.kinds), ""))
-            if magic is None or libc.fstatfs(fd, buffer) or struct.unpack_from("=q", buffer)[0] != _FUSE:
+            magic = file_system_named(self.kinds.get(point := mount_point(path, self.kinds), "")).magic
+            if not magic or libc.fstatfs(fd, buffer) or struct.unpack_from("=q", buffer)[0] != _FUSE:
                 return None
         finally:
             os.close(fd)

@@ -12,17 +12,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-from typing import Final
 
-from migrated.linux import fs_syscalls
+from migrated.linux.file_systems import file_system_of
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.probe.file_users import is_data_file, is_installed
 from migrated.probe.paths import read_path
-
-_TMPFS: Final = 0x01021994
 
 
 def _is_elf(fd: int) -> bool:
@@ -56,7 +53,7 @@ class DataFiles:
 
         On tmpfs it never may: a store to a page that was read first changes no time there.
         """
-        if fs_syscalls.file_system_type(fd) == _TMPFS:
+        if not file_system_of(fd).times_show_stores:
             return node.keeps_pages(status, now, shows_changes=False)
         self._mapped.update()
         if not (is_safe := self._mapped.is_safe(status)):
@@ -79,7 +76,7 @@ class DataFiles:
         version = UNKNOWN_CTIME
         with contextlib.suppress(OSError):  # the job's own read will get the error
             is_safe = self._mapped.is_safe(status := os.fstat(node.used_fd))
-            if is_safe and fs_syscalls.file_system_type(node.used_fd) != _TMPFS:
+            if is_safe and file_system_of(node.used_fd).times_show_stores:
                 version = status.st_ctime_ns
         if version == node.pages[0] != UNKNOWN_CTIME:
             return b""

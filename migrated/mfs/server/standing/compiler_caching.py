@@ -18,8 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
+from migrated.linux.file_systems import file_system_of
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import Header
@@ -146,7 +145,7 @@ class CompilerCaching:
 
     def _add(self, node: Inode, status: os.stat_result, fd: int) -> _Cached:
         fd = fd if fd >= 0 else self._session.nodes.get(node.id).fd
-        is_local = fs_syscalls.file_system_type(fd) in LOCAL_FILE_SYSTEMS
+        is_local = file_system_of(fd).is_watched
         self._cached[node.id] = cached = _Cached(_used_at_open(status), is_local, os.fstatvfs(fd).f_flag)
         return cached
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.linux import fs_syscalls
+from migrated.linux.file_systems import file_system_of
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import is_leasable
 from migrated.mfs.server.standing.leases import StandingLeases
@@ -40,7 +40,7 @@ class StandingOpens:
             self.may_lease
             and is_leasable(flags)
             and open_files < MAX_OPEN_FILES
-            and fs_syscalls.file_system_type(fd) in fs_syscalls.LOCAL_FILE_SYSTEMS
+            and file_system_of(fd).is_watched
             and not (status.st_mode & 0o111 and os.fstatvfs(fd).f_flag & os.ST_NOEXEC)
             and self._leases.record_open(node, status)
         )

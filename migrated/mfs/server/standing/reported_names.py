@@ -15,7 +15,8 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import ATTRIB, LOCAL_FILE_SYSTEMS, MODIFY
+from migrated.linux.file_systems import file_system_of
+from migrated.linux.fs_syscalls import ATTRIB, MODIFY
 from migrated.linux.procfs import open_own_mountinfo
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.server.attr_leases import is_settled
@@ -53,7 +54,7 @@ class ReportedNames:
     def covers_directory(self, directory: Inode) -> bool:
         """Whether each change of the directory's names and attributes is reported from now on."""
         try:
-            return fs_syscalls.file_system_type(directory.fd) in LOCAL_FILE_SYSTEMS and self._watch_directory(directory)
+            return file_system_of(directory.fd).is_watched and self._watch_directory(directory)
         except OSError:
             return False
 

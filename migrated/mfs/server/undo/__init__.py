@@ -6,7 +6,7 @@ names of one old file; overwriting a file that has several names.  So does a loc
 file that it has made or overwritten, and any change but appending to another user's file.
 
 Copies of old contents may take 4 MiB, plus 16 MiB for each second since the point, and 256 MiB each.  None is kept on a
-disk that has quotas or less than 1 GiB free.
+disk that has less than 1 GiB free, or under a quota that leaves less.
 
 The host caches symbolic links, so each one that it has read counts as input of all jobs on the connection.  A change
 that cannot be attributed to a job voids the points of all of them.

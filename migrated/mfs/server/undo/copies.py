@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
-from migrated.mfs.server.write_credits import has_room
+from migrated.linux.file_systems import ROOM_BYTES, room_bytes
 
 _GET_FLAGS, _SET_FLAGS = 0x80086601, 0x40086602
 _FLAGS: Final = struct.Struct("=I4x")
@@ -21,7 +21,7 @@ _CHOSEN_FLAGS: Final = 0x0280C4FF
 
 def copy_bytes(path_fd: int, target: int, start: int, end: int) -> None:
     """Write these bytes of the file `path_fd` to the open file `target`.  Raises CannotUndo, OSError."""
-    if start < end and not has_room(target, end - start):
+    if start < end and room_bytes(target) < end - start + ROOM_BYTES:
         raise CannotUndo(NotUndone.UNDO_DISK_FULL)
     with opened(path_fd, os.O_RDONLY | os.O_NOATIME * (os.geteuid() in (0, os.stat(path_fd).st_uid))) as source:
         while start < end:

@@ -9,8 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
-from migrated.linux import fs_syscalls
-from migrated.linux.fs_syscalls import LOCAL_FILE_SYSTEMS
+from migrated.linux.file_systems import file_system_of
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.undo.changed_file import ChangedFile
 from migrated.mfs.server.undo.use_watch import UseMark, UseWatch
@@ -108,5 +107,5 @@ class KeptFiles:
 
 def check_local(fd: int) -> None:
     """Raises CannotUndo unless all uses of the file pass through this kernel."""
-    if fs_syscalls.file_system_type(fd) not in LOCAL_FILE_SYSTEMS:
+    if not file_system_of(fd).is_watched:
         raise CannotUndo(NotUndone.UNDO_FILE_SYSTEM)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Container, Iterator
 from typing import Final, NamedTuple
 
 from migrated.core.reasons.undoing import CannotUndo, NotExact, NotUndone
+from migrated.linux.file_systems import ROOM_BYTES, room_bytes
 from migrated.mfs.protocol.file_origin import FileOrigin, path_of
 from migrated.mfs.protocol.inode import Inode, Key
 from migrated.mfs.server.open_file import ServedFile
@@ -25,7 +26,6 @@ from migrated.mfs.server.undo.changed_file import ChangedFile
 from migrated.mfs.server.undo.copies import copy_bytes
 from migrated.mfs.server.undo.inputs import Inputs
 from migrated.mfs.server.undo.kept_files import KeptFiles, check_local
-from migrated.mfs.server.write_credits import has_room
 
 ENTRIES_MAX: Final = 4096
 OLD_BYTES_MAX: Final = 1 << 30
@@ -197,8 +197,8 @@ class UndoLog:
         return renamed
 
     def check_room(self) -> None:
-        """Raises CannotUndo if the log takes room on a disk that is nearly full."""
-        if not all(map(has_room, self._kept_on.values())):
+        """Raises CannotUndo if the log takes room on a disk, or under a quota, that is nearly full."""
+        if any(room_bytes(fd) < ROOM_BYTES for fd in self._kept_on.values()):
             raise CannotUndo(NotUndone.UNDO_DISK_FULL)
 
     def verify(self) -> None:

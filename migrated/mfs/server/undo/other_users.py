@@ -9,7 +9,8 @@ from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from migrated.linux.cached_stat import stat_cached
-from migrated.linux.procfs import read_proc
+from migrated.linux.file_systems import file_system_named
+from migrated.linux.procfs import read_mounts, read_proc
 from migrated.mfs.protocol.inode import Key
 from migrated.probe.file_users import all_pids, descends_from
 from migrated.probe.inotify_marks import inotify_descriptors, read_marks
@@ -49,7 +50,7 @@ def used_by_others(changed: Collection[Key], replaced: Collection[Key], job: Col
                     uses.seen.add(key)
             uses.held.update(key for key, _, _ in _references(_mappings(pid, inodes), changed))
             if not is_server:
-                uses.seen.update(key for key in _watched(pid) if key in changed)
+                uses.seen.update(_watched(pid, changed, inodes))
     return uses
 
 
@@ -71,10 +72,14 @@ def _references(links: list[str], changed: Collection[Key]) -> Iterator[tuple[Ke
                 yield key, stat.S_ISDIR(status.st_mode), os.lstat(link).st_mode & (stat.S_IRUSR | stat.S_IWUSR)
 
 
-def _watched(pid: int) -> Iterator[Key]:
-    for fd in inotify_descriptors(pid):
-        for mark in read_marks(pid, fd):
-            yield os.makedev(*divmod(mark.device, 1 << _MINOR_BITS)), mark.inode
+def _watched(pid: int, changed: Collection[Key], inodes: Collection[int]) -> Iterator[Key]:
+    """A watch does not show its subvolume, so it counts for the file with its inode number in each."""
+    for mark in (mark for fd in inotify_descriptors(pid) for mark in read_marks(pid, fd) if mark.inode in inodes):
+        device = os.makedev(*divmod(mark.device, 1 << _MINOR_BITS))
+        divided = {mount.device: file_system_named(mount.kind).has_subvolumes for mount in read_mounts(pid)}
+        for key in changed:
+            if key[1] == mark.inode and (key[0] == device or (divided.get(device) and divided.get(key[0], True))):
+                yield key
 
 
 def _with_ancestors(pids: Collection[int]) -> set[int]:

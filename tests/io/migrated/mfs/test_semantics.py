@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from migrated.linux.file_systems import FileSystem
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.server import export
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, as_user, in_lab, make_certificate, mounted
@@ -28,7 +29,7 @@ def test_random_operations_as_native(tmp_path: Path, seed: int, user: int, tls: 
 
     def work() -> None:
         if not options.cache_s:  # as on a network file system, each close asks home for errors
-            export.NETWORK_TYPES = {"tmpfs"}
+            export.file_system_named = lambda _: FileSystem(is_served=True)
         with mounted(user=user, tls=certificate, options=options):
             script = Script(seed)
 
