@@ -267,7 +267,7 @@ NAMES: dict[str, dict[str, str]] = {
         "NOT_MOUNTED": "core.reasons.released.NOT_MOUNTED",
     },
     "cputime.counters": {"used_by": "tree_usage"},
-    "cputime.hooks": {"hook": "install_hooks"},
+    "cputime.hooks": {"hook": "install_hooks", "own_library": "search_own_library"},
     "criu.clocks": {"go_on": "advance_clocks"},
     "criu.connections": {"end_connections": "replay_closed_connections", "open_connections": "mark_established"},
     "criu.continuing": {"take_continues": "take_pending_sigcont"},

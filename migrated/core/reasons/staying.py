@@ -44,7 +44,8 @@ class Why(Catalog):
     MDWE = "confined by PR_SET_MDWE (no memory that is both writable and executable)", _START_THERE
     USER_DISPATCH = "it uses syscall user dispatch, as Wine does", _START_THERE
     INTERRUPTING_HANDLER = (
-        "it has a signal handler without SA_RESTART, which only programs with a known glibc can have on a host",
+        "it has a signal handler without SA_RESTART, which only programs with a known glibc can have on a host, "
+        "and the code of {library} is not known",
         _START_THERE,
     )
     SECURITY_LABEL = "confined by a security module ({label})", _START_THERE

@@ -12,7 +12,7 @@ from migrated.resources.interface.standing_site import per_job
 
 
 def _preload() -> None:
-    hooks.own_library()
+    hooks.search_own_library()
     hooks.clock_offset()
 
 

@@ -26,17 +26,12 @@ from typing import Final
 
 from migrated.core.devices import Identities
 from migrated.core.x86 import PAGE_BYTES, WORD, Call
+from migrated.patcher.library import Read, library_code
+from migrated.patcher.sites import Excerpt
 from migrated.probe.maps import Mapping, read_layout
 from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, relative
 from migrated.ptrace.tracee import Tracee
-from migrated.resources.identity.call_sites import (
-    HOOKED_AT_COMMON_SITES,
-    Excerpt,
-    Read,
-    covers_library,
-    find_sites,
-    library_code,
-)
+from migrated.resources.identity.call_sites import HOOKED_AT_COMMON_SITES, covers_library, hooked_sites
 from migrated.resources.identity.trampolines import BITMAP_BYTES, trampoline
 from migrated.resources.identity.translate import CODE
 
@@ -85,7 +80,7 @@ def install_hooks(tracee: Tracee, identities: Identities, mappings: list[Mapping
         return
     pages = address_near(mappings, code[0], _SPAN_BYTES)
     reached = [part for part in code if max(pages - part.start, part.end - pages) < _REACH_BYTES]
-    trampolines, patches = _plan(tuple((part.start - pages, find_sites(part, tracee.read)) for part in reached))
+    trampolines, patches = _plan(tuple((part.start - pages, hooked_sites(part, tracee.read)) for part in reached))
     if not trampolines:
         return
     try:
@@ -104,15 +99,15 @@ def can_repeat_calls(mappings: list[Mapping], read: Read) -> bool:
     """Whether the hooks that a process has, or would get on a host, cover its C library.  Raises OSError."""
     page = find_page(mappings, read, _MARK, _SIZE_BYTES)
     if page is None:
-        return any(covers_library(find_sites(code, read)) for code in library_code(mappings)[:1])
+        return any(covers_library(hooked_sites(code, read)) for code in library_code(mappings)[:1])
     if read(page + _CODE_OFFSET, len(CODE)) != CODE:
         return True  # another release has hooked it, and it is no worse off than before
     return bool(int.from_bytes(read(page + _BITMAP_OFFSET, BITMAP_BYTES), "little") >> Call.RT_SIGACTION & 1)
 
 
 def plan_for_own_library() -> None:
-    """Search this process's C library, which most guests have too, and assemble its hooks.  Takes about 15 ms."""
-    _relocatable(tuple(find_sites(code, ctypes.string_at) for code in library_code(read_layout(os.getpid()))))
+    """Search this process's C library, which most guests have too, and assemble its hooks.  Takes about 40 ms."""
+    _relocatable(tuple(hooked_sites(code, ctypes.string_at) for code in library_code(read_layout(os.getpid()))))
 
 
 @functools.lru_cache(maxsize=16)

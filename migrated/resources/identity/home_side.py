@@ -17,7 +17,7 @@ from migrated.ptrace.freezer import Freezer
 from migrated.resources.identity.call_hooks import update_table
 from migrated.resources.identity.identities import describe_home
 from migrated.resources.identity.messages import SeenDevices
-from migrated.resources.identity.signal_handlers import has_interrupting_handler, unprotected
+from migrated.resources.identity.signal_handlers import library_with_interrupting_handler, unprotected
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
@@ -32,11 +32,11 @@ _REMEMBERS_DEVICES: Final = WhyNotBack.HOST_DEVICE_NUMBERS()
 class HomeIdentity(HomeSide):
     def inject(self, freezer: Freezer) -> None:
         if unprotected(self.home.pids):
-            must_stay = has_interrupting_handler(self.home.pids, freezer)
+            library = library_with_interrupting_handler(self.home.pids, freezer)
             freezer.freeze(_FREEZE_TIMEOUT_S)
             until_asleep(freezer.tree)
-            if must_stay:
-                raise CannotMove(self.home.pid, [Why.INTERRUPTING_HANDLER()])
+            if library:
+                raise CannotMove(self.home.pid, [Why.INTERRUPTING_HANDLER(library=library)])
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         prepare.add(describe_home(self.home.run_dir))

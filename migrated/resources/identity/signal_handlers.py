@@ -21,6 +21,7 @@ from migrated.core.x86 import Call
 from migrated.linux.procfs import status_field
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.memory.process_vm import ProcessMemory
+from migrated.patcher.library import library_name
 from migrated.probe.maps import read_layout
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.seize import Freezable, release_all, seize_tree
@@ -52,14 +53,15 @@ def unprotected(pids: Sequence[int]) -> list[int]:
     return [pid for pid in pids if _caught(pid) and not _is_covered(pid)]
 
 
-def has_interrupting_handler(pids: Sequence[int], freezer: Freezable) -> bool:
-    """Whether an `unprotected` process of a frozen tree has a handler without SA_RESTART.
+def library_with_interrupting_handler(pids: Sequence[int], freezer: Freezable) -> str:
+    """The C library of an `unprotected` process of a frozen tree that has a handler without SA_RESTART, or "".
 
     The tree is being frozen again on return; the caller must wait for that.  Raises ProcessGone, OSError, TimeoutError.
     """
     tree = seize_tree(pids, freezer)
     try:
-        return any(_has_one(tree[pid][0]) for pid in unprotected(list(tree)))
+        found = (pid for pid in unprotected(list(tree)) if _has_one(tree[pid][0]))
+        return next((library_name(read_layout(pid)) for pid in found), "")
     finally:
         freezer.refreeze()
         release_all([thread for threads in tree.values() for thread in threads])

@@ -9,9 +9,11 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from migrated.patcher.instructions import relocate
+from migrated.patcher.sites import ANY_NUMBER, Site
 from migrated.ptrace.code_pages import CALL, JUMP, JUMP_BYTES, relative
 from migrated.ptrace.tracee import SYSCALL_INSTRUCTION
-from migrated.resources.identity.call_sites import ANY_NUMBER, MAY_BLOCK, OPENS, REPLACED, RT_SIGRETURN, Site
+from migrated.resources.identity.call_sites import MAY_BLOCK, OPENS, REPLACED, RT_SIGRETURN
 from migrated.resources.identity.translate import AFTER_HANDLER_OFFSET, FAILED_OFFSET, MAKE_CALL_OFFSET
 
 BITMAP_BYTES: Final = 64
@@ -19,7 +21,6 @@ BITMAP_BYTES: Final = 64
 _IS_EINTR: Final = bytes.fromhex("83f8fc")  # cmp eax, -EINTR
 _IS_IN_BITMAP: Final = struct.pack("=2sI", b"\x48\x3d", BITMAP_BYTES * 8)  # cmp rax, a constant
 _TEST_BIT: Final = b"\x0f\xa3\x05"  # bt [rip+...], eax
-_LOAD_CANCELLABLE_NUMBER: Final = bytes.fromhex("488b442420")  # mov rax, [rsp+32]
 _PASS_STACK_AND_ADDRESS: Final = bytes.fromhex("4889e7488d35")  # mov rdi, rsp; lea rsi, [rip+...]
 _SAVE_RESULT, _LOAD_RESULT = bytes.fromhex("4989c3"), bytes.fromhex("4c89d8")  # mov r11, rax; mov rax, r11
 _IF_NOT, _IF_NO_CARRY, _SHORT_IF_NOT, _SHORT_IF_NO_CARRY, _SHORT_JUMP = b"\x0f\x85", b"\x0f\x83", 0x75, 0x73, 0xEB
@@ -37,7 +38,7 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
     if site.number in REPLACED or (not site.check and site.number in (ANY_NUMBER, *MAY_BLOCK)):
         return site.address, _instead_of_call(site, at, bitmap)
     if not site.check:
-        code = site.call + _IS_EINTR
+        code = relocate(site.call, site.address, at) + _IS_EINTR
         code += relative(_IF_NOT, at + len(code), behind) + site.call[:JUMP_BYTES]
         to_syscall = len(site.call) - len(SYSCALL_INSTRUCTION) - len(code) - _SHORT.size
         return site.address, code + _SHORT.pack(_SHORT_JUMP, to_syscall)
@@ -46,7 +47,7 @@ def trampoline(site: Site, at: int, bitmap: int) -> tuple[int, bytes]:
     else:
         again = _after_call(site, at + len(_IS_EINTR) + _SHORT.size, bitmap)
         code = _IS_EINTR + _SHORT.pack(_SHORT_IF_NOT, len(again)) + again
-    code += site.check
+    code += relocate(site.check, behind, at + len(code))
     return behind, code + relative(JUMP, at + len(code), behind + len(site.check))
 
 
@@ -60,9 +61,10 @@ def _before_sigreturn(site: Site, at: int, bitmap: int) -> bytes:
 
 def _instead_of_call(site: Site, at: int, bitmap: int) -> bytes:
     """Has translate.c make the call.  At a common site, the library still makes those that are not in the bitmap."""
-    code = site.call.removesuffix(SYSCALL_INSTRUCTION)
+    preparation = site.call.removesuffix(SYSCALL_INSTRUCTION)
+    code = relocate(preparation, site.address, at)
     if site.number == ANY_NUMBER:
-        in_library = site.address + len(code)
+        in_library = site.address + len(preparation)
         code += _IS_IN_BITMAP
         code += relative(_IF_NO_CARRY, at + len(code), in_library)
         code += relative(_TEST_BIT, at + len(code), bitmap)
@@ -74,7 +76,7 @@ def _instead_of_call(site: Site, at: int, bitmap: int) -> bytes:
 def _after_call(site: Site, at: int, bitmap: int) -> bytes:
     """Repeats the call in the library, or falls through with the result that translate.c has decided on."""
     if site.number == ANY_NUMBER:
-        load = _LOAD_CANCELLABLE_NUMBER
+        load = site.load_number
         code = _SAVE_RESULT + load
         code += relative(_TEST_BIT, at + len(code), bitmap) + _LOAD_RESULT
         hooked = _with_call(load, at + len(code) + _SHORT.size, FAILED_OFFSET)

@@ -13,13 +13,14 @@ from typing import Final
 
 from migrated.core.reasons.staying import Why
 from migrated.core.x86 import PAGE_BYTES
+from migrated.patcher.instructions import relocate_prologue
+from migrated.patcher.library import merged_glibc
+from migrated.patcher.symbols import find_functions
 from migrated.probe.maps import Mapping, read_layout
 from migrated.ptrace.code_pages import JUMP, JUMP_BYTES, address_near, find_page, map_pages, relative
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.semaphores import forward
 from migrated.resources.semaphores.leave_library import Hazards, leave_library, leave_ranges
-from migrated.resources.semaphores.library import find_functions, library_code
-from migrated.resources.semaphores.prologue import relocate
 
 NO_LIBRARY: Final = Why.SEMAPHORE_LIBRARY()
 _MARK: Final = b"\x0f\x0bomSEM2"  # the digit is the version of the page
@@ -48,7 +49,7 @@ def hook_process(threads: Sequence[Tracee], semaphores: Collection[int]) -> None
     """
     main = threads[0]
     mappings = read_layout(main.tid)
-    if (code := library_code(mappings)) is None:
+    if (code := merged_glibc(mappings)) is None:
         raise ValueError(NO_LIBRARY)
     pages = (find_page(mappings, main.read, mark) for mark in _REWOUND)
     page = next(filter(None, pages), 0) or _install(threads, mappings, code)
@@ -82,7 +83,8 @@ def _plan(
         replaced = [found[name][1:] for name in _REPLACED]
         for name in _CONTINUED:
             function = found[name]
-            length, trampoline = relocate(main.read(function.start, len(function)), function.start, page + len(content))
+            text = main.read(function.start, len(function))
+            length, trampoline = relocate_prologue(text, function.start, page + len(content))
             content += trampoline.ljust(_SLOT_BYTES, b"\xcc")
             replaced.append(function[1:length])
         if any(len(found[name]) < JUMP_BYTES for name in _REPLACED):

@@ -11,6 +11,7 @@ import contextlib
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import stat_cached
+from migrated.patcher.library import merged_glibc
 from migrated.probe.fds import Descriptor
 from migrated.probe.maps import MapsLine, read_layout
 from migrated.probe.status import ProcessStatus
@@ -19,7 +20,6 @@ from migrated.resources.interface.resource import Resource
 from migrated.resources.semaphores.guest_side import GuestSemaphores
 from migrated.resources.semaphores.home_side import HomeSemaphores
 from migrated.resources.semaphores.hooks import NO_LIBRARY
-from migrated.resources.semaphores.library import library_code
 from migrated.resources.semaphores.mappings import SEMAPHORE_BYTES, file_id, mapped_elsewhere, semaphores_of
 from omprotocol.reason import NO_REASON, Reason
 
@@ -29,7 +29,7 @@ class SemaphoresCheck(Check):
         """Refuse a process that shares a semaphore and might reach it otherwise than through the hooks."""
         lines = semaphores_of(facts.pid)
         with contextlib.suppress(ProcessGone, FileNotFoundError, ProcessLookupError):  # it has ended, or closed one
-            has_library = not lines or library_code(read_layout(facts.pid)) is not None
+            has_library = not lines or merged_glibc(read_layout(facts.pid)) is not None
             reasons = {
                 file_id(line): reason
                 for line in lines

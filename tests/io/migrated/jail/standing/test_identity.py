@@ -13,10 +13,11 @@ from migrated.jail.needs import JailNeeds
 from migrated.jail.standing.terminal import JobTerminal
 from migrated.linux.seccomp_notify import STATS
 from migrated.mfs.modes import ServerConfig, ServerMode
+from migrated.patcher.library import library_code
 from migrated.probe.maps import read_layout
 from migrated.relay.threaded_syscalls import CallThreads
 from migrated.resources.identity import call_hooks
-from migrated.resources.identity.call_sites import find_sites, library_code
+from migrated.resources.identity.call_sites import hooked_sites
 from migrated.resources.identity.identities import describe_home
 from migrated.resources.identity.placed import JobIdentity, PlacedIdentity
 from migrated.wire.messages import Prepare
@@ -53,7 +54,7 @@ def test_each_job_sees_the_numbers_of_home(standing: Standing) -> None:
 
 @pytest.mark.parametrize("starts", [(-0x1E_0000, -0x3_0000), (-0x4000_0000, 0x5000), (0x3000, 0x7000_0000)])
 def test_relocated_hooks_equal_assembled_ones(starts: tuple[int, int]) -> None:
-    excerpts = [find_sites(code, ctypes.string_at) for code in library_code(read_layout(os.getpid()))]
+    excerpts = [hooked_sites(code, ctypes.string_at) for code in library_code(read_layout(os.getpid()))]
     parts = tuple(zip(starts, excerpts, strict=True))
     assert all(excerpts)
     assert call_hooks._plan(parts) == call_hooks._assemble(parts)
@@ -69,7 +70,7 @@ def test_the_hooks_for_the_usual_library_are_assembled_in_advance() -> None:
         assert cat.stdout.read(1) == b"x"  # its library is loaded
         with open(f"/proc/{cat.pid}/mem", "rb", buffering=0) as memory:
             found = [
-                (code.start % 2**30, find_sites(code, lambda at, size: os.pread(memory.fileno(), size, at)))
+                (code.start % 2**30, hooked_sites(code, lambda at, size: os.pread(memory.fileno(), size, at)))
                 for code in library_code(read_layout(cat.pid))
             ]
     trampolines, _ = call_hooks._plan(tuple(found))

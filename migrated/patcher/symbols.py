@@ -5,15 +5,13 @@ Sources: elf(5); the layout of DT_GNU_HASH in glibc's elf/dl-lookup.c.
 
 from __future__ import annotations
 
-import re
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
+from migrated.patcher.library import Read
 from migrated.probe.maps import Mapping
 
-_NAME: Final = re.compile(r"/libc\.so\.6( \(deleted\))?$")
-"""Since glibc 2.34.  Earlier versions have another file name, and keep the semaphores in libpthread."""
 _HEADER: Final = struct.Struct("=32xQ16xH")  # e_phoff, e_phnum
 _SEGMENT: Final = struct.Struct("=I12xQ16xQ8x")  # p_type, p_vaddr, p_memsz
 _DYNAMIC: Final = struct.Struct("=qQ")
@@ -22,15 +20,7 @@ _PT_DYNAMIC, _DT_STRTAB, _DT_SYMTAB, _DT_GNU_HASH, _STT_FUNC = 2, 5, 6, 0x6FFFFE
 _DYNAMIC_BYTES_MAX, _CHAIN_MAX = 4096, 256
 
 
-def library_code(mappings: Iterable[Mapping]) -> Mapping | None:
-    """The code of the process's C library; None unless it has exactly one, of glibc 2.34 or later."""
-    found = [one for one in mappings if one.flags == "r-xp" and _NAME.search(one.name)]
-    return found[0] if len(found) == 1 else None
-
-
-def find_functions(
-    read: Callable[[int, int], bytes], mappings: list[Mapping], code: Mapping, names: Iterable[str]
-) -> dict[str, range]:
+def find_functions(read: Read, mappings: list[Mapping], code: Mapping, names: Iterable[str]) -> dict[str, range]:
     """The addresses that each of these functions of the library `code` occupies.
 
     Raises ValueError if one is missing or the tables are damaged, and what `read` raises.
@@ -47,7 +37,7 @@ def find_functions(
     return found
 
 
-def _tables(read: Callable[[int, int], bytes], base: int) -> dict[int, int]:
+def _tables(read: Read, base: int) -> dict[int, int]:
     """The addresses in the dynamic section, by tag.  The loader may or may not have relocated them."""
     offset, count = _HEADER.unpack(read(base, _HEADER.size))
     segments = {kind: place for kind, *place in _SEGMENT.iter_unpack(read(base + offset, count * _SEGMENT.size))}
@@ -56,7 +46,7 @@ def _tables(read: Callable[[int, int], bytes], base: int) -> dict[int, int]:
     return {tag: value if value >= base else base + value for tag, value in entries}
 
 
-def _lookup(read: Callable[[int, int], bytes], base: int, tables: dict[int, int], name: str) -> range:
+def _lookup(read: Read, base: int, tables: dict[int, int], name: str) -> range:
     def word(address: int) -> int:
         return int.from_bytes(read(address, 4), "little")
 
