@@ -28,6 +28,8 @@ _DELIBERATE_REFUSALS = ("blocked", "stopped")
 """Error codes of a move that was refused because of an administrator's setting, not a fault."""
 _TAKING_PART = ("switches", "move")
 """The checks that are skipped only if a node does not take full part."""
+_ABILITIES = ("home-folders", "c-library", "namespaces", "notifications", "features", "time-outs")
+"""The checks that are skipped if this machine cannot do something."""
 _ECHO_SCRIPT = f'printf {DOCTOR_PROCESS} >/proc/self/comm; while read -r line; do echo "$line"; done'
 PlainFinding = dict[str, str]
 
@@ -119,5 +121,7 @@ def _print(findings: list[PlainFinding], failed: int) -> None:
         print(f"{failed} check{'s' * (failed > 1)} failed.")
     elif any(finding["state"] == "skipped" and finding["check"] in _TAKING_PART for finding in findings):
         print("No check failed, but a node does not take full part: see the skipped checks.")
+    elif any(finding["state"] == "skipped" and finding["check"] in _ABILITIES for finding in findings):
+        print("No check failed, but this machine cannot do everything: see the skipped checks.")
     else:
         print("All is well.")

@@ -54,11 +54,17 @@ def can_replace_program(pid: int) -> bool:
 
 def allows_user_namespaces() -> bool:
     """Whether no sysctl takes from ordinary users what `_call_as_capable` needs."""
+    return not sysctls_against_user_namespaces()
+
+
+def sysctls_against_user_namespaces() -> list[str]:
+    """Those that make `allows_user_namespaces` false, each as NAME=VALUE."""
+    found = []
     for name, forbidding in _FORBIDDING.items():
         with contextlib.suppress(FileNotFoundError):  # this kernel lacks it
             if Path("/proc/sys", name).read_text().strip() == forbidding:
-                return False
-    return True
+                found.append(f"{name.replace('/', '.')}={forbidding}")
+    return found
 
 
 def read_program(pid: int, path: str, mappings: list[Mapping]) -> Program:

@@ -74,8 +74,11 @@ def file_system_of(fd: int) -> FileSystem:
     return _BY_MAGIC.get(file_system_type(fd), _UNKNOWN)
 
 
-def room_bytes(fd: int) -> int:
-    """How much can be added to an open file, or in a directory, before the disk or a quota is full.  Raises OSError."""
+def room_bytes(fd: int, owners: tuple[int, int] | None = None) -> int:
+    """How much can be added to an open file, or in a directory, before the disk or a quota is full.
+
+    `owners`: the uid and gid of new files in the directory, if not this process's.  Raises OSError.
+    """
     disk = os.fstatvfs(fd)
-    quotas = quota_left_bytes(fd, by_subvolume=file_system_of(fd).has_subvolumes)
+    quotas = quota_left_bytes(fd, owners, by_subvolume=file_system_of(fd).has_subvolumes)
     return min([disk.f_bavail * disk.f_frsize, *quotas])

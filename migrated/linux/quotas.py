@@ -41,8 +41,11 @@ def keep_quotas_readable() -> None:
         _held_sys_fs = os.open(_SYS_FS, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
-def quota_left_bytes(fd: int, *, by_subvolume: bool) -> list[int]:
-    """What each limit leaves that applies to an open file, or to new files in a directory.  Raises OSError."""
+def quota_left_bytes(fd: int, owners: tuple[int, int] | None = None, *, by_subvolume: bool) -> list[int]:
+    """What each limit leaves that applies to an open file, or in a directory to new files of `owners`.
+
+    Raises OSError.
+    """
     if by_subvolume:
         try:
             return list(_left_in_groups(fd))
@@ -50,7 +53,7 @@ def quota_left_bytes(fd: int, *, by_subvolume: bool) -> list[int]:
             return [0]
     status = os.fstat(fd)
     own = os.geteuid(), os.getegid()
-    charged = own if stat.S_ISDIR(status.st_mode) else (status.st_uid, status.st_gid)
+    charged = (owners or own) if stat.S_ISDIR(status.st_mode) else (status.st_uid, status.st_gid)
     # Only one's own quota tells whether there are any: the question for another's is refused first.
     kinds = [kind for kind in (_OF_USER, _OF_GROUP) if _quota(fd, kind, own[kind])[0] not in _NO_QUOTAS]
     return [left for kind in kinds for left in left_under(*_quota(fd, kind, charged[kind]))]

@@ -1,7 +1,7 @@
-"""The checks of this machine: kernel, devices, CRIU, cgroups, key and configuration.
+"""The checks of this machine: kernel, devices, CRIU, cgroups, key, configuration, and what it cannot do.
 
 They need no daemon: where none runs, `mosctl doctor` runs this module, which prints the findings as JSON. Changes
-nothing, and blocks on files, host names and one `criu --version`.
+nothing, and blocks on files, the name service and one `criu --version`.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from migrated.criu.locate import MINIMUM_VERSION, find_criu
 from migrated.linux import kernel_features
 from migrated.ptrace.freezer import hierarchies
 from omdiscd.configuration.settings import DaemonSettings, Options, load_settings
+from omdiscd.doctor.abilities import check_abilities
 from omdiscd.doctor.finding import Finding, judged
 from omprotocol import cluster_key
 from omprotocol.errors import MosixError
@@ -31,7 +32,7 @@ def check_machine(
     paths: Paths, read: Callable[[], DaemonSettings], in_force: DaemonSettings | None = None
 ) -> list[Finding]:
     """Check this machine. `read` returns the settings on disk; `in_force` are those of the running daemon, if any."""
-    return [*_kernel(), _criu(), _cgroups(), _key(paths), *_configuration(read, in_force)]
+    return [*_kernel(), _criu(), _cgroups(), _key(paths), *_configuration(read, in_force), *check_abilities(paths)]
 
 
 def _kernel() -> list[Finding]:

@@ -21,5 +21,9 @@ def uid_of(user: str | int) -> int | None:
 
 def ordinary_users() -> list[tuple[int, str]]:
     """The uid and name of each ordinary account. Blocks on the name service."""
-    accounts = (entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY)
-    return [(entry.pw_uid, entry.pw_name) for entry in accounts]
+    return [(entry.pw_uid, entry.pw_name) for entry in ordinary_accounts()]
+
+
+def ordinary_accounts() -> list[pwd.struct_passwd]:
+    """The accounts of people. Blocks on the name service."""
+    return [entry for entry in pwd.getpwall() if entry.pw_uid >= FIRST_ORDINARY_UID and entry.pw_uid != _NOBODY]
