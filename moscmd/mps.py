@@ -7,6 +7,7 @@ unchanged, so mps supports whatever the installed ps does.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -26,6 +27,8 @@ TTY_WIDTH = 8
 """Width of ps's TTY column, which is left-aligned."""
 OMINFO = ("user", "comm", "pid")
 OMINFOL = ("user", "comm", "pid", "ppid", "pri", "ni", "pcpu", "pmem", "size", "rss", "stat", "start_time", "time")
+_CELLS = re.compile(r"[^\n\t]+")
+"""The output of ps without its own separators."""
 SORT_KEYS = ("node", "where", "nmigs", "lock", "cantmove", "cant")
 HELP = """Show processes like ps, and on which node each runs (column N#; 0: here, -1: openMosix is off).
 Guests from other nodes are left out.
@@ -69,10 +72,17 @@ def _mps(arguments: Sequence[str]) -> int:
         return _ominfo(rest, is_long, "--json" in own, with_recovery="--recovery" in own)
     order, rest = _own_sort(rest)
     listed = _ps(rest)
-    places = ask_places(with_cantmove="cant" in order)
-    print(with_column(listed.stdout, places, order), end="", flush=True)
+    places = _ask_places(with_cantmove="cant" in order)
+    print(_CELLS.sub(lambda found: printable(found[0]), with_column(listed.stdout, places, order)), end="", flush=True)
     _tell_of_lost_hosts(places, with_ended=False)
     return listed.returncode
+
+
+def _ask_places(*, with_cantmove: bool) -> Places:
+    places = ask_places(with_cantmove)
+    if places.failure and places.has_daemon:
+        print(f"mps: it is not known where the processes run. {printable(places.failure)}", file=sys.stderr)
+    return places
 
 
 def _tell_of_lost_hosts(places: Places, *, with_ended: bool) -> None:
@@ -90,7 +100,7 @@ def with_column(text: str, places: Places, order: str = "") -> str:
 
     `order` is one of SORT_KEYS, prefixed with "-" for descending order. If it is empty, ps's order is kept.
     """
-    lines = text.splitlines()
+    lines = _lines(text)
     header = lines[0].split() if lines else []
     if "PID" not in header:
         return text
@@ -117,6 +127,11 @@ def with_column(text: str, places: Places, order: str = "") -> str:
             shown = with_true_use(shown, out[0].split(), use_of(place, int(pid)))
         out.append(shown)
     return "\n".join(out) + "\n"
+
+
+def _lines(text: str) -> list[str]:
+    """Only a newline ends a row.  ps lets other separators of lines, such as U+2028, through in a name."""
+    return text.removesuffix("\n").split("\n")
 
 
 def _is_left_out(pid: int, places: Places) -> bool:
@@ -158,8 +173,8 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery
     listed = _ps([*rest, *formats])
     if listed.returncode and not listed.stdout:
         return listed.returncode
-    places = ask_places(with_cantmove=True)
-    rows = [_row(line, names, places) for line in listed.stdout.splitlines() if line.strip()]
+    places = _ask_places(with_cantmove=True)
+    rows = [_row(line, names, places) for line in _lines(listed.stdout) if line.strip()]
     rows = [row for row in rows if not (row["pid"].isdecimal() and _is_left_out(int(row["pid"]), places))]
     if own_sort:
         rows.sort(key=lambda row: _sort_value(row, own_sort.lstrip("+-")), reverse=own_sort.startswith("-"))
@@ -229,7 +244,7 @@ def _table(rows: list[dict[str, Any]], names: tuple[str, ...], *, with_recovery:
     columns = [*names, "node", "nmigs", "lock", "cantmove", *(("repeat_s", "why_lost") if with_recovery else ())]
     shown = [[titles.get(name, name.upper()) for name in columns]]
     for row in rows:
-        cells = [str(row[name]) for name in columns]
+        cells = [printable(str(row[name])) for name in columns]
         cells[columns.index("node")] = "HOME" if row["node"] == 0 else str(row["node"])
         if with_recovery:
             repeat = "-" if row["repeat_s"] is None else f"{row['repeat_s']:.0f}s"

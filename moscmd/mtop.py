@@ -114,7 +114,7 @@ def _mtop(arguments: Sequence[str]) -> int:
 
 def _state(places: Places) -> str:
     if places.failure:
-        return "openMosix is off"
+        return "openMosix does not answer" if places.has_daemon else "openMosix is off"
     return "openMosix is on" + (", guests not listed" if places.guests else "")
 
 

@@ -9,7 +9,7 @@ import os
 from dataclasses import dataclass, field
 
 from omprotocol.control import request
-from omprotocol.errors import MosixError
+from omprotocol.errors import EXIT_NO_DAEMON, MosixError
 from omprotocol.process_rows import local_pids
 from omprotocol.recovery_notices import why_waiting
 from omprotocol.timeouts import scaled
@@ -66,7 +66,7 @@ class Places:
 
     `guests` are the local PIDs of processes whose home is another node, `helpers` those of the children that serve a
     deputy and have its command line. `earlier`: the processes that existed before the daemon was asked.
-    `kept_files`: those of this user's jobs.
+    `kept_files`: those of this user's jobs. `has_daemon` is false if the failure is that none runs.
     """
 
     by_pid: dict[int, ProcessPlace] = field(default_factory=dict)
@@ -75,6 +75,7 @@ class Places:
     helpers: frozenset[int] = frozenset()
     earlier: frozenset[int] | None = None
     kept_files: list[KeptByRollback] = field(default_factory=list)
+    has_daemon: bool = True
 
     def hides(self, pid: int) -> bool:
         """Whether lists leave the process out, because another row or another node stands for it."""
@@ -102,7 +103,7 @@ def ask_places(with_cantmove: bool = False) -> Places:
     try:
         answer = request("process.list", {"cantmove": with_cantmove}, timeout_s=ANSWER_S)
     except MosixError as error:
-        return Places(failure=error.message)
+        return Places(failure=error.message, has_daemon=error.exit_status != EXIT_NO_DAEMON)
     rows, local = answer["processes"], (None, answer.get("node"))
     return Places(
         {

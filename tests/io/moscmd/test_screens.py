@@ -7,16 +7,20 @@ import fcntl
 import json
 import os
 import pty
+import socket
 import struct
+import subprocess
 import sys
+import tempfile
 import termios
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
-from moscmd import mosmon, mps, mtop
+from moscmd import mosmon, mps, mtop, process_places
 from omdiscd.admin.interfaces import ProcessAway, Usage
+from omprotocol.paths import Paths
 from tests.support.command_bench import WAIT_S, CommandBench, command_bench
 from tests.support.paths import CHECKOUT
 
@@ -49,6 +53,32 @@ async def test_mps_shows_where_processes_are(bench: CommandBench) -> None:
     assert (await bench.say(mps.main, "--nonsense")).status == 1
 
 
+@pytest.mark.parametrize("options", [[], ["u"], ["--ominfo"]])
+async def test_mps_escapes_a_name(
+    bench: CommandBench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: list[str]
+) -> None:
+    monkeypatch.setenv("LC_ALL", "C.UTF-8")
+    monkeypatch.setenv("COLUMNS", "500")
+    (program := tmp_path / "r\u202egnp.exe").symlink_to("/bin/cat")
+    with subprocess.Popen([program], stdin=subprocess.PIPE) as process:
+        _, row = (await bench.say(mps.main, *options, "-p", str(process.pid))).out.splitlines()
+    assert r"r\u202egnp.exe" in row
+    assert str(process.pid) in row.split()
+
+
+@pytest.mark.parametrize("options", [[], ["--ominfo"]])
+async def test_mps_says_that_the_daemon_is_silent(
+    bench: CommandBench, monkeypatch: pytest.MonkeyPatch, options: list[str]
+) -> None:
+    monkeypatch.setattr(process_places, "ANSWER_S", 0.01)
+    with tempfile.TemporaryDirectory() as run_dir, socket.socket(socket.AF_UNIX) as silent:
+        monkeypatch.setenv("OPENMOSIX_RUN_DIR", run_dir)
+        silent.bind(str(Paths.from_environment().control_socket))
+        silent.listen()
+        said = await bench.say(mps.main, *options, "-p", str(os.getpid()))
+    assert said.err.startswith("mps: it is not known where the processes run. The openMosix daemon did not answer")
+
+
 async def test_mtop_once(bench: CommandBench) -> None:
     bench.migration.away_list = [ProcessAway(os.getpid(), 3, 2)]
     bench.migration.uses = {os.getpid(): Usage(cpu_s=7200.0, rss_bytes=64 << 20)}
@@ -77,6 +107,7 @@ async def test_without_a_daemon(bench: CommandBench, monkeypatch: pytest.MonkeyP
     assert (await bench.say(mosmon.main, "--once")).status == 6
     said = await bench.say(mps.main, "-p", str(os.getpid()))
     assert said.out.splitlines()[1].split()[2] == "-1"
+    assert said.err == ""
     assert (await bench.say(mtop.main, "--once")).status == 0
 
 
