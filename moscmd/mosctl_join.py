@@ -82,6 +82,8 @@ def join(words: list[str], as_json: bool) -> int:
     print(f"This machine is node {status['node']} of the cluster. 'mosctl doctor' checks that processes can move.")
     for why in refusals:
         print(f"Node {joined['inviter']} will refuse the jobs of one user: {printable(why)}.")
+    if refusals:
+        print("That holds in both directions: this node refuses the same uids from there, and needs the same remedy.")
     if request("admin.get")["settings"]["stopped"]:
         print("openMosix is stopped here, so it takes no part until you run 'mosctl start'.")
     return EXIT_OK

@@ -24,8 +24,9 @@ from typing import Any, NoReturn
 from moscmd.command import JSON_VERSION, CommandParser, printable, run
 from moscmd.lost_hosts import notes_on_kept_files, telling_of_waits
 from moscmd.mosctl_nproc import usable_processors
+from moscmd.mosctl_request import ask_problems
 from moscmd.mosrun import EXIT_CANNOT_EXECUTE, EXIT_NOT_FOUND
-from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, summary_of
+from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, name_refusals, summary_of, wanted_to_leave
 from moscmd.wide import WIDE_VARIABLE
 from omprotocol.control import request
 from omprotocol.errors import MosixError
@@ -73,6 +74,8 @@ def _mostime(arguments: Sequence[str]) -> int:
     summary = summary_of(times, use := use if isinstance(use, str) else _ask("follow.end"))
     if not isinstance(use, str):
         summary["notes"] += _advice_to_widen(summary, use.get("mean_busy", 0.0), command)
+        if wanted_to_leave(summary):
+            _name_refusals(summary)
         if any(row["runs_away"] for row in summary["programs"]):
             summary["notes"] += notes_on_kept_files(began_at)
     if options.json:
@@ -92,6 +95,15 @@ def _ask(verb: str) -> dict[str, Any] | str:
         return request(verb, timeout_s=ANSWER_S)
     except MosixError as error:
         return error.message
+
+
+def _name_refusals(summary: dict[str, Any]) -> None:
+    """The daemon learns of a refusal only once it has tried to open a link, which may be after the first runs."""
+    with contextlib.suppress(MosixError):  # the daemon has just stopped, and so there is no cluster
+        if problems := ask_problems(for_caller=True)["problems"]:
+            table = request("node.table", {"heard": True}, timeout_s=ANSWER_S)
+            others = [row["node"] for row in table["nodes"] if row["up"] and row["node"] != table["node"]]
+            name_refusals(summary, {node: "; ".join(problems.get(str(node), ())) for node in others})
 
 
 def _advice_to_widen(summary: dict[str, Any], mean_busy: float, command: list[str]) -> list[str]:

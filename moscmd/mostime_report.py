@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any, Final, NamedTuple
 
-from omprotocol.reason import HOME_HAD_ROOM
+from omprotocol.reason import HOME_HAD_ROOM, UNKNOWN
 
 PROGRAMS_SHOWN, CAUSES_SHOWN, NODES_SHOWN = 6, 8, 4
 SMALL_SHARE: Final = 0.05
@@ -20,6 +20,7 @@ LONG_S: Final = 2.0
 """A shorter command gets no remarks on how it has used the processors."""
 IDLE_SHARE, BUSY_SHARE = 0.1, 0.6
 HOME: Final = "0"
+_DOCTOR: Final = "Ask an administrator to run mosctl doctor."
 _Plain = dict[str, Any]
 
 
@@ -83,6 +84,30 @@ def is_sized_by_home(summary: _Plain, mean_busy: float, home_cpus: int) -> bool:
             roomy_s += sum(row["cpu_s"].values()) * runs / row["runs"]
     is_busy = summary["real_s"] >= LONG_S and max(mean_busy, cpu_s / summary["real_s"]) >= BUSY_SHARE * home_cpus
     return bool(is_busy and roomy_s >= cpu_s / 2)
+
+
+def wanted_to_leave(summary: _Plain) -> bool:
+    """Whether a run has stayed at home for another cause than that it had room there."""
+    return any(_was_kept(cause) for row in summary["programs"] for cause in row["causes"])
+
+
+def name_refusals(summary: _Plain, refusals: dict[int, str]) -> None:
+    """Add why nodes take none of the user's jobs.  `refusals`: for each other node that is up, why, or "".
+
+    If all refuse, that is the cause for which runs have stayed, whatever they were told at the time.
+    """
+    told = [f"node {node} takes none of your jobs: {why.rstrip('.')}" for node, why in refusals.items() if why]
+    if told and len(told) == len(refusals) and not any(row["runs_away"] for row in summary["programs"]):
+        for row in summary["programs"]:
+            if runs := sum(cause["runs"] for cause in row["causes"] if _was_kept(cause)):
+                refused = {"what": "stayed", "why": told[0], "advice": _DOCTOR, "runs": runs, "code": UNKNOWN}
+                row["causes"] = [refused, *(cause for cause in row["causes"] if not _was_kept(cause))]
+        del told[0]
+    summary["notes"] += [f"N{text[1:]}." for text in told[:NODES_SHOWN]]
+
+
+def _was_kept(cause: _Plain) -> bool:
+    return bool(cause["what"] == "stayed" and cause.get("code") != HOME_HAD_ROOM)
 
 
 def _divide(total_s: float, programs: list[_Plain], rows: list[_Plain], *, is_home: bool) -> float:

@@ -72,6 +72,7 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
     token = first.run(["mosctl", "invite"]).stdout
     joined = third.run(["mosctl", "join", "-"], data=token.encode()).stdout
     assert "Node 1 will refuse the jobs of one user: uid 1000 is pat on node 3 but is om on node 1; give" in joined
+    assert "That holds in both directions" in joined
     third.path_of("/etc/passwd").write_text(first.path_of("/etc/passwd").read_text())
     assert third.run(["mosctl", "status"]).stdout.startswith("up, but cannot take guests: /dev/fuse is missing")
     first.wait_for(lambda: "cannot take guests" in first.run(["mosctl", "status", "node3"]).stdout, "the status")
@@ -80,6 +81,7 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
 
     report = first.run(["mosctl", "doctor", "2"], user="om").stdout
     assert "a test process went there and back" in report
+    assert "ok      home-folders  on / (tmpfs)" in report
     assert report.endswith("All is well.\n")
 
     with first.popen(["sleep", "600"]) as job:

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, summary_of
+from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, name_refusals, summary_of
 from omdiscd.core.command_tally import CauseCount, ProgramUse
 from omprotocol.reason import HOME_HAD_ROOM
 
@@ -76,3 +76,23 @@ def test_a_command_is_sized_by_home_if_it_fills_it_and_nothing_else_keeps_its_ru
     assert not is_sized(10.0, 40, HOME_HAD_ROOM), "one after another"
     assert not is_sized(38.0, 1, HOME_HAD_ROOM), "threads"
     assert not is_sized(38.0, 4, "unknown"), "they could not have left"
+
+
+def test_a_refusal_by_all_nodes_replaces_the_causes_of_the_moment() -> None:
+    def told(refusals: dict[int, str]) -> list[str]:
+        causes = [CauseCount("stayed", "no link yet", "", 6), CauseCount("stayed", "room", "", 2, HOME_HAD_ROOM)]
+        programs = msgspec.to_builtins([ProgramUse("gcc", 8, 0, False, {0: 1.0}, {}, causes)], str_keys=True)
+        summary = summary_of(CommandTimes(1.0, 1.0, 0.0), {"is_complete": True, "programs": programs})
+        name_refusals(summary, refusals)
+        return [line.strip() for line in lines_of(summary)[2:]]
+
+    assert told({2: "uid 1000 is pat."}) == [
+        "6 stayed at home: node 2 takes none of your jobs: uid 1000 is pat.",
+        "Ask an administrator to run mosctl doctor.",
+        "2 stayed at home: room.",
+    ]
+    assert told({2: "uid 1000 is pat", 3: ""}) == [
+        "6 stayed at home: no link yet.",
+        "2 stayed at home: room.",
+        "Node 2 takes none of your jobs: uid 1000 is pat.",
+    ]
