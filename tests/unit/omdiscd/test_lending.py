@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -28,9 +29,23 @@ def test_an_owner_at_the_keyboard_is_active_without_load() -> None:
     assert states == [False, True, False]
 
 
-@pytest.mark.parametrize(("idle_hint", "is_in_use"), [("no", True), ("yes", False)])
-def test_the_keyboard_is_in_use_unless_logind_says_idle(tmp_path, monkeypatch, idle_hint, is_in_use) -> None:
-    (program := tmp_path / "loginctl").write_text(f"#!/bin/sh\necho {idle_hint}\n")
+@pytest.mark.parametrize(
+    ("changes", "age_s", "is_in_use"),
+    [
+        ("", 9000, True),
+        ("IdleHint=yes", 9, False),
+        ("IdleSinceHint=0", 9, False),  # a desktop that never sets the hint
+        ("Class=greeter", 9, False),
+        ("LockedHint=yes", 9, False),
+        ("Type=tty", 9, True),
+        ("Type=tty", 900, False),
+        ("ActiveSession=", 9, False),
+    ],
+)
+def test_who_counts_as_being_at_the_keyboard(tmp_path, monkeypatch, changes, age_s, is_in_use) -> None:
+    since_us = int((time.time() - age_s) * 1e6)
+    usual = f"ActiveSession=c2 Class=user Type=wayland LockedHint=no IdleHint=no IdleSinceHint={since_us}"
+    (program := tmp_path / "loginctl").write_text(f"#!/bin/sh\nprintf '%s\\n' {usual} {changes}\n")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     assert is_seat_in_use() is is_in_use
