@@ -1,11 +1,11 @@
-"""The tests of a file system that `migrated.linux.file_systems` has replaced."""
+"""The tests of a file system that `migrated.linux.disks.file_systems` has replaced."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from migrated.linux.file_systems import file_system_of
-from migrated.linux.quotas import quota_left_bytes
+from migrated.linux.disks.file_systems import file_system_of
+from migrated.linux.disks.quotas import quota_left_bytes
 
 NETWORK_TYPES: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "afs", "9p", "ncpfs", "lustre", "glusterfs"})
 

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.linux.libc import libc
 from migrated.linux.limits.notify_account import fanotify_group
 from migrated.linux.limits.shortage import check_spare_descriptors, is_shortage

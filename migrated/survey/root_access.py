@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import mount_point
 from migrated.core.reasons.staying import Why
-from migrated.linux.file_systems import file_system_named
+from migrated.linux.disks.file_systems import file_system_named
 from migrated.probe.maps import maps_lines
 from migrated.probe.mounts import kinds_of_mounts
 from migrated.probe.tree import Survey

@@ -19,7 +19,7 @@ from balancer.speed import STANDARD_SPEED
 from migrated.core.devices import mount_point
 from migrated.inplace.replace_exe import sysctls_against_user_namespaces
 from migrated.linux import kernel_features
-from migrated.linux.file_systems import ROOM_BYTES, FileSystem, file_system_named, room_bytes
+from migrated.linux.disks.file_systems import ROOM_BYTES, FileSystem, file_system_named, room_bytes
 from migrated.linux.kernel_features import Feature
 from migrated.patcher.library import library_name, merged_glibc
 from migrated.probe.maps import read_layout

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.fd_diff import SEEKABLE_KINDS
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.mfs.protocol.inode import Key
 from migrated.ptrace.process_state import BodyState

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from migrated.core.fuse_root import INNER_ROOT, KERNEL_DIRECTORY
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.dir_leases import ANY_USER, User, caching_allowed, lease_message
 from migrated.mfs.protocol.empty_xattrs import lacking

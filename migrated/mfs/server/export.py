@@ -15,10 +15,10 @@ from typing import Final
 
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
-from migrated.linux.file_systems import file_system_named
+from migrated.linux.disks.file_systems import file_system_named
+from migrated.linux.disks.quotas import keep_quotas_readable
 from migrated.linux.limits.notify_account import NO_ACCOUNT, charged_uids
 from migrated.linux.procfs import open_own_mountinfo, parse_mounts
-from migrated.linux.quotas import keep_quotas_readable
 
 HIDDEN_TYPES: Final = frozenset(
     {

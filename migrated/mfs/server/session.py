@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from migrated.core.devices import mix_in_device, tag_atime, unique_inode
 from migrated.linux import fs_syscalls
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking

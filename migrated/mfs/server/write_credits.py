@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.linux.file_systems import ROOM_BYTES, file_system_of, room_bytes
+from migrated.linux.disks.file_systems import ROOM_BYTES, file_system_of, room_bytes
 from migrated.mfs.protocol.fuse_wire import notification
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.write_behind import CREDIT, CREDIT_BODY, CREDIT_LIFETIME_S

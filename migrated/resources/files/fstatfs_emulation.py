@@ -15,7 +15,7 @@ from typing import Final
 
 from migrated.core.devices import mount_point
 from migrated.core.x86 import WORD
-from migrated.linux.file_systems import file_system_named
+from migrated.linux.disks.file_systems import file_system_named
 from migrated.linux.libc import libc
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.mounts import kinds_of_mounts

@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.file_origin import FileOrigin
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import Header

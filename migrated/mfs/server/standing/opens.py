@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import is_leasable
 from migrated.mfs.server.standing.leases import StandingLeases

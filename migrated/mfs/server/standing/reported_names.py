@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.linux import fs_syscalls
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.linux.fs_syscalls import ATTRIB, MODIFY
 from migrated.linux.procfs import open_own_mountinfo
 from migrated.mfs.protocol.inode import Inode

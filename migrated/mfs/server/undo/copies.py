@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
-from migrated.linux.file_systems import ROOM_BYTES, room_bytes
+from migrated.linux.disks.file_systems import ROOM_BYTES, room_bytes
 
 _GET_FLAGS, _SET_FLAGS = 0x80086601, 0x40086602
 _FLAGS: Final = struct.Struct("=I4x")

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from migrated.core.reasons.undoing import CannotUndo, NotUndone
-from migrated.linux.file_systems import file_system_of
+from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.server.undo.changed_file import ChangedFile
 from migrated.mfs.server.undo.use_watch import UseMark, UseWatch

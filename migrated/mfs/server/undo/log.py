@@ -18,7 +18,7 @@ from collections.abc import Callable, Container, Iterator
 from typing import Final, NamedTuple
 
 from migrated.core.reasons.undoing import CannotUndo, NotExact, NotUndone
-from migrated.linux.file_systems import ROOM_BYTES, room_bytes
+from migrated.linux.disks.file_systems import ROOM_BYTES, room_bytes
 from migrated.mfs.protocol.file_origin import FileOrigin, path_of
 from migrated.mfs.protocol.inode import Inode, Key
 from migrated.mfs.server.open_file import ServedFile

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from migrated.linux.cached_stat import stat_cached
-from migrated.linux.file_systems import file_system_named
+from migrated.linux.disks.file_systems import file_system_named
 from migrated.linux.procfs import read_mounts, read_proc
 from migrated.mfs.protocol.inode import Key
 from migrated.probe.file_users import all_pids, descends_from

@@ -11,8 +11,8 @@ import pytest
 from migrated.core.reasons.undoing import NotUndone
 from migrated.linux import fs_syscalls
 from migrated.linux.credentials import Credentials
-from migrated.linux.file_systems import ROOM_BYTES, room_bytes
-from migrated.linux.quotas import left_under
+from migrated.linux.disks.file_systems import ROOM_BYTES, room_bytes
+from migrated.linux.disks.quotas import left_under
 from migrated.mfs.server.export import Export
 from tests.support.disks import empty_disk
 from tests.support.mfs_lab import HOME, USER, in_lab

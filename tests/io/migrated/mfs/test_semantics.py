@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from migrated.linux.file_systems import FileSystem
+from migrated.linux.disks.file_systems import FileSystem
 from migrated.mfs.modes import ServerConfig
 from migrated.mfs.server import export
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, as_user, in_lab, make_certificate, mounted

@@ -8,8 +8,8 @@ from __future__ import annotations
 import os
 from typing import Final, NamedTuple
 
+from migrated.linux.disks.quotas import quota_left_bytes
 from migrated.linux.fs_syscalls import file_system_type
-from migrated.linux.quotas import quota_left_bytes
 
 ROOM_BYTES: Final = 1 << 30
 """The room that write-behind and the undo log leave: more than can be filled in twice the lifetime of a credit."""

@@ -1,0 +1,1 @@
+"""What file systems can do, and the room that they and their quotas leave."""
