@@ -91,6 +91,7 @@ def _lacks_of(system: FileSystem) -> list[str]:
         _NO_ROLLBACK: not system.is_watched,
         _SLOWER_FILES: not system.is_watched,
         "programs that are stored there are not placed": not system.is_local,
+        "a process that watches files there with inotify does not move": not system.has_handles,
         "a job moves only if root may search its directories and read its programs": system.is_served,
     }
     return [what for what, holds in lacks.items() if holds]

@@ -14,7 +14,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.support.clusters import ask as request
 from tests.support.clusters import start_daemons, stay, wait_for_map
-from tests.support.disks import cover_tmp, shared_out
+from tests.support.disks import ALL, cover_tmp, shared_out
 from tests.support.failure_logs import shown_on_failure
 from tests.support.shell_screen import Screen
 
@@ -67,10 +67,10 @@ def _end_guests(cluster: Cluster) -> None:
     )
 
 
-def tmp_on_disk(usual: str) -> object:
+def tmp_on_disk(usual: str, kinds: tuple[str, ...] = ALL) -> object:
     """A fixture that puts /tmp of node 1 on another file system for all tests of a file.  See `shared_out`."""
 
-    @pytest.fixture(scope="module", autouse=True, params=shared_out(usual))
+    @pytest.fixture(scope="module", autouse=True, params=shared_out(usual, kinds))
     def disk(whole_run_cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[str]:
         cover_tmp(whole_run_cluster.nodes[1], request.param)
         yield request.param

@@ -15,7 +15,7 @@ from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start, tmp_on_disk
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-disk = tmp_on_disk("xfs")
+disk = tmp_on_disk("xfs", ("ext4", "xfs", "btrfs"))  # CRIU cannot dump a watch on overlayfs
 OPEN, CREATE, DELETE, DELETE_SELF, MOVE_SELF, OVERFLOW, IGNORED = 0x20, 0x100, 0x200, 0x400, 0x800, 0x4000, 0x8000
 
 

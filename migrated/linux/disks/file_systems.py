@@ -29,6 +29,8 @@ class FileSystem(NamedTuple):
     """A store through a new mapping changes the file's times, even if the page was read first."""
     has_large_files: bool = True
     """No write fails because a file has reached 4 GiB."""
+    has_handles: bool = True
+    """A file can be opened by its handle, which CRIU needs to dump an inotify watch."""
     has_subvolumes: bool = False
     """Each has its own device number in stat(2) and its own quota.  /proc lists them all under one other number."""
 
@@ -48,7 +50,8 @@ _BY_NAME: Final = {
     "btrfs": _watched(0x9123683E)._replace(has_subvolumes=True),
     "f2fs": _watched(0xF2F52010),
     **dict.fromkeys(("tmpfs", "devtmpfs"), _watched(0x01021994)._replace(times_show_stores=False)),
-    "overlay": _local(0x794C7630),  # a first write replaces the file by a copy, and the layers can be used directly
+    # A first write replaces the file by a copy, and the layers can be used directly.
+    "overlay": _local(0x794C7630)._replace(has_handles=False),
     "zfs": _local(0x2FC12FC1),
     "bcachefs": _local(0xCA451A4E),
     "squashfs": _local(0x73717368),

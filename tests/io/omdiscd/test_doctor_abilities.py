@@ -30,6 +30,7 @@ def test_each_file_system_of_home_folders_gets_its_line() -> None:
     assert "are not placed" in remote
     assert local.startswith("skipped: on /nowhere/pool (zfs), a job that has changed files is not recovered")
     assert "are not placed" not in local
+    assert "with inotify does not move" in said(home_folders([account("/nowhere/a")], {"/": "overlay"}))
     assert said(home_folders([account("/nowhere/a")], kinds)) == "ok: on / (ext4)"
 
 
