@@ -19,6 +19,8 @@ LANDED_S = 3.0
 
 By then the target has counted the guest; a guest that exits sooner is never sampled and would leave its lease unused.
 """
+_NARROW_CPUS, _WIDTH_MAX = 4, 4
+"""The cost of a small move is mostly CPU time, so a wider node has more memory in transit.  The link does not grow."""
 
 
 class Departures:
@@ -42,10 +44,11 @@ class Departures:
         """True while no further move may start: a lease request is open, or the moves in progress reach the limits."""
         if self._asking is not None:
             return True
-        limits = self._core.settings.limits
+        limits, cpus = self._core.settings.limits, self._core.settings.cpus
         under_way = sum(out.process.rss_bytes for out in self._moving.values())
         sending_s = under_way * self._core.move_cost.s_per_byte + self._core.move_cost.transfer_s(under_way)
-        return len(self._moving) >= limits.moves_at_once or sending_s > limits.sending_s
+        width = min(max(1.0, cpus / _NARROW_CPUS), _WIDTH_MAX)
+        return len(self._moving) >= max(limits.moves_at_once, cpus) or sending_s > limits.sending_s * width
 
     def may_begin(self, now: float) -> bool:
         """True when a decision may send another process away now."""

@@ -10,7 +10,7 @@ import msgspec
 
 from balancer.memory import RESERVE
 
-MAX_PENDING = 2  # arrivals under way at one time
+MAX_PENDING = 2  # arrivals under way at one time, unless each further one has a free CPU
 RISE = 0.5  # how far the load may exceed the requester's estimate, in processes
 LEASE_S = 30.0  # released earlier when the process arrives or the move is cancelled
 MAX_LEASE_S = 120.0
@@ -58,7 +58,15 @@ class LeaseBook:
         return sum(lease.ask.rss_bytes for lease in self._leases.values()) if self._leases else 0.0
 
     def consider(
-        self, ask: LeaseAsk, now: float, *, load: float, mem_free: float, mem_total: float, refuses: str
+        self,
+        ask: LeaseAsk,
+        now: float,
+        *,
+        load: float,
+        mem_free: float,
+        mem_total: float,
+        refuses: str,
+        cpus: float = 1.0,
     ) -> str:
         """Grant the lease and return "", or return the reason for refusing.
 
@@ -70,7 +78,7 @@ class LeaseBook:
             return ""
         if refuses:
             return refuses
-        if len(self._leases) >= MAX_PENDING:
+        if len(self._leases) >= MAX_PENDING and max(load, len(self._leases)) + 1 > cpus:
             return f"{len(self._leases)} processes are on their way here already"
         if not (0 <= ask.demand < 1e5 and 0 <= ask.rss_bytes < 1e16):
             return "the request has impossible values"

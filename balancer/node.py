@@ -355,7 +355,13 @@ class BalancerCore:
         elif ask.home != self.node:
             refuses = self.settings.allowance.refusal(self._guest_usage(), GuestUsage(ask.demand, ask.rss_bytes))
         reason = self.leases.consider(
-            ask, now, load=offer.load, mem_free=self.mem_free(), mem_total=self.mem_total, refuses=refuses
+            ask,
+            now,
+            load=offer.load,
+            mem_free=self.mem_free(),
+            mem_total=self.mem_total,
+            refuses=refuses,
+            cpus=offer.cpus,
         )
         return [AnswerLease(ask.asker, ask.ask_id, not reason, offer.load, reason)]
 
