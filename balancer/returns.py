@@ -30,7 +30,7 @@ class _Sent:
 
     def __init__(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
         self.node = node
-        self.demand = min(1.0, tracked.demand)  # a host reports the run delay of one thread
+        self.demand = min(1.0, tracked.demand)  # hosts of earlier releases report the run delay of one thread
         self.program = tracked.sample.program if tracked.sample is not None else ""
         self.rss_bytes = tracked.sample.rss_bytes if tracked.sample is not None else 0.0
         # On its host the counters of a process start at zero.
@@ -96,7 +96,8 @@ class Returns:
         window_s = read_at - sent.since
         # A pause (asleep, stopped or cut off) is no loss to calls.
         has_paused = last is not None and read_at - last_read_at > REPORT_S and 0 < sample.cpu_s <= last.cpu_s
-        if first is None or has_paused or window_s > LONGEST_WINDOW_S:
+        has_lost_thread = last is not None and sample.run_delay_s < last.run_delay_s
+        if first is None or has_paused or has_lost_thread or window_s > LONGEST_WINDOW_S:
             sent.first, sent.since = sample, read_at
             return None
         if window_s < LEAST_WINDOW_S or last is None or sample.cpu_s <= max(last.cpu_s, first.cpu_s):

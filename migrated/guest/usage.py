@@ -15,8 +15,8 @@ from migrated.wire.messages import UsageReport
 
 _CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-_IDS_MAX = 1024
-"""Bounds the cost of a report."""
+_IDS_MAX, _THREADS_MAX = 1024, 64
+"""They bound the cost of a report."""
 
 
 def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
@@ -49,7 +49,13 @@ def _use(pid: int) -> tuple[float, int]:
 
 
 def _run_delay_s(pid: int) -> float:
-    """Time that the main thread has waited in a run queue (Documentation/scheduler/sched-stats.rst); 0 if unknown."""
-    with contextlib.suppress(OSError, ValueError, IndexError):
-        return read_schedstat(pid)[1] * 1e-9
-    return 0.0
+    """Time that the threads have waited in a run queue (Documentation/scheduler/sched-stats.rst); 0 if unknown.
+
+    All of them count: at a barrier the main thread sleeps while the others wait for a processor.
+    """
+    delay_ns = 0
+    with contextlib.suppress(ProcessGone):
+        for tid in read_threads(pid)[:_THREADS_MAX]:
+            with contextlib.suppress(OSError, ValueError, IndexError):  # it has ended
+                delay_ns += read_schedstat(f"{pid}/task/{tid}")[1]
+    return delay_ns * 1e-9

@@ -1,8 +1,8 @@
 """Finds how much of a process's system time goes to calls that any node answers itself, such as reading a CPU clock.
 
 The kernel does not account system time by call. So a process that would stay at home for its system time is sampled,
-and the number of each call is read from the instructions before it. A call that is not recognised counts as a call
-home, and so do all calls on a node that does not allow perf_event_open(2).
+and the number of each call is read from the instructions before it, or from the register that they name. A call that is
+not recognised counts as a call home, and so do all calls on a node that does not allow perf_event_open(2).
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ import logging
 import os
 import re
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from typing import Final
 
 from migrated.core.syscall_table import TABLE
-from omdiscd.balancing.call_sites import CallSites
+from omdiscd.balancing.call_sites import CallSites, KernelEntry
 
 log = logging.getLogger(__name__)
 _LOCAL_NAMES: Final = {
@@ -34,7 +34,13 @@ _MAX_THREADS: Final = 4
 _MAX_THREADS_READ: Final = 64
 _MAX_SITES: Final = 16
 _CODE_BYTES: Final = 24
-_CALL: Final = re.compile(rb".*(?:\xb8|\xc7\xc0)(..)\0\0.*\x0f\x05", re.DOTALL)  # mov $NUMBER, %eax; ...; syscall
+_CALL: Final = re.compile(
+    rb".*(?:(?:\xb8|\xc7\xc0)(?P<number>..)\0\0"  # mov $NUMBER, %eax
+    rb"|[\x44\x4c]\x89(?P<high>[\xc0\xc8\xd0\xd8\xe0\xe8\xf0\xf8])"  # mov %r8d ... %r15d, %eax
+    rb"|(?<![\x44\x4c])\x89(?P<low>[\xd8\xe8]))"  # mov %ebx or %ebp, %eax
+    rb".*\x0f\x05",  # syscall
+    re.DOTALL,
+)
 
 
 class _Sampled:
@@ -63,9 +69,9 @@ class LocalCalls:
         if (pid, start_ticks) not in self._sampled and len(self._sampled) < MAX_SAMPLED:
             self._sampled[pid, start_ticks] = _Sampled(pid)
         if (sampled := self._sampled.get((pid, start_ticks))) is not None:
-            sites = Counter(site for thread in sampled.threads for site in thread.take())
-            sampled.total += sites.total()
-            sampled.local += _count_local(pid, sites) if sites else 0
+            entries = [entry for thread in sampled.threads for entry in thread.take()]
+            sampled.total += len(entries)
+            sampled.local += _count_local(pid, entries) if entries else 0
             if sampled.total >= LEAST_SAMPLES:
                 self._programs.pop(program, None)
                 self._programs[program] = sampled.local / sampled.total
@@ -89,11 +95,20 @@ def _busiest_threads(pid: int) -> list[int]:
     return [tid for tid, _ in ticks.most_common(_MAX_THREADS)]
 
 
-def _count_local(pid: int, sites: Counter[int]) -> int:
-    found = 0
+def _count_local(pid: int, entries: Sequence[KernelEntry]) -> int:
+    found, registers = 0, dict(entries)
     with contextlib.suppress(OSError), open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:  # it has ended
-        for site, count in sites.most_common(_MAX_SITES):
-            call = _CALL.fullmatch(os.pread(memory.fileno(), _CODE_BYTES, site - _CODE_BYTES)) if site else None
-            if call is not None and int.from_bytes(call[1], "little") in LOCAL_CALLS:
+        for site, count in Counter(entry.site for entry in entries if entry.site).most_common(_MAX_SITES):
+            if call_number(os.pread(memory.fileno(), _CODE_BYTES, site - _CODE_BYTES), registers[site]) in LOCAL_CALLS:
                 found += count
     return found
+
+
+def call_number(code: bytes, registers: dict[int, int]) -> int | None:
+    """The number of the system call with which `code` ends; None if unknown.  A loop keeps it in a register."""
+    if (call := _CALL.fullmatch(code)) is None:
+        return None
+    if call["number"]:
+        return int.from_bytes(call["number"], "little")
+    source = (call["high"] or call["low"])[0] >> 3 & 7
+    return registers[source + 8 if call["high"] else source]
