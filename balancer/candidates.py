@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts
 from balancer.hysteresis import may_return, residence_left_s
-from balancer.memory import fits
+from balancer.memory import fits, room_needed
 
 LOCKED = "it is locked (by mosrun -L, nomig, runon, runhome or its lock file)"
 
@@ -62,7 +62,7 @@ def pair_reason(
         return "it lacks an instruction that the process uses"
     if peer.incompatible and peer.node != process.home and peer.node not in process.also_allowed:
         return peer.incompatible
-    size = process.rss_bytes + process.soon_bytes
+    size = room_needed(process.rss_bytes, process.soon_bytes, emergency=emergency)
     if not fits(size, peer.mem_free, peer.mem_total) and not (paging and size <= peer.mem_total):
         return "too little memory free"
     if not emergency and not may_return(process, peer.node, nodes, limits):

@@ -44,7 +44,10 @@ class CoreState(Protocol):
     share: float  # of a CPU that a runnable process got at the last tick
     ring: DecisionRing
     peak_load: float
-    mem_total: float
+
+    @property
+    def mem_total(self) -> float:
+        """The node's memory in bytes."""
 
     def load(self) -> float:
         """Runnable processes on this node, including reserved and starting ones."""
@@ -57,6 +60,9 @@ class CoreState(Protocol):
 
     def has_room(self, more: int = 0, more_bytes: float = 0.0) -> bool:
         """True when `more` additional processes would each get a CPU of the fastest known kind, and memory."""
+
+    def has_memory(self, more_bytes: float = 0.0) -> bool:
+        """True when so much more would fit, even after the processes here have grown for the duration of a move."""
 
     def next_ask_id(self) -> int:
         """Return a new id for a lease request."""

@@ -10,6 +10,7 @@ from balancer.core_state import CoreState
 from balancer.events import AskLease, Command, LeaseAnswered, MoveEnded, ReleaseLease, StartMove
 from balancer.facts import MoveTo, ProcessFacts
 from balancer.leases import LEASE_S, LeaseAsk
+from balancer.memory import GROWING_PER_S, room_needed
 from balancer.outgoing import Outgoing
 from balancer.processes import TrackedProcess
 from balancer.ring import MoveOutcome
@@ -41,8 +42,11 @@ class Departures:
 
     @property
     def is_full(self) -> bool:
-        """True while no further move may start: a lease request is open, or the moves in progress reach the limits."""
-        if self._asking is not None:
+        """True while no further move may start: a lease request is open, or the moves in progress reach the limits.
+
+        Urgent moves go one at a time, since a process cannot be paused between the start of its move and the freeze.
+        """
+        if self._asking is not None or any(out.is_urgent for out in self._moving.values()):
             return True
         limits, cpus = self._core.settings.limits, self._core.settings.cpus
         under_way = sum(out.process.rss_bytes for out in self._moving.values())
@@ -53,6 +57,10 @@ class Departures:
     def may_begin(self, now: float) -> bool:
         """True when a decision may send another process away now."""
         return now >= self._backoff_until and not self.is_full
+
+    def is_asking_for(self, pid: int) -> bool:
+        """Whether the open lease request is for this process."""
+        return self._asking is not None and self._asking.process.pid == pid
 
     def pids(self) -> list[int]:
         """The processes that are being moved."""
@@ -163,7 +171,7 @@ class Departures:
             core.node,
             out.ask_id,
             process.demand,
-            process.rss_bytes + process.soon_bytes,
+            room_needed(process.rss_bytes, process.soon_bytes, emergency=out.move.step == "memory"),
             core.peers.load_of(node, core.gossip),
             out.move.step,
             LEASE_S + 3 * (core.move_cost.seconds(process.rss_bytes) + core.move_cost.transfer_s(process.rss_bytes)),
@@ -175,11 +183,14 @@ class Departures:
     def _start(self, out: Outgoing, node: int) -> StartMove:
         process = out.process
         self._moving[process.pid] = out
-        self._tracked[process.pid] = self._core.processes.tracked[process.pid]
+        tracked = self._tracked[process.pid] = self._core.processes.tracked[process.pid]
+        is_growing = tracked.recent_growth_per_s() >= GROWING_PER_S
+        out.is_urgent = is_growing and (bool(tracked.held_until) or not self._core.has_memory())
+        tracked.held_until = 0.0  # a move resumes it first
         self._core.ring.note(out.move, MoveOutcome("moving", f"moving to node {node}"))
         floors = self._core.peers.floors
         floors[node] = floors.get(node, 0.0) + process.demand
-        return StartMove(process.pid, node, out.ask_id, out.move.why, out.move.step, process.left)
+        return StartMove(process.pid, node, out.ask_id, out.move.why, out.move.step, process.left, out.is_urgent)
 
 
 def _outcome(event: MoveEnded) -> MoveOutcome:

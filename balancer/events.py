@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 
 from balancer.allowance import NO_USAGE, GuestUsage
@@ -35,6 +37,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     uncounted_s: float = 0.0  # the part of `cpu_s` spent on calls, other than reads and writes, that home may serve
     avoided: frozenset[int] = frozenset()  # nodes that lack an instruction which it uses
     also_allowed: frozenset[int] = frozenset()  # incompatible nodes that can run it all the same
+    is_freezable: bool = False  # in spite of its vetoes; only known while memory is running out
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):
@@ -64,6 +67,8 @@ class Tick(msgspec.Struct, frozen=True, gc=False):
     other_load: float = 0.0  # processes that want to run here and are not listed
     is_short: bool = False  # this node gets less CPU than its quota, so run delay on a host is not blamed on that host
     guests: GuestUsage = NO_USAGE  # with their descendants; measured only on a node that limits them
+    mem_for_guests: float = math.inf  # see `MemoryAccount.spare_for_guests`
+    mem_growth_per_s: float = 0.0  # of `mem_used`, over the last fraction of a second
 
 
 class VectorReceived(msgspec.Struct, frozen=True, gc=False):
@@ -144,6 +149,12 @@ class MoveEnded(msgspec.Struct, frozen=True, gc=False):
     cpu_s: float | None = None
 
 
+class HoldEnded(msgspec.Struct, frozen=True, gc=False):
+    """The process of a `HoldProcess` runs without a `ReleaseProcess`: it could not be suspended, or no longer is."""
+
+    pid: int
+
+
 class PlaceWanted(msgspec.Struct, frozen=True, gc=False):
     """A request to choose a node for a new program; answered by a `Place` with the same token."""
 
@@ -174,6 +185,7 @@ BalancerEvent = (
     | LeaseReleased
     | GuestArrived
     | MoveEnded
+    | HoldEnded
     | PlaceWanted
     | ClearStatistics
     | SettingsChanged
@@ -215,7 +227,10 @@ class ReleaseLease(msgspec.Struct, frozen=True, gc=False):
 
 
 class StartMove(msgspec.Struct, frozen=True, gc=False):
-    """Move a process that runs here; must be answered by `MoveEnded`."""
+    """Move a process that runs here; must be answered by `MoveEnded`.
+
+    `is_urgent`: it could use up the node's memory if it ran on during the move.
+    """
 
     pid: int
     node: int
@@ -223,6 +238,13 @@ class StartMove(msgspec.Struct, frozen=True, gc=False):
     why: str
     step: str
     left: tuple[tuple[int, float], ...] = ()
+    is_urgent: bool = False
+
+
+class StopPrecopy(msgspec.Struct, frozen=True, gc=False):
+    """Call off the move of a process, if that is copying its memory while it runs."""
+
+    pid: int
 
 
 class HoldProcess(msgspec.Struct, frozen=True, gc=False):
@@ -264,6 +286,7 @@ Command = (
     | AnswerLease
     | ReleaseLease
     | StartMove
+    | StopPrecopy
     | HoldProcess
     | ReleaseProcess
     | Place

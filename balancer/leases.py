@@ -57,6 +57,10 @@ class LeaseBook:
         """The memory reserved for processes that have not arrived yet."""
         return sum(lease.ask.rss_bytes for lease in self._leases.values()) if self._leases else 0.0
 
+    def bytes_of(self, asker: int, ask_id: int) -> float:
+        """The memory of one lease; 0 if there is none."""
+        return lease.ask.rss_bytes if (lease := self._leases.get((asker, ask_id))) else 0.0
+
     def consider(
         self,
         ask: LeaseAsk,

@@ -11,6 +11,7 @@ USABLE = 0.95
 RESERVE = 0.05  # 1 - USABLE
 THRASH = 10.0
 FORESIGHT_S = 3.0  # memory growth is extrapolated this far: about the duration of a move
+GROWING_PER_S = 1 * MB  # slower growth leaves time enough for a move
 
 
 def slowdown(used_bytes: float, total_bytes: float) -> float:
@@ -21,6 +22,14 @@ def slowdown(used_bytes: float, total_bytes: float) -> float:
 def shortage_bytes(used_bytes: float, total_bytes: float) -> float:
     """How much has to leave the node for it to stop thrashing; 0 when nothing has to."""
     return max(0.0, used_bytes - USABLE * total_bytes)
+
+
+def room_needed(rss_bytes: float, soon_bytes: float, *, emergency: bool) -> float:
+    """What a target must have free for a process that is expected to grow by `soon_bytes`.
+
+    In an `emergency` a part of that must do. A process that grows fast would otherwise fit nowhere.
+    """
+    return rss_bytes + (min(soon_bytes, rss_bytes / 2) if emergency else soon_bytes)
 
 
 def fits(rss_bytes: float, free_bytes: float, total_bytes: float) -> bool:

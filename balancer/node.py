@@ -23,6 +23,7 @@ from balancer.events import (
     ClearStatistics,
     Command,
     GuestArrived,
+    HoldEnded,
     HoldProcess,
     LeaseAnswered,
     LeaseAsked,
@@ -44,6 +45,8 @@ from balancer.gossip import Gossip
 from balancer.history import History
 from balancer.leases import LeaseBook
 from balancer.memory import RESERVE, USABLE
+from balancer.memory_account import MemoryAccount
+from balancer.pauses import Pauses
 from balancer.peers import PeerBook
 from balancer.placing import PlacingDesk
 from balancer.policies import policy_named
@@ -81,6 +84,7 @@ class BalancerCore:
         self.trust = TrustBook()
         self.promises = PromiseWatch()
         self.leases = LeaseBook()
+        self.memory = MemoryAccount(self.leases)
         self.placing = PlacingDesk(self)
         self.filters = node_load.LoadFilters()
         self.steadiness = Steadiness()
@@ -88,6 +92,7 @@ class BalancerCore:
         self.move_cost = migration_cost.MoveCost()
         self.ring = DecisionRing()
         self.departures = Departures(self)
+        self.pauses = Pauses(self)
         self.history = History()
         self.runs = Runs(self)
         self.returns = Returns(self)
@@ -95,8 +100,6 @@ class BalancerCore:
         self.are_all_brief = False  # at the last tick; more ticks would then only take CPU time from the jobs
         self.peak_load = 1.0
         self.fastest = 0  # speed of the fastest node heard of
-        self.mem_total = 0.0
-        self.mem_used = 0.0
         self._guests = NO_USAGE
         self._other_load = 0.0
         self._departed_load = 0.0
@@ -113,6 +116,7 @@ class BalancerCore:
             LeaseReleased: self._lease_released,
             GuestArrived: self._guest_arrived,
             MoveEnded: self._move_ended,
+            HoldEnded: self._hold_ended,
             PlaceWanted: self.placing.wanted,
             ClearStatistics: self._clear_statistics,
             SettingsChanged: self._settings_changed,
@@ -128,14 +132,23 @@ class BalancerCore:
         """Runnable processes on this node, including reserved and starting ones."""
         return self.processes.load() + self._other_load + self.leases.reserved_load() + self.placing.starting
 
+    @property
+    def mem_total(self) -> float:
+        """The node's memory in bytes."""
+        return self.memory.total
+
+    @property
+    def mem_used(self) -> float:
+        """The bytes in use, without reservations."""
+        return self.memory.used
+
     def mem_free(self) -> float:
-        """Free bytes, less reservations. The memory of suspended processes counts as free."""
-        used = self.mem_used - self.processes.held_bytes() + self.leases.reserved_bytes()
-        return max(0.0, self.mem_total - used)
+        """Free bytes, less reservations."""
+        return self.memory.free()
 
     def offer(self) -> Room:
         """The part of this node that is for guests."""
-        machine = Room(self.settings.cpus, self.load(), self.mem_total, self.mem_free())
+        machine = Room(self.settings.cpus, self.load(), self.mem_total, self.memory.free_for_guests())
         allowance = self.settings.allowance
         return machine if allowance == UNLIMITED else allowance.offer(machine, self._guest_usage())
 
@@ -194,7 +207,7 @@ class BalancerCore:
         """Explain the decision in progress for a process or, if there is none, a dry run made now."""
         last, tracked = self.ring.last_about(pid), self.processes.tracked.get(pid)
         outcome = last.outcome if last is not None else None
-        is_held = tracked is not None and bool(tracked.held_until)
+        is_held = tracked is not None and bool(tracked.held_until) and pid not in self.pauses
         if last is not None and (is_held or (outcome is not None and outcome.state in ("asking", "moving"))):
             return explain(last.decision, pid, node, outcome)
         return explain(decide(self.view(now, self._staying(now), node or 0), now, 0), pid, node, outcome)
@@ -209,10 +222,11 @@ class BalancerCore:
         settings = self.settings
         table = self.processes
         table.update(event.processes, now, relative_speed(settings.speed), settings.decay)
-        self.mem_total, self.mem_used = event.mem_total, event.mem_used
+        self.memory.total, self.memory.used = event.mem_total, max(0.0, event.mem_used - table.held_bytes())
+        self.memory.spare_for_guests = event.mem_for_guests
         self._other_load, self._guests = event.other_load, event.guests
         self.placing.tick(now)
-        self.leases.expire(now)
+        self.memory.expire(now)
         running = table.load() + event.other_load
         self.steadiness.observe(running, now)
         self.share = min(1.0, settings.cpus / max(1.0, running))
@@ -223,6 +237,7 @@ class BalancerCore:
         self._arrivals = 0
         self.promises.observe(event.away, self, now, is_short=event.is_short)
         commands = self._release_held(now)
+        commands += self.pauses.update(event.mem_growth_per_s, self.departures, self._view_of_staying, now)
         commands += self.returns.observe(event.away, now)
         commands += self.announcer.announce(now)
         self.departures.give_up_overdue(now)
@@ -234,11 +249,11 @@ class BalancerCore:
     def has_room(self, more: int = 0, more_bytes: float = 0.0) -> bool:
         """True when `more` additional processes would each get a CPU of the fastest known kind, and memory."""
         settings = self.settings
-        return (
-            self.load() + more <= settings.cpus
-            and self.fastest <= settings.speed
-            and self.mem_used + self.processes.growth_bytes() + more_bytes <= USABLE * self.mem_total
-        )
+        return self.load() + more <= settings.cpus and self.fastest <= settings.speed and self.has_memory(more_bytes)
+
+    def has_memory(self, more_bytes: float = 0.0) -> bool:
+        """True when so much more would fit, even after the processes here have grown for the duration of a move."""
+        return self.mem_used + self.processes.growth_bytes() + more_bytes <= USABLE * self.mem_total
 
     def _nothing_to_gain(self) -> bool:
         """Cheap check that the policy would move nothing, to skip building a view."""
@@ -254,8 +269,7 @@ class BalancerCore:
     def _decide(self, now: float) -> list[Command]:
         if self._nothing_to_gain():
             return []
-        view = self.view(now, self._staying(now))
-        decision = decide(view, now, self.draw.getrandbits(63))
+        decision = decide(self._view_of_staying(now), now, self.draw.getrandbits(63))
         self.ring.add(decision)
         return self._act(decision, now)
 
@@ -278,6 +292,9 @@ class BalancerCore:
         crowded = self.settings.draining or self.load() - self.departures.load() > self.settings.cpus
         return self._decide(now) if self.policy.asks_first and crowded and self.departures.may_begin(now) else []
 
+    def _view_of_staying(self, now: float) -> View:
+        return self.view(now, self._staying(now))
+
     def _staying(self, now: float) -> tuple[ProcessFacts, ...]:
         """The processes on this node, except those that are being moved away."""
         staying = [process for process in self.processes.facts(now) if process.pid not in self.departures]
@@ -286,7 +303,7 @@ class BalancerCore:
     def _release_held(self, now: float) -> list[Command]:
         commands: list[Command] = []
         for pid, tracked in self.processes.tracked.items():
-            if not tracked.held_until:
+            if not tracked.held_until or pid in self.pauses:
                 continue
             rss = tracked.sample.rss_bytes if tracked.sample is not None else 0.0
             if now >= tracked.held_until or rss <= self.mem_free() - RESERVE * self.mem_total:
@@ -354,6 +371,8 @@ class BalancerCore:
             refuses = "it takes no guests (block)"
         elif ask.home != self.node:
             refuses = self.settings.allowance.refusal(self._guest_usage(), GuestUsage(ask.demand, ask.rss_bytes))
+            if ask.rss_bytes > self.memory.free_for_guests() and ask.step not in ("drain", "paging"):
+                refuses = refuses or "its memory is short"
         reason = self.leases.consider(
             ask,
             now,
@@ -398,7 +417,13 @@ class BalancerCore:
         if left is not None and left.home == self.node:
             self.runs.record(left, now, has_ended=False)
             self.returns.sent(left, event.node, event.cpu_s, now)
-        return self._decide_more(now)
+        # The memory that the move has freed may be enough for those that are paused.
+        return [TickSoon()] if self.pauses else self._decide_more(now)
+
+    def _hold_ended(self, event: HoldEnded, now: float) -> list[Command]:
+        if (tracked := self.processes.tracked.get(event.pid)) is not None:
+            tracked.held_until = 0.0
+        return []
 
     def _clear_statistics(self, event: ClearStatistics, now: float) -> list[Command]:
         tracked = self.processes.tracked.get(event.pid)

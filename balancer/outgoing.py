@@ -12,6 +12,7 @@ class Outgoing:
         "ask_id",
         "asked",
         "asked_at",
+        "is_urgent",
         "move",
         "process",
         "refusals",
@@ -24,6 +25,7 @@ class Outgoing:
         self.process = process
         self.waiting = list(move.targets)
         self.refusals: list[str] = []
+        self.is_urgent = False  # see `StartMove`
         self.asked = 0
         self.ask_id = 0
         self.asked_at = now

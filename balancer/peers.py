@@ -23,6 +23,7 @@ class PeerBook:
     def __init__(self) -> None:
         self.told: dict[int, tuple[float, float]] = {}  # node -> (load it reported directly or we estimated, time)
         self.floors: dict[int, float] = {}  # node -> load that our processes alone cause there
+        self._told_memory: dict[int, tuple[float, float]] = {}  # node -> (free bytes, until when)
         self.living: frozenset[int] = frozenset()
         self.incompatible: dict[int, str] = {}  # node -> why it cannot take the processes of this node
 
@@ -30,6 +31,14 @@ class PeerBook:
         """Record a load that is newer than the gossip. Impossible values are ignored."""
         if 0 <= load < 1e5:
             self.told[node] = (load, now)
+
+    def tell_memory(self, node: int, free_bytes: float, until: float) -> None:
+        """Record what a node has free for our processes, which includes what it has reserved for them."""
+        self._told_memory[node] = free_bytes, until
+
+    def _mem_free(self, entry: LoadEntry, now: float) -> float:
+        told = self._told_memory.get(entry.node)
+        return min(max(0.0, told[0]), entry.mem_total) if told is not None and now < told[1] else entry.mem_free
 
     def relieve(self, node: int, demand: float, gossip: Gossip, now: float) -> None:
         """Record that one of our processes has exited on `node`."""
@@ -90,7 +99,7 @@ class PeerBook:
                     speed,
                     cpus,
                     entry.mem_total,
-                    entry.mem_free,
+                    self._mem_free(entry, now),
                     age_s,
                     refuses,
                     distrust,
@@ -116,4 +125,5 @@ class PeerBook:
     def forget(self, node: int) -> None:
         """Drop the corrections for a member that left or died."""
         self.told.pop(node, None)
+        self._told_memory.pop(node, None)
         self.floors.pop(node, None)

@@ -13,6 +13,7 @@ DEMAND_KEEP = 5 / 8  # openMosix's filter of a process's load, once a second
 STARTUP_S = 3.0  # in its first CPU seconds a program loads its libraries, which says nothing about its later I/O
 STARTUP_KEEP = 0.25  # weight of such I/O after a second
 ARRIVAL_GRACE_S = 3.0  # an arrival may be missing from samples that were read before it came
+YOUNG_S = 2.0  # up to this age, the samples may have missed a process's growth
 MAX_TRACKED = 65536
 LEFT_KEPT = 7
 LEFT_KEPT_S = 60.0
@@ -70,7 +71,7 @@ class TrackedProcess:
         """Apply one sample. Counters that decreased count as no growth."""
         before, elapsed = self.sample, now - self.sampled_at
         first = before is None
-        if before is not None and elapsed > 0:
+        if before is not None and elapsed > 0 and not self.held_until:
             self.growth_per_s = (self.growth_per_s + max(0.0, sample.rss_bytes - before.rss_bytes) / elapsed) / 2
         if first:
             elapsed = sample.age_s
@@ -98,6 +99,13 @@ class TrackedProcess:
         self.io_bytes = sample.io_bytes
         self.sample = sample
         self.sampled_at = now
+
+    def recent_growth_per_s(self) -> float:
+        """Like `growth_per_s`, but a process that has just started here has grown by all its memory."""
+        sample = self.sample
+        if sample is None or self.came_from or sample.age_s >= YOUNG_S:
+            return self.growth_per_s
+        return max(self.growth_per_s, sample.rss_bytes / max(sample.age_s, 0.1))
 
     def facts(self, now: float) -> ProcessFacts | None:
         """The process as a decision sees it; None before its first sample."""

@@ -21,9 +21,11 @@ def usher(view: View, trace: Trace | None = None) -> Choice | None:
     growth = sum(process.soon_bytes for process in view.processes if not process.held)
     short = shortage_bytes(own.mem_used + growth, own.mem_total)
     if short <= 0:
-        return _move_held(view)
+        return move_held(view)
     if trace is not None:
         trace.note("memory", "memory is short here, or soon will be, by this many bytes", value=short)
+    if (waiting := move_held(view)) is not None:
+        return waiting
     limits = view.limits
     short_now = shortage_bytes(own.mem_used, own.mem_total)
     movable: list[ProcessFacts] = []
@@ -46,7 +48,7 @@ def usher(view: View, trace: Trace | None = None) -> Choice | None:
             return MoveTo(process.pid, tuple(fitting[: limits.tries]), why, "memory")
         if trace is not None:
             trace.note("memory", "no node has room for it", pid=process.pid, value=process.rss_bytes)
-    return _move_held(view) or (_hold(view, short_now) if short_now else None)
+    return _hold(view, short_now) if short_now else None
 
 
 def _size(process: ProcessFacts) -> float:
@@ -58,11 +60,11 @@ def _order(process: ProcessFacts, short: float) -> tuple[bool, float, int]:
     return size < short, size if size >= short else -size, process.pid
 
 
-def _move_held(view: View) -> MoveTo | None:
-    """Move a suspended process to a node with enough memory; it is not running anyway."""
+def move_held(view: View) -> MoveTo | None:
+    """Move the largest suspended process that fits to a node with enough memory; it is not running anyway."""
     limits = view.limits
-    for process in view.processes:
-        if not process.held or process.exempt or process.vetoes or process.locked:
+    for process in sorted((one for one in view.processes if one.held), key=lambda one: -one.rss_bytes):
+        if process.exempt or process.vetoes or process.locked or view.own.lstay:
             continue
         fitting = [
             (-peer.mem_free, peer.node)
@@ -78,8 +80,8 @@ def _move_held(view: View) -> MoveTo | None:
 def _hold(view: View, short: float) -> Hold | None:
     if not view.limits.hold_when_short:
         return None
-    running = [p for p in view.processes if not p.held]
-    able = [p for p in running if p.may_hold and not p.exempt and not p.vetoes and p.rss_bytes >= MIN_RSS_BYTES]
+    running = [p for p in view.processes if not p.held and not p.exempt]
+    able = [p for p in running if p.may_hold and not p.vetoes and p.rss_bytes >= MIN_RSS_BYTES]
     if len(running) < 2 or not able:
         return None
     chosen = max(able, key=lambda p: (p.rss_bytes * max(p.cpu_s, 1.0), p.pid))

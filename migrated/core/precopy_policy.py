@@ -19,6 +19,7 @@ UNTRACKED: Final = "its writes cannot be tracked"
 TOO_FAST: Final = "it writes its memory faster than the link carries it"
 SHARED: Final = "it has much shared or locked memory"
 RECALLED: Final = "it was recalled"
+GROWING: Final = "it grows, and its node is running out of memory"
 RETRIED: Final = "earlier attempts failed"
 NOT_IN_PLACE: Final = "it may not be able to return in place"
 

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import functools
 import json
-import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -21,7 +20,6 @@ from migrated.guest.main import NEVER_RAN, RAN
 from migrated.home.outcome_query import CopyOutcome
 from migrated.jail.guest_records import GuestRecord, GuestSpec, known_guests, read_guests
 from migrated.linux.spawn import Shims
-from migrated.memory.free_memory import MemoryLimits
 from migrated.wire.fault_points import fault_point
 from migrated.wire.placed_records import STANDING
 from omprotocol.errors import MosixError
@@ -33,7 +31,6 @@ MAX_GUESTS = 250
 """The most guests that a node runs at once; further offers are refused."""
 _STARTING_S = scaled(60.0)
 _PRUNING_S = 60.0
-_ARRIVING_S = 10.0
 
 
 class Hosting:
@@ -47,8 +44,6 @@ class Hosting:
         self._veto = veto
         self._ports = ports
         self._next_pruning_s = 0.0
-        self._arriving: dict[tuple[int, int], tuple[float, int]] = {}
-        """By home and PID: until when a guest's memory may not show as used yet, and its size."""
         self._background: asyncio.TaskGroup | None = None
 
     async def run(self) -> None:
@@ -100,23 +95,11 @@ class Hosting:
             or (spec.root == "local" and home != own["node"])
         ):
             raise MosixError("bad-request", "The offer is not one.", 255)
-        if home != self._node.number and isinstance(rss_bytes := offer.get("rss_bytes"), int):
-            self._reserve_memory(spec, max(0, rss_bytes))
         directory = paths.run_dir / "guests" / spec.migration_id
         await fault_point(paths.run_dir, "guest-offered")
         line = await self._shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
         ports: dict[str, Any] = json.loads(line)
         return ports | {"protocol": spec.protocol}
-
-    def _reserve_memory(self, spec: GuestSpec, rss_bytes: int) -> None:
-        """A restore without room would have the kernel kill some guest.  Raises MosixError."""
-        now, key = time.monotonic(), (spec.home, spec.pid)
-        self._arriving = {other: entry for other, entry in self._arriving.items() if other != key and now < entry[0]}
-        spare_bytes = MemoryLimits(os.getpid()).spare_bytes() - sum(size for _, size in self._arriving.values())
-        if rss_bytes > spare_bytes:
-            sizes = f"{rss_bytes >> 20} MB, and node {spec.node} can spare {max(0, spare_bytes) >> 20} MB"
-            raise MosixError("full", f"Process {spec.pid} stays where it is: it has {sizes}.", 255)
-        self._arriving[key] = now + _ARRIVING_S, rss_bytes
 
     def outcome(self, migration_id: str) -> str:
         """Return the outcome of a migration or a standing jail here.  "running" and "pending" are not final."""

@@ -1,52 +1,64 @@
 """The `hold` shim, which suspends a process temporarily when memory is short.
 
-It is a separate process so that the suspension ends on time even if the daemon dies.  It resumes the process after the
-specified time, or earlier on SIGTERM.  If it is killed, the daemon resumes the process from the shim's record.
+It is a separate process so that the suspension ends even if the daemon dies or hangs.  It resumes the process after the
+specified time, on SIGTERM, or when the daemon has ended.  If it is killed, the daemon resumes the process from the
+shim's record.  It holds the process's lock, since a move and a suspension would each thaw what the other has frozen.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
+import select
 import signal
 import sys
 from pathlib import Path
 
 import msgspec
 
+from migrated.deputy.process_lock import ProcessLock
 from migrated.linux.process_title import set_title
 from migrated.probe.status import read_facts
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.short_transfers import thaw_and_resume
 
+_LOCK_TIMEOUT_S = 1.0
+"""The shim of a move that has just failed may still be exiting."""
+
 
 class SuspendSpec(msgspec.Struct, frozen=True):
-    """The process to suspend, the maximum duration, and the path of the record file."""
+    """The process to suspend, the maximum duration, the record file, and the directory of the process's lock."""
 
     pid: int
     start_ticks: int
     seconds: float
     record: str
+    lock_dir: str = ""
+    daemon_pid: int = 0
 
 
 def main() -> int:
     """Freeze the process, print this shim's PID, wait, and resume the process."""
     spec = msgspec.json.decode(sys.stdin.buffer.read(), type=SuspendSpec)
     set_title("hold", f"for PID {spec.pid}")
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    if read_facts(spec.pid).start_ticks != spec.start_ticks:
-        return 1
-    record = Path(spec.record)
-    freezer = Freezer.create(spec.pid, f"hold{spec.pid}")
-    record.parent.mkdir(parents=True, exist_ok=True)
-    record.write_text(json.dumps(freezer.to_json()))
-    try:  # from here on the process may be frozen, and the record allows resuming it
+    signalled, wake_up = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(wake_up)
+    signal.signal(signal.SIGTERM, lambda _number, _frame: None)
+    daemon, record = os.pidfd_open(spec.daemon_pid), Path(spec.record)
+    with contextlib.ExitStack() as undo:
+        undo.callback(ProcessLock.take(Path(spec.lock_dir), spec.pid, _LOCK_TIMEOUT_S).release)
+        if read_facts(spec.pid).start_ticks != spec.start_ticks:
+            return 1
+        process = os.pidfd_open(spec.pid)
+        freezer = Freezer.create(spec.pid, f"hold{spec.pid}")
+        record.parent.mkdir(parents=True, exist_ok=True)
+        record.write_text(json.dumps(freezer.to_json()))
+        undo.callback(resume_from_record, record)  # from here on the process may be frozen
         freezer.freeze()
         sys.stdout.write(f"{os.getpid()}\n")
         sys.stdout.flush()
-        signal.sigtimedwait({signal.SIGTERM}, spec.seconds)
-    finally:
-        resume_from_record(record)
+        select.select([signalled, daemon, process], [], [], spec.seconds)
     return 0
 
 

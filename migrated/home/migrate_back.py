@@ -39,7 +39,7 @@ from migrated.inplace.attachments import Attachments
 from migrated.inplace.deputy_memory import DeputyMemory
 from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
-from migrated.linux.cgroup_limits import available_bytes
+from migrated.memory.node_memory import free_bytes
 from migrated.probe.sched_attributes import sync_attributes
 from migrated.ptrace.process_state import BodyState, decode_state
 from migrated.resources.interface.errors import NotInPlace
@@ -185,7 +185,7 @@ async def capture(
             attachments.write(answer)
         if session.link.bytes_received > checked_bytes + _UNCHECKED_BYTES:
             checked_bytes = session.link.bytes_received
-            if available_bytes() < 2 * _UNCHECKED_BYTES:
+            if free_bytes() < 2 * _UNCHECKED_BYTES:
                 raise MosixError(
                     "no-memory", f"Its home node lacks the memory; process {home.pid} goes on where it is."
                 )

@@ -49,6 +49,8 @@ class Rounds:
 
 def reason_against(home: HomeState, layout: MemoryLayout) -> str:
     """Why this attempt gets no rounds; empty if it does."""
+    if home.request.hints.is_urgent:
+        return policy.GROWING
     return policy.SHARED if not layout.can_stream else layout.why_not or home.request.no_precopy
 
 

@@ -28,8 +28,8 @@ from migrated.core.recall import ENDS_JOB, RULES, RUNS_AWAY, Cause
 from migrated.core.refusals import listed
 from migrated.home.recovery.notices import announce_failed_recall, announce_taken_id
 from migrated.home.state import HomeState
-from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
+from migrated.memory.node_memory import free_bytes
 from migrated.probe.maps import read_threads
 from migrated.wire.message_link import MessageLink
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
@@ -184,7 +184,7 @@ class HomeRecalls:
         if wanted.cause is Cause.INSTRUCTION:
             return bool(self._needed_features(wanted))
         if wanted.cause is Cause.MEMORY:  # it may have left because home had none
-            return self._home.description.usage.rss_bytes < available_bytes()
+            return self._home.description.usage.rss_bytes < free_bytes()
         return not await self._home.may_stay_away(wanted)
 
     def _needed_features(self, wanted: RecallWanted) -> list[str]:

@@ -5,31 +5,14 @@ In a container or a virtual cluster, the cgroup's CPU quota and memory limit det
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from pathlib import Path
-from typing import NamedTuple
+import math
 
-from migrated.memory.free_memory import used_bytes
-from omdiscd.admin.machine import memory_bytes
+from migrated.memory.node_memory import MemoryLimit, groups_above, guests_group, limits_of, memory
 from omdiscd.balancing.cgroups import groups_of, read_file
 from omprotocol.processor_count import cpu_count
 
 BELIEVED_S = 5.0
 """How long the limits are cached. Memory usage is read every time."""
-_UNLIMITED_BYTES = 1 << 60
-
-
-class MemoryLimit(NamedTuple):
-    """The memory limit of one of our cgroups; `version` is the cgroup version."""
-
-    bytes: float
-    directory: Path
-    version: int
-
-    @property
-    def used_bytes(self) -> float:
-        """Memory in use, excluding the page cache, which the kernel can reclaim."""
-        return float(used_bytes(self.directory, self.version))
 
 
 class Capacity:
@@ -39,11 +22,13 @@ class Capacity:
         self._read_at_s = float("-inf")
         self._processors = processors()
         self._limits: list[MemoryLimit] = []
+        self._guest_limits: list[MemoryLimit] = []
 
     def look(self, now_s: float) -> None:
         """Reread the limits if the cached values have expired."""
         if now_s - self._read_at_s >= BELIEVED_S:
             self._read_at_s, self._processors, self._limits = now_s, processors(), memory_limits()
+            self._guest_limits = limits_of(guests_group(groups_above()))
 
     @property
     def processors(self) -> float:
@@ -54,6 +39,10 @@ class Capacity:
         """Return (total, used) memory in bytes."""
         return memory(self._limits)
 
+    def spare_for_guests(self) -> float:
+        """The bytes that guests can take under the limit of their slice; infinite if it has none."""
+        return min((limit.bytes - limit.used_bytes for limit in self._guest_limits), default=math.inf)
+
 
 def processors() -> float:
     """CPUs this process may use: its affinity, or a smaller quota of its control groups."""
@@ -61,27 +50,9 @@ def processors() -> float:
     return min([allowed, *_quotas()])
 
 
-def memory(limits: Sequence[MemoryLimit]) -> tuple[float, float]:
-    """Return (total, used) memory in bytes, within the tightest limit. Reclaimable caches do not count as used."""
-    available, _free, total = memory_bytes()
-    tightest = min((limit for limit in limits if limit.bytes < total), default=None)
-    if tightest is not None:
-        return tightest.bytes, min(tightest.used_bytes, tightest.bytes)
-    return float(total), float(total - available)
-
-
 def memory_limits() -> list[MemoryLimit]:
     """The memory limits of our cgroups and their visible ancestors."""
-    found = []
-    for directory in groups_of("self", "memory"):
-        limit = read_file(directory, "memory.limit_in_bytes")
-        if limit and int(limit) < _UNLIMITED_BYTES:
-            found.append(MemoryLimit(float(limit), directory, 1))
-    for directory in groups_of("self", ""):
-        limit = read_file(directory, "memory.max")
-        if limit and limit != "max":
-            found.append(MemoryLimit(float(limit), directory, 2))
-    return found
+    return limits_of(groups_above())
 
 
 def _quotas() -> list[float]:

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from balancer.node import BalancerCore
+from balancer.pauses import PAUSED
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.facts import ProcessFactsOfHere
@@ -117,6 +118,9 @@ class Explaining:
     def _explain_local(self, pid: int, node: int | None) -> Explained:
         now = time.monotonic()
         explanation = self._core.explain(pid, node, now)
+        if pid in self._core.pauses:
+            first = f"Process {pid} is paused: {PAUSED}. It goes on when it has left, or when memory is free."
+            return Explained(pid, [first, *explanation.lines], msgspec.to_builtins(explanation.terms), PAUSED)
         obstacles, cure = list[str](), ""
         if self._facts is not None and pid not in self._core.departures:
             obstacles, cure = self._facts.obstacles(pid, now)

@@ -51,6 +51,8 @@ REFUSED_FOR_S = 30.0
 ARRIVING_S = 5.0
 MAX_SURVEYS = 16
 """Processes surveyed per tick; the others wait for a later one."""
+PAUSED_BYTES = 16 << 20
+"""A smaller process is not surveyed early for want of memory."""
 YOUNG_S = 2.0
 IMPORTS_S = 1.0
 """The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
@@ -122,11 +124,18 @@ class ProcessFactsOfHere:
         return sum(self._held.values())
 
     def sample(
-        self, now: float, own_node: int, members: Collection[int], is_too_short: IsTooShort | None = None
+        self,
+        now: float,
+        own_node: int,
+        members: Collection[int],
+        is_too_short: IsTooShort | None = None,
+        *,
+        is_running_out: bool = False,
     ) -> list[ProcessSample]:
         """One sample per busy process, guests under their PID on this machine.
 
-        `is_too_short` (see `balancer.runs.Runs`) names the new processes that are not worth a survey.
+        `is_too_short` (see `balancer.runs.Runs`) names the new processes that are not worth a survey.  While memory
+        `is_running_out`, every job that is large enough to be paused gets one.
         """
         self._failed.forget_changed(_program, now)
         guests = self._guests
@@ -160,20 +169,16 @@ class ProcessFactsOfHere:
                     in_the_kernel.add((entry.pid, entry.start_ticks))
                     local_s = entry.system_s * self._local_calls.share(entry.pid, entry.start_ticks, sample.program)
                     sample.uncounted_s = max(0.0, sample.uncounted_s - local_s)
-            if failure := self._failed.veto(entry.pid, now):
-                sample.vetoes = (failure,)
-            elif rest := self._recalls.rest(entry.pid, entry.start_ticks, now, sample.program):
+            is_at_risk = is_running_out and bool(sample.program) and entry.rss_bytes >= PAUSED_BYTES
+            if rest := self._failed.veto(entry.pid, now) or self._recalls.rest(
+                entry.pid, entry.start_ticks, now, sample.program
+            ):
                 sample.vetoes = (rest,)
-            elif sample.program and sample.age_s < YOUNG_S and is_too_short and is_too_short(sample, now):
-                sample.vetoes = (TOO_SHORT,)
-            elif entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
-                sample.vetoes = (STARTING_WORKER,)
-            elif sample.program and _is_importing(entry, names):
-                sample.vetoes = (IMPORTING,)
-            elif entry.cpu_s < PASS_S and self._is_of_placed_program(entry, sample):
-                sample.vetoes = (PASS_OF_PLACEABLE,)
+                sample.is_freezable = is_at_risk and not any(self._vetoes(entry, now, True, desktop)[:2])
+            elif not is_at_risk and (early := self._too_early(entry, sample, names, arguments, is_too_short, now)):
+                sample.vetoes = (early,)
             elif guest is None and not exempt:
-                sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0, desktop)
+                sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0 or is_at_risk, desktop)
                 sample.exempt = self._exempt(entry, names, server) if server else ""
                 surveys -= asked
             samples.append(sample)
@@ -202,6 +207,24 @@ class ProcessFactsOfHere:
         if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))):
             found.append(rest)
         return found, cure
+
+    def _too_early(
+        self,
+        entry: Seen,
+        sample: ProcessSample,
+        names: set[str],
+        arguments: list[bytes],
+        is_too_short: IsTooShort | None,
+        now: float,
+    ) -> str:
+        """Why a young process is not worth a move yet; empty if it may be."""
+        if sample.program and sample.age_s < YOUNG_S and is_too_short and is_too_short(sample, now):
+            return TOO_SHORT
+        if entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
+            return STARTING_WORKER
+        if sample.program and _is_importing(entry, names):
+            return IMPORTING
+        return PASS_OF_PLACEABLE if entry.cpu_s < PASS_S and self._is_of_placed_program(entry, sample) else ""
 
     def _is_of_placed_program(self, entry: Seen, sample: ProcessSample) -> bool:
         if (guest := self._guests.get(entry.pid)) is not None:

@@ -18,6 +18,7 @@ from balancer.events import (
     BalancerEvent,
     BringHome,
     Command,
+    HoldEnded,
     HoldProcess,
     LeaseAnswered,
     MoveEnded,
@@ -26,6 +27,7 @@ from balancer.events import (
     ReleaseProcess,
     SendVector,
     StartMove,
+    StopPrecopy,
     TickSoon,
 )
 from migrated.core.hints import NO_HINTS
@@ -66,6 +68,8 @@ class Orders:
         self._facts = facts
         self._advice = advice
         self._feed = feed
+        self._holds: dict[int, HoldProcess] = {}
+        self._in_precopy: set[int] = set()
 
     def carry_out(self, commands: list[Command]) -> None:
         """Start the commands and return immediately."""
@@ -77,7 +81,10 @@ class Orders:
                     self._spawn(self._release_lease(node, ask_id), "release lease")
                 case StartMove():
                     self._spawn(self._move(command), f"move {command.pid}")
+                case StopPrecopy(pid=pid):
+                    self._stop_precopy(pid)
                 case HoldProcess():
+                    self._holds[command.pid] = command
                     self._spawn(self._hold(command), f"hold {command.pid}")
                 case ReleaseProcess(pid=pid):
                     self._spawn(self._migration.holds.resume(pid), f"let go {pid}")
@@ -119,17 +126,25 @@ class Orders:
     async def _move(self, command: StartMove) -> None:
         pid, reason = command.pid, ""
         report: dict[str, Any] = {}
-        hints = msgspec.structs.replace(self._advice.hints(pid), ask_id=command.ask_id, left=command.left)
+        hints = msgspec.structs.replace(
+            self._advice.hints(pid), ask_id=command.ask_id, left=command.left, is_urgent=command.is_urgent
+        )
         is_guest = self._facts.is_guest(pid)
+
+        async def note_progress(body: dict[str, Any]) -> None:
+            (self._in_precopy.add if body.get("phase") == "pre-copy" else self._in_precopy.discard)(pid)
+
         try:
             if is_guest:
                 report = dict(await self._migration.send_guest(pid, command.node, hints))
             else:
-                report = dict(await self._migration.move(pid, command.node, _no_progress, hints))
+                report = dict(await self._migration.move(pid, command.node, note_progress, hints))
         except (MosixError, OSError, TimeoutError) as error:
             reason = str(error) or type(error).__name__
             code, causes = (error.code, error.causes) if isinstance(error, MosixError) else ("", [])
-            self._facts.refused(pid, Reason(reason, causes[0].code) if causes else reason, time.monotonic(), code)
+            if code != "cancelled":
+                self._facts.refused(pid, Reason(reason, causes[0].code) if causes else reason, time.monotonic(), code)
+        self._in_precopy.discard(pid)
         log.info("balancer.move", extra={"pid": pid, "node": command.node, "why": command.why, "failed": reason})
         self._feed(
             MoveEnded(
@@ -143,6 +158,11 @@ class Orders:
                 cpu_s=None if reason or is_guest else await self.shim_time.cpu_s(pid),
             )
         )
+
+    def _stop_precopy(self, pid: int) -> None:
+        if pid in self._in_precopy:
+            self._in_precopy.remove(pid)
+            self._spawn(self._migration.service.cancel(pid), f"stop pre-copy {pid}")
 
     async def _bring_home(self, command: BringHome) -> None:
         pid, reason = command.pid, self._advice.objection(command.pid, self._node.number)
@@ -161,11 +181,15 @@ class Orders:
         log.info("balancer.hold", extra={"pid": pid, "why": command.why})
         self._facts.keep(pid)
         try:
-            await self._migration.holds.suspend(pid, command.seconds)
+            if pid not in self._migration.moving():
+                await self._migration.holds.suspend(pid, command.seconds)
         except (MosixError, OSError) as error:
             log.warning("balancer.not_held", extra={"pid": pid, "why": str(error)})
         finally:
-            self._facts.forget(pid)
+            if self._holds.get(pid) is command:  # else a later one waits for its turn
+                del self._holds[pid]
+                self._facts.forget(pid)
+                self._feed(HoldEnded(pid))
 
 
 async def _no_progress(_body: dict[str, Any]) -> None:

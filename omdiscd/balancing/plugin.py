@@ -54,8 +54,10 @@ from omdiscd.balancing.gossip import LoadGossip
 from omdiscd.balancing.guest_workers import GuestWorkers
 from omdiscd.balancing.heard import Heard, added_flags, heard_of
 from omdiscd.balancing.lending import Lending
+from omdiscd.balancing.memory_watch import MemoryWatch
 from omdiscd.balancing.orders import Orders
 from omdiscd.balancing.programs import exemption_of_children, selection_of
+from omdiscd.balancing.reservations import Reservations
 from omdiscd.balancing.speed import estimate, keep_measuring, kept_speed
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.sections import BalancingForm
@@ -108,6 +110,7 @@ class Balancing:
         self._tick_wanted = asyncio.Event()
         self._exits = Exits(self._report_exit)
         self._exited: set[int] = set()
+        self._last_start_at = 0.0
         self._obstacles: dict[int, str] = {}
         self._count_moves: Callable[[], int] = lambda: 0
         self._starts_programs: Callable[[], bool] = lambda: False
@@ -125,7 +128,10 @@ class Balancing:
         self._orders.tick_soon = self._tick_wanted.set
         self._away = AwayWatch(migration, self._orders.shim_time.cpu_s)
         self._guest_workers = GuestWorkers(self.core, node, migration, advice)
+        self._memory = MemoryWatch(self.core, self._capacity, self._try_tick)
+        self.reservations = Reservations(self.core, self._capacity, node, migration)
         migration.take_advice_of(advice)
+        migration.reserve_memory_with(self.reservations)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs of balancing."""
@@ -135,6 +141,7 @@ class Balancing:
         verbs.add("balancing.decisions", self._decisions, "anyone")
         verbs.add("balancing.lending", self._lending_state, "anyone")
         self._guest_workers.register(peer_verbs)
+        self.reservations.register(peer_verbs)
         peer_verbs.add("lease-ask", self._lease_asked)
         peer_verbs.add("lease-release", self._lease_released)
 
@@ -145,7 +152,9 @@ class Balancing:
             tasks.create_task(self._away.run(), name="usage of processes away")
             tasks.create_task(self._lending.run(), name="lending")
             tasks.create_task(self._guest_workers.run(), name="workers of guests")
+            tasks.create_task(self.reservations.run(), name="memory of placed jobs")
             await self._init_speed(tasks)
+            tasks.create_task(self._memory.run(), name="memory watch")
             tasks.create_task(self._tick_on_demand(), name="ticks after exits")
             load_average = os.open("/proc/loadavg", os.O_RDONLY | os.O_CLOEXEC)
             try:
@@ -247,8 +256,14 @@ class Balancing:
             return ""
 
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:
-        """Set the function that says of a PID whether its program is placed, so that its young children do not move."""
-        self._facts.is_placeable = is_placeable
+        """Set the function that says of a PID whether its program is placed, so that its young children do not move.
+
+        They do move once no more jobs start: placement then has nothing to fill the other nodes with.
+        """
+        self._facts.is_placeable = lambda pid: self._are_jobs_starting() and is_placeable(pid)
+
+    def _are_jobs_starting(self) -> bool:
+        return time.monotonic() - self._last_start_at < PLACING_S * slowness_of(self.core.settings.cpus)
 
     def note_placement(self) -> None:
         """A program was placed here or from here.  Home then fills free processors itself, without extra ticks.
@@ -257,6 +272,8 @@ class Balancing:
         """
         factor = min(SLOWEST_PACE, int(slowness_of(self.core.settings.cpus)))
         PACE.slow_down(factor, PLACING_S * factor)
+        self.reservations.note_placement()
+        self._last_start_at = time.monotonic()
 
     def tell_of_starts(self, explain: Callable[[int], list[str]], decisions: StartDecisions) -> None:
         """Set the functions that add to `explain` and `balancing.decisions` what was decided at exec."""
@@ -296,9 +313,13 @@ class Balancing:
         if settings != self.core.settings:
             self._feed(SettingsChanged(settings))
         self._report_arrivals()
-        total, used = self._capacity.memory()
         core = self.core
-        processes: Sequence[ProcessSample] = self._facts.sample(now, core.node, core.members, core.runs.is_too_short)
+        is_running_out = self._memory.is_running_out or bool(core.pauses)
+        processes = self._facts.sample(
+            now, core.node, core.members, core.runs.is_too_short, is_running_out=is_running_out
+        )
+        total, used = self._memory.look(time.monotonic())
+        self._last_start_at = max([self._last_start_at, *(now - one.age_s for one in processes if one.program)])
         self._delivery.observe(processes, settings.cpus, now)
         away = self._away.samples()
         self._exited &= {sample.pid for sample in away}  # a process is listed as away until its shim has gone too
@@ -306,7 +327,17 @@ class Balancing:
         used += self._facts.held_bytes
         is_short = self._delivery.is_short
         guests = self._lending.measure_guests(core.processes, now)
-        self._feed(Tick(tuple(processes), total, used, away, is_short=is_short, guests=guests))
+        tick = Tick(
+            tuple(processes),
+            total,
+            used,
+            away,
+            is_short=is_short,
+            guests=guests,
+            mem_for_guests=self._capacity.spare_for_guests(),
+            mem_growth_per_s=self._memory.growth_per_s,
+        )
+        self._feed(tick)
         self._lending.observe(core.processes, now)
         if self._lending.is_owner_active and not settings.block:
             self._settings_changed()
@@ -323,6 +354,7 @@ class Balancing:
         """Report new guests to the core, so that their leases are released and do not block the next request."""
         for guest in self._facts.new_guests():
             self._feed(guest_arrived(guest))
+            self.reservations.arrived(guest.home, guest.home_pid)
             if guest.is_placed:
                 self.note_placement()
 

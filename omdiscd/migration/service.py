@@ -19,6 +19,7 @@ from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile, crossing_waiver, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import LeaseTerms
+from migrated.core.recall import Cause
 from migrated.daemon.admission import account_conflict, offered_uids
 from migrated.daemon.arguments import find_node, find_process, find_process_or_deputy
 from migrated.daemon.refusal import refusal
@@ -76,6 +77,25 @@ class Advisor(Protocol):
         """Report that `host` has sent one of our processes home, where it was restored in place."""
 
 
+class MemoryReserver(Protocol):
+    """The account of this node's memory.  A job is named by its home and its PID there."""
+
+    def admit(self, home: int, pid: int, size_bytes: int, lease: tuple[int, int]) -> float | None:
+        """Reserve memory for a job that is about to arrive.  If it does not fit, return what can be spared instead."""
+
+    def arrived(self, home: int, pid: int) -> None:
+        """The job's memory shows as used now, or it does not come."""
+
+
+class _OfferedJob(msgspec.Struct):
+    """The part of a `GuestOffer` that the account needs."""
+
+    pid: int
+    rss_bytes: int = 0
+    pages_from: int = 0
+    hints: Hints = NO_HINTS
+
+
 class Migration:
     """The migration service (see `omdiscd.cluster.service.Service`). Implements `MigrationControl`."""
 
@@ -84,6 +104,7 @@ class Migration:
         self._refusals: list[Callable[[], str | None]] = []
         self._is_stopped: Callable[[], bool] = lambda: False
         self._advisor: Advisor | None = None
+        self._memory: MemoryReserver | None = None
         self._moved: list[Moved] = []
         self._attempted: list[Callable[[Attempt], None]] = []
         self._turns = Turns()
@@ -129,6 +150,10 @@ class Migration:
     def take_advice_of(self, advisor: Advisor) -> None:
         """Set the balancer to consult."""
         self._advisor = advisor
+
+    def reserve_memory_with(self, memory: MemoryReserver) -> None:
+        """Set the account in which arriving jobs must find room."""
+        self._memory = memory
 
     def on_moved(self, listener: Moved) -> None:
         """Call `listener` with the PID and the home shim's report after each successful move of a local process."""
@@ -315,7 +340,9 @@ class Migration:
                 self.recalls.note_program(program_of(pid), recall, time.monotonic())
         try:
             with self._cancellable(facts.pid):
-                if needs:
+                if recall is not None and recall.cause == Cause.MEMORY:
+                    report = dict(await self._recall_for_memory(facts.pid, caller.progress))
+                elif needs:
                     report = dict(await self.instructions.move((facts.pid, facts.start_ticks), needs))
                 else:
                     report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
@@ -327,6 +354,29 @@ class Migration:
         if recall is not None and has_moved and report["target"] == self._node.number:
             self._note_recall(facts.pid, recall)
         return report
+
+    async def _recall_for_memory(self, pid: int, progress: Progress) -> Mapping[str, Any]:
+        """All guests of a host ask at once, and home may have room for only some of them."""
+        usage = await self.usage(pid)
+        with self._reserving(self._node.number, _OfferedJob(pid, usage.rss_bytes if usage else 0)):
+            report = await self.move(pid, "home", progress)
+        if self._memory is not None:
+            self._memory.arrived(self._node.number, pid)
+        return report
+
+    @contextlib.contextmanager
+    def _reserving(self, home: int, job: _OfferedJob) -> Iterator[None]:
+        """A restore without room would have the kernel kill some job.  Raises MosixError; a failure frees the room."""
+        memory, lease = self._memory, (job.pages_from or home, job.hints.ask_id)
+        if memory is not None and (spare := memory.admit(home, job.pid, max(0, job.rss_bytes), lease)) is not None:
+            sizes = f"{job.rss_bytes >> 20} MB, and node {self._node.number} can spare {int(spare) >> 20} MB"
+            raise MosixError("full", f"Process {job.pid} stays where it is: it has {sizes}.", 255)
+        try:
+            yield
+        except BaseException:
+            if memory is not None:
+                memory.arrived(home, job.pid)
+            raise
 
     async def _move_for_instruction(self, pid: int, to: int) -> Mapping[str, Any]:
         self.service.crossing.add(pid)
@@ -399,7 +449,12 @@ class Migration:
         return {"guests": [msgspec.to_builtins(guest) for guest in self._guests()]}
 
     async def _guest_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
-        return await self.service.accept_guest(peer.node, args, peer.address)
+        reserving: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        if peer.node != self._node.number:  # a process may always come home
+            with contextlib.suppress(msgspec.ValidationError):  # `accept_guest` refuses it
+                reserving = self._reserving(peer.node, msgspec.convert(args, _OfferedJob))
+        with reserving:
+            return await self.service.accept_guest(peer.node, args, peer.address)
 
     async def _standing_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return await self.service.accept_standing(peer.node, args, peer.address)

@@ -99,6 +99,7 @@ class PlacementService:
         self._lifetimes = Lifetimes(load_programs(node.paths.state_dir))
         self._stored = set(self._lifetimes.programs)
         self._needs = MemoryNeeds()
+        balancing.reservations.need_bytes = self._needs.need_bytes
         self._history = StartHistory(self._lifetimes)
         self._catcher = CatcherProcess(node.paths.run_dir, self._tell_all, self._heard)
         self._orders = OrderedStarts(migration, self._open_link, self._catcher.send)

@@ -22,9 +22,9 @@ from migrated.home.recovery.obstacles import NoPoint, reason_of
 from migrated.home.recovery.point import RecoveryPoint
 from migrated.home.remote_session import close_session
 from migrated.home.state import HomeState, HostSession
-from migrated.linux.cgroup_limits import available_bytes
 from migrated.linux.clock import now
 from migrated.linux.poll import readable
+from migrated.memory.node_memory import free_bytes
 from migrated.mfs.server.undo.control import Inexact, UndoFailed, Undone
 from migrated.resources.interface.errors import NotInPlace
 from migrated.wire.requests import MoveProgress, MoveReport, ReportProgress
@@ -105,7 +105,7 @@ async def _checked_point(home: HomeState, session: HostSession) -> RecoveryPoint
         _refuse_if_signalled(home, session, point)
     try:  # these two may pass, so the point stays valid
         await deliver_output(home)
-        if point.memory_bytes > available_bytes():
+        if point.memory_bytes > free_bytes():
             raise NoPoint(WhyLost.RECOVERY_NO_MEMORY())
     except (NotInPlace, NoPoint) as error:
         raise NotRecovered(home, reason_of(error), is_lost=False) from error

@@ -94,19 +94,6 @@ def test_no_quota_leaves_all_processors(text: str, tmp_path: Path, monkeypatch: 
     assert capacity.processors() == 3.0
 
 
-def test_a_memory_limit_makes_the_node_smaller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "memory.max").write_text("1000000\n")
-    (tmp_path / "memory.current").write_text("1200000\n")
-    (tmp_path / "memory.stat").write_text("anon 900000\nactive_file 100000\ninactive_file 150000\n")
-    monkeypatch.setattr(capacity, "groups_of", lambda _pid, controller: [] if controller else [tmp_path])
-    assert capacity.memory(capacity.memory_limits()) == (1000000.0, 950000.0)  # files in the cache can go
-
-
-def test_without_limits_the_memory_is_the_machines(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(capacity, "memory_bytes", lambda: (30, 10, 100))
-    assert capacity.memory([]) == (100.0, 70.0)
-
-
 def test_the_speed_is_measured_and_kept(tmp_path: Path) -> None:
     assert kept_speed(tmp_path) is None
     speed = measure(tmp_path)

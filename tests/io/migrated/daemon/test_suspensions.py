@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 import subprocess
@@ -10,12 +11,15 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from migrated.daemon.suspensions import Suspensions
+from migrated.deputy.process_lock import ProcessLock, is_free
 from migrated.linux.spawn import Shims
 from omdiscd.balancing.sampler import cpu_used_s
+from omprotocol.errors import MosixError
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 DEADLINE_S = 60.0
@@ -72,6 +76,39 @@ async def test_a_suspension_ends_after_its_time(tmp_path: Path, job: subprocess.
         await _until_it_runs(job.pid)
     finally:
         shims.close()
+
+
+async def test_a_suspension_that_is_only_starting_can_be_ended(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
+    with contextlib.closing(Shims()) as shims:
+        holds = Suspensions(tmp_path, shims)
+        task = asyncio.create_task(holds.suspend(job.pid, 300.0))
+        await asyncio.sleep(0)
+        await holds.resume(job.pid)
+        assert task.done()
+        await _until_it_runs(job.pid)
+
+
+async def test_a_suspension_and_a_move_exclude_each_other(tmp_path: Path, job: subprocess.Popen[bytes]) -> None:
+    with contextlib.closing(Shims()) as shims:
+        holds, lock_dir = Suspensions(tmp_path, shims), tmp_path / "away" / str(job.pid)
+        await _suspended(holds, job.pid)
+        assert not is_free(lock_dir)
+        await holds.resume(job.pid)
+        lock = ProcessLock.take(lock_dir, job.pid)
+        with pytest.raises(MosixError, match="is being moved"):
+            await holds.suspend(job.pid, 300.0)
+        lock.release()
+
+
+async def test_a_suspension_ends_with_the_daemon(
+    tmp_path: Path, job: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with contextlib.closing(Shims()) as shims, subprocess.Popen(["cat"], stdin=subprocess.PIPE) as daemon:
+        monkeypatch.setattr("migrated.daemon.suspensions.os", SimpleNamespace(getpid=lambda: daemon.pid))
+        task = await _suspended(Suspensions(tmp_path, shims), job.pid)
+        daemon.kill()
+        await task
+        await _until_it_runs(job.pid)
 
 
 async def test_the_process_is_resumed_after_its_shim_or_the_daemon_is_killed(
