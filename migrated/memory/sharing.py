@@ -14,14 +14,16 @@ from typing import Final, NamedTuple
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, size_of, union, within, without
 from migrated.core.reasons.staying import Why
+from migrated.memory.node_memory import free_bytes
 from migrated.memory.pages import common_runs, extents, own_runs
 from migrated.probe.maps import read_layout, read_memory_totals, read_status
-from migrated.probe.status import ProcessVanished, parent_of
+from migrated.probe.status import ProcessVanished, children, parent_of
 from omprotocol.reason import NO_REASON, Reason
 
 _TOLERATED_BYTES: Final = 64 << 20
 """More than a pool worker inherits of an interpreter and its usual libraries."""
 _TOLERATED_SHARE: Final = 0.25
+_DEPUTY_BYTES: Final = 1 << 20
 
 
 class Sharing(NamedTuple):
@@ -59,7 +61,8 @@ def find_sharing(pages: Mapping[int, Sequence[Run]]) -> Sharing:
 def multiplying_reason(pids: Collection[int]) -> Reason:
     """A refusal reason if a copy of this tree would take much more memory than the tree does; otherwise "".
 
-    Walks the page tables of a large tree, which may be running.
+    A single worker is refused only if its home would have no room for its return.  Walks the page tables of a large
+    tree, which may be running.
     """
     while True:
         try:
@@ -81,7 +84,18 @@ def _excess_bytes(pids: Collection[int]) -> int:
     added, tolerated = unshared - used, max(_TOLERATED_BYTES, _TOLERATED_SHARE * used)
     if added > tolerated and len(pids) > 1:
         added -= _kept_bytes(pids)
+    elif added > tolerated and _can_return(min(pids), added):
+        return 0
     return added if added > tolerated else 0
+
+
+def _can_return(pid: int, added_bytes: int) -> bool:
+    """Whether this node could take back a worker with its own copy, and so too all its siblings that have left.
+
+    A deputy has next to no memory.  Half of the room is kept for workers that are leaving now, and for growth.
+    """
+    away = sum(_anonymous_bytes(sibling) < _DEPUTY_BYTES for sibling in children(parent_of(pid)))
+    return (away + 1) * added_bytes <= free_bytes(pid) / 2
 
 
 def _anonymous_bytes(pid: int) -> int:

@@ -107,8 +107,10 @@ def test_pages_stay_shared_only_through_the_parent(then, is_multiplied):
         assert ["since a fork" in reason for reason in reasons] == [True] * is_multiplied
 
 
-def test_a_worker_does_not_move_without_those_that_share_its_table():
+def test_a_worker_moves_alone_only_if_its_home_could_take_its_copy_back(monkeypatch):
     with program(TABLE) as pid:
+        assert page_table_reasons(children(pid)[:1]) == []
+        monkeypatch.setattr("migrated.memory.sharing.free_bytes", lambda _pid: 128 << 20)
         (reason,) = page_table_reasons(children(pid)[:1])
         assert "since a fork" in reason
 
