@@ -152,6 +152,10 @@ class BalancerCore:
         allowance = self.settings.allowance
         return machine if allowance == UNLIMITED else allowance.offer(machine, self._guest_usage())
 
+    def refusal_of_size(self, size_bytes: float) -> str:
+        """Why the owner's limits admit no further guest with this much memory, or ""."""
+        return self.settings.allowance.refusal(self._guest_usage(), GuestUsage(0.0, size_bytes))
+
     def _guest_usage(self) -> GuestUsage:
         """With reservations, and with the guests that have arrived since the last measurement."""
         known = sum(one.demand for one in self.processes.tracked.values() if one.home != self.node)

@@ -82,7 +82,7 @@ class PeerBook:
             incompatible = self.incompatible.get(node, "")
             refuses = "" if node in homes else incompatible
             if flags & (BLOCK | DRAINING):
-                refuses = "takes no guests (block)" if flags & BLOCK else "is being emptied"
+                refuses = "takes no guests (blocked, or in use by its owner)" if flags & BLOCK else "is being emptied"
             load = self._load(node, entry, born) if corrected else entry.load
             cpus = entry.cpus
             speed = entry.speed / STANDARD_SPEED

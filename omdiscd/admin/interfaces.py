@@ -93,7 +93,9 @@ class MigrationControl(Protocol):
     async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         """Move a process whose home is here. Returns when it runs there. Raises MosixError; cancellable."""
 
-    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(
+        self, pid: int, to: MoveTarget, hints: Hints | None = None, cause: str = ""
+    ) -> Mapping[str, Any]:
         """Ask the guest's home node to move it. Returns the report of `move` once it has left. Raises MosixError."""
 
 
@@ -118,7 +120,9 @@ class NoMigration:
     async def move(self, pid: int, to: MoveTarget, progress: Progress, hints: Hints | None = None) -> Mapping[str, Any]:
         raise MosixError("no-migration", "Migration is not available on this node.", EXIT_FAILED)
 
-    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(
+        self, pid: int, to: MoveTarget, hints: Hints | None = None, cause: str = ""
+    ) -> Mapping[str, Any]:
         raise MosixError("no-migration", "Migration is not available on this node.", EXIT_FAILED)
 
 

@@ -123,7 +123,7 @@ class Lending:
     async def _send_home(self, pid: int, slots: asyncio.Semaphore) -> None:
         async with slots:
             try:
-                await self._migration.send_guest(pid, "home")
+                await self._migration.send_guest(pid, "home", cause="owner" if self.is_owner_active else "limit")
             except (MosixError, OSError) as error:
                 log.warning("lending.guest_stays", extra={"pid": pid, "error": str(error)})
         self._retry_at[pid] = time.monotonic() + RETRY_S

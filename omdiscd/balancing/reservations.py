@@ -58,9 +58,12 @@ class Reservations:
     def admit(self, home: int, pid: int, size_bytes: int, lease: tuple[int, int]) -> float | None:
         """Reserve memory for a job that is about to arrive.  If it does not fit, return what can be spared instead.
 
-        `lease`: the asker and the id of the lease that it may have.
+        `lease`: the asker and the id of the lease that it may have.  Raises MosixError above the owner's limits.
         """
         account, leased = self._core.memory, self._core.leases.bytes_of(*lease)
+        if home != self._core.node and not leased and (why := self._core.refusal_of_size(size_bytes)):
+            refused = f"it has {size_bytes >> 20} MB, and node {self._core.node} refuses it, since {why}"
+            raise MosixError("full", f"Process {pid} stays where it is: {refused}.", 255)
         self._measure()
         self.arrived(home, pid)  # an earlier attempt
         free = account.free() if home == self._core.node else account.free_for_guests() - reserve_bytes(account.total)

@@ -17,13 +17,18 @@ SEMAPHORE_REST_S = 1.0
 """The same if the process can move again after what it came home for."""
 LONGEST_REST_S = 3600.0
 REMEMBERED = 4096
+SENT_HOME = {
+    "owner": "the owner of its host was using that machine (lend in openmosix.toml)",
+    "limit": "the guests of its host took more than is allowed (guest_cpus or guest_memory_mib in openmosix.toml)",
+}
+"""Why a host may send a guest home, by the cause that it names."""
 
 
 class RecallOrder(msgspec.Struct, frozen=True):
     """A home shim's `recall` argument to `migrate`: the reason, and the PID in the tree that caused it.
 
-    `cause` is a value of `migrated.core.recall.Cause`, or "input"; `name` is the file or command that it is about.  The
-    shims of release 0.2.0 send neither.
+    `cause` is a value of `migrated.core.recall.Cause`, a key of SENT_HOME, or "input"; `name` is the file or command
+    that it is about.  The shims of release 0.2.0 send neither.
     """
 
     why: Annotated[str, msgspec.Meta(max_length=1000)]
@@ -39,7 +44,7 @@ class RecallOrder(msgspec.Struct, frozen=True):
     @property
     def can_move_again(self) -> bool:
         """Whether the recall says nothing against the process or its program."""
-        return self.is_for_semaphore or self.cause in (Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS)
+        return self.is_for_semaphore or self.cause in (Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS, *SENT_HOME)
 
 
 class _Recall(NamedTuple):

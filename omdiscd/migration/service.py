@@ -40,7 +40,7 @@ from omdiscd.io.program_keys import program_of
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.instructions import InstructionMoves
 from omdiscd.migration.precedence import Rank, Turns
-from omdiscd.migration.recalls import RecallOrder, Recalls
+from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError, unknown_node
 from omprotocol.paths import Paths
@@ -299,11 +299,13 @@ class Migration:
                 listener(pid, report)
         return report
 
-    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(
+        self, pid: int, to: MoveTarget, hints: Hints | None = None, cause: str = ""
+    ) -> Mapping[str, Any]:
         """Ask the guest's home node, which may be this node, to move it.
 
-        `pid` is its PID here or, if no guest has that, its PID at home. Returns the report of `move`.
-        Raises MosixError.
+        `pid` is its PID here or, if no guest has that, its PID at home. `cause`: a key of SENT_HOME, for its user.
+        Returns the report of `move`. Raises MosixError.
         """
         matches = [entry for entry in self._guests() if pid in (entry.host_pid, entry.pid)]
         guest = max(matches, key=lambda entry: entry.host_pid == pid, default=None)
@@ -311,7 +313,7 @@ class Migration:
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
         if guest.home == self._node.number:
             return await self.move(guest.pid, to, _no_progress, hints)
-        args = {"pid": guest.pid, "to": to, "hints": msgspec.to_builtins(hints or Hints())}
+        args = {"pid": guest.pid, "to": to, "hints": msgspec.to_builtins(hints or Hints()), "cause": cause}
         return await self._node.call_peer(guest.home, "move-guest", args, HOMEWARD_S)
 
     def _report_attempt(self, attempt: Attempt) -> None:
@@ -491,6 +493,8 @@ class Migration:
         report = dict(await self.move(facts.pid, to, _no_progress, hints if by_balancer else None))
         if advisor is not None and report.get("target") == self._node.number and report.get("in_place"):
             advisor.came_home(facts.pid, peer.node, hints)
+        if why := SENT_HOME.get(cause := str(args.get("cause"))):
+            self._note_recall(facts.pid, RecallOrder(why, facts.pid, cause))
         return report
 
 

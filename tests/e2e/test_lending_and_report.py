@@ -59,6 +59,7 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
 
         owner = spin(lent)
         home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 0, "the guest at home")
+        home.wait_for(lambda: "because the owner of its host" in str(ask(home, "explain", pid=job.pid)), "the cause")
         assert "its owner is using" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
         assert home.run(["mosctl", "status", "2"]).stdout.startswith("up,stay,block.\nTakes no guests now: its owner")
 
@@ -88,5 +89,7 @@ def test_guests_take_no_more_than_the_owner_allows(pair: tuple[Node, Node]) -> N
         job.stdin.write(b"\n")
         home.wait_for(lambda: ask(home, "where", pid=job.pid)["node"] == 0, "the guest at home")
         assert "lending.over_limit" in lent.log()
+        home.wait_for(lambda: "or guest_memory_mib in" in str(ask(home, "explain", pid=job.pid)), "the cause")
+        assert "only 64 MiB (guest_memory_mib)" in home.run(["migrate", str(job.pid), "2"], check=False).stderr
         job.stdin.write(b"\n")
         assert job.wait() == 0
