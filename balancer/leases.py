@@ -10,7 +10,7 @@ import msgspec
 
 from balancer.memory import RESERVE
 
-MAX_PENDING = 2  # arrivals under way at one time
+MAX_PENDING = 2  # arrivals under way at one time, unless each further one has a free CPU
 RISE = 0.5  # how far the load may exceed the requester's estimate, in processes
 LEASE_S = 30.0  # released earlier when the process arrives or the move is cancelled
 MAX_LEASE_S = 120.0
@@ -57,8 +57,20 @@ class LeaseBook:
         """The memory reserved for processes that have not arrived yet."""
         return sum(lease.ask.rss_bytes for lease in self._leases.values()) if self._leases else 0.0
 
+    def bytes_of(self, asker: int, ask_id: int) -> float:
+        """The memory of one lease; 0 if there is none."""
+        return lease.ask.rss_bytes if (lease := self._leases.get((asker, ask_id))) else 0.0
+
     def consider(
-        self, ask: LeaseAsk, now: float, *, load: float, mem_free: float, mem_total: float, refuses: str
+        self,
+        ask: LeaseAsk,
+        now: float,
+        *,
+        load: float,
+        mem_free: float,
+        mem_total: float,
+        refuses: str,
+        cpus: float = 1.0,
     ) -> str:
         """Grant the lease and return "", or return the reason for refusing.
 
@@ -70,7 +82,7 @@ class LeaseBook:
             return ""
         if refuses:
             return refuses
-        if len(self._leases) >= MAX_PENDING:
+        if len(self._leases) >= MAX_PENDING and max(load, len(self._leases)) + 1 > cpus:
             return f"{len(self._leases)} processes are on their way here already"
         if not (0 <= ask.demand < 1e5 and 0 <= ask.rss_bytes < 1e16):
             return "the request has impossible values"

@@ -19,6 +19,7 @@ from migrated.catch.description import JobOwner
 from migrated.core.compatibility import Profile, crossing_waiver, obstacle
 from migrated.core.hints import NO_HINTS, Hints
 from migrated.core.lease import LeaseTerms
+from migrated.core.recall import Cause
 from migrated.daemon.admission import account_conflict, offered_uids
 from migrated.daemon.arguments import find_node, find_process, find_process_or_deputy
 from migrated.daemon.refusal import refusal
@@ -39,7 +40,7 @@ from omdiscd.io.program_keys import program_of
 from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.instructions import InstructionMoves
 from omdiscd.migration.precedence import Rank, Turns
-from omdiscd.migration.recalls import RecallOrder, Recalls
+from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError, unknown_node
 from omprotocol.paths import Paths
@@ -76,6 +77,25 @@ class Advisor(Protocol):
         """Report that `host` has sent one of our processes home, where it was restored in place."""
 
 
+class MemoryReserver(Protocol):
+    """The account of this node's memory.  A job is named by its home and its PID there."""
+
+    def admit(self, home: int, pid: int, size_bytes: int, lease: tuple[int, int]) -> float | None:
+        """Reserve memory for a job that is about to arrive.  If it does not fit, return what can be spared instead."""
+
+    def arrived(self, home: int, pid: int) -> None:
+        """The job's memory shows as used now, or it does not come."""
+
+
+class _OfferedJob(msgspec.Struct):
+    """The part of a `GuestOffer` that the account needs."""
+
+    pid: int
+    rss_bytes: int = 0
+    pages_from: int = 0
+    hints: Hints = NO_HINTS
+
+
 class Migration:
     """The migration service (see `omdiscd.cluster.service.Service`). Implements `MigrationControl`."""
 
@@ -84,6 +104,7 @@ class Migration:
         self._refusals: list[Callable[[], str | None]] = []
         self._is_stopped: Callable[[], bool] = lambda: False
         self._advisor: Advisor | None = None
+        self._memory: MemoryReserver | None = None
         self._moved: list[Moved] = []
         self._attempted: list[Callable[[Attempt], None]] = []
         self._turns = Turns()
@@ -129,6 +150,10 @@ class Migration:
     def take_advice_of(self, advisor: Advisor) -> None:
         """Set the balancer to consult."""
         self._advisor = advisor
+
+    def reserve_memory_with(self, memory: MemoryReserver) -> None:
+        """Set the account in which arriving jobs must find room."""
+        self._memory = memory
 
     def on_moved(self, listener: Moved) -> None:
         """Call `listener` with the PID and the home shim's report after each successful move of a local process."""
@@ -274,11 +299,13 @@ class Migration:
                 listener(pid, report)
         return report
 
-    async def send_guest(self, pid: int, to: MoveTarget, hints: Hints | None = None) -> Mapping[str, Any]:
+    async def send_guest(
+        self, pid: int, to: MoveTarget, hints: Hints | None = None, cause: str = ""
+    ) -> Mapping[str, Any]:
         """Ask the guest's home node, which may be this node, to move it.
 
-        `pid` is its PID here or, if no guest has that, its PID at home. Returns the report of `move`.
-        Raises MosixError.
+        `pid` is its PID here or, if no guest has that, its PID at home. `cause`: a key of SENT_HOME, for its user.
+        Returns the report of `move`. Raises MosixError.
         """
         matches = [entry for entry in self._guests() if pid in (entry.host_pid, entry.pid)]
         guest = max(matches, key=lambda entry: entry.host_pid == pid, default=None)
@@ -286,7 +313,7 @@ class Migration:
             raise MosixError("no-such-process", f"No guest with PID {pid} is here.", EXIT_NOT_FOUND)
         if guest.home == self._node.number:
             return await self.move(guest.pid, to, _no_progress, hints)
-        args = {"pid": guest.pid, "to": to, "hints": msgspec.to_builtins(hints or Hints())}
+        args = {"pid": guest.pid, "to": to, "hints": msgspec.to_builtins(hints or Hints()), "cause": cause}
         return await self._node.call_peer(guest.home, "move-guest", args, HOMEWARD_S)
 
     def _report_attempt(self, attempt: Attempt) -> None:
@@ -315,7 +342,9 @@ class Migration:
                 self.recalls.note_program(program_of(pid), recall, time.monotonic())
         try:
             with self._cancellable(facts.pid):
-                if needs:
+                if recall is not None and recall.cause == Cause.MEMORY:
+                    report = dict(await self._recall_for_memory(facts.pid, caller.progress))
+                elif needs:
                     report = dict(await self.instructions.move((facts.pid, facts.start_ticks), needs))
                 else:
                     report = dict(await self.move(facts.pid, args.get("to", "home"), caller.progress))
@@ -327,6 +356,29 @@ class Migration:
         if recall is not None and has_moved and report["target"] == self._node.number:
             self._note_recall(facts.pid, recall)
         return report
+
+    async def _recall_for_memory(self, pid: int, progress: Progress) -> Mapping[str, Any]:
+        """All guests of a host ask at once, and home may have room for only some of them."""
+        usage = await self.usage(pid)
+        with self._reserving(self._node.number, _OfferedJob(pid, usage.rss_bytes if usage else 0)):
+            report = await self.move(pid, "home", progress)
+        if self._memory is not None:
+            self._memory.arrived(self._node.number, pid)
+        return report
+
+    @contextlib.contextmanager
+    def _reserving(self, home: int, job: _OfferedJob) -> Iterator[None]:
+        """A restore without room would have the kernel kill some job.  Raises MosixError; a failure frees the room."""
+        memory, lease = self._memory, (job.pages_from or home, job.hints.ask_id)
+        if memory is not None and (spare := memory.admit(home, job.pid, max(0, job.rss_bytes), lease)) is not None:
+            sizes = f"{job.rss_bytes >> 20} MB, and node {self._node.number} can spare {int(spare) >> 20} MB"
+            raise MosixError("full", f"Process {job.pid} stays where it is: it has {sizes}.", 255)
+        try:
+            yield
+        except BaseException:
+            if memory is not None:
+                memory.arrived(home, job.pid)
+            raise
 
     async def _move_for_instruction(self, pid: int, to: int) -> Mapping[str, Any]:
         self.service.crossing.add(pid)
@@ -399,7 +451,12 @@ class Migration:
         return {"guests": [msgspec.to_builtins(guest) for guest in self._guests()]}
 
     async def _guest_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
-        return await self.service.accept_guest(peer.node, args, peer.address)
+        reserving: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        if peer.node != self._node.number:  # a process may always come home
+            with contextlib.suppress(msgspec.ValidationError):  # `accept_guest` refuses it
+                reserving = self._reserving(peer.node, msgspec.convert(args, _OfferedJob))
+        with reserving:
+            return await self.service.accept_guest(peer.node, args, peer.address)
 
     async def _standing_offer(self, peer: PeerCaller, args: dict[str, Any]) -> dict[str, Any]:
         return await self.service.accept_standing(peer.node, args, peer.address)
@@ -436,6 +493,8 @@ class Migration:
         report = dict(await self.move(facts.pid, to, _no_progress, hints if by_balancer else None))
         if advisor is not None and report.get("target") == self._node.number and report.get("in_place"):
             advisor.came_home(facts.pid, peer.node, hints)
+        if why := SENT_HOME.get(cause := str(args.get("cause"))):
+            self._note_recall(facts.pid, RecallOrder(why, facts.pid, cause))
         return report
 
 
