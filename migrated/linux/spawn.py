@@ -27,6 +27,8 @@ from omprotocol.timeouts import scaled
 SHIM_NAMES = {name.removeprefix(process_title.PREFIX): name for name in process_title.NAMES}
 """What the shims and the helpers they fork are called in ps, by role."""
 START_TIMEOUT_S = scaled(20.0)
+_LOADING_S = scaled(100.0)
+"""How much longer a start may take while the zygote loads its code.  On a slow node a new one would be no faster."""
 REFUSED = "refused"
 """The first word of a shim's reply when it refuses to work.  The reason follows."""
 IDENTITY = b"identity "
@@ -41,8 +43,6 @@ _PASSED_ON = (
     "OPENMOSIX_ETC_DIR",
 )
 _LINE_BYTES = 4096
-_FIRST_REQUESTS_MAX = 8
-"""So many requests may time out while a zygote loads its code.  On a slow node a new one would be no faster."""
 
 
 class Shims:
@@ -71,8 +71,9 @@ class Shims:
         theirs_in, ours_in = os.pipe2(os.O_CLOEXEC)
         ours_out, theirs_out = os.pipe2(os.O_CLOEXEC)
         os.set_blocking(ours_in, False)
+        is_loaded = self._zygote is not None and self._zygote.answers > 0
         try:
-            async with asyncio.timeout(START_TIMEOUT_S):
+            async with asyncio.timeout(START_TIMEOUT_S + (0 if is_loaded else _LOADING_S)):
                 pid = await self._fork(name, [theirs_in, theirs_out])
                 self.watch(pid, ended)
                 os.close(theirs_out)
@@ -81,9 +82,8 @@ class Shims:
                 os.close(ours_in)
                 ours_in = -1
                 line = await _first_line(ours_out)
-        except OSError as error:
-            if not (isinstance(error, TimeoutError) and self._zygote is not None and self._zygote.is_loading):
-                self._drop_zygote()
+        except (OSError, TimeoutError):
+            self._drop_zygote()
         finally:
             for descriptor in (theirs_in, ours_in, theirs_out, ours_out):
                 if descriptor >= 0:
@@ -163,20 +163,15 @@ class _Zygote:
             start_new_session=True,
         )
         theirs.close()
-        self._asked = self._answered = 0
-
-    @property
-    def is_loading(self) -> bool:
-        """Whether it has answered no request yet, and may still do so."""
-        return not self._answered and self._asked < _FIRST_REQUESTS_MAX
+        self._asked = self.answers = 0
 
     async def fork(self, name: str, descriptors: list[int]) -> int:
-        """The PID of a new shim.  One for a request that was given up gets no specification, and exits."""
+        """The PID of a new shim.  One for a request that was cancelled gets no specification, and exits."""
         socket.send_fds(self.requests, [name.encode()], descriptors)
         self._asked += 1
         while reply := await asyncio.get_running_loop().sock_recv(self.requests, _LINE_BYTES):
-            self._answered += 1
-            if self._answered == self._asked:
+            self.answers += 1
+            if self.answers == self._asked:
                 return int(reply)
         raise OSError("the zygote has ended")
 

@@ -17,11 +17,8 @@ async def test_a_zygote_that_is_still_loading_is_not_replaced(monkeypatch: pytes
     try:
         shims.prepare()
         os.kill(zygote := shims._zygote._process.pid, signal.SIGSTOP)
-        with monkeypatch.context() as patch:
-            patch.setattr(spawn, "START_TIMEOUT_S", 0.1)
-            with pytest.raises(MosixError, match="did not start"):
-                await shims.start("hold", b"", pytest.fail)
-        os.kill(zygote, signal.SIGCONT)
+        monkeypatch.setattr(spawn, "START_TIMEOUT_S", 0.1)
+        asyncio.get_running_loop().call_later(0.5, os.kill, zygote, signal.SIGCONT)
         with pytest.raises(MosixError, match="did not start"):  # it is forked, and refuses the empty specification
             await shims.start("hold", b"", ended.set)
         await asyncio.wait_for(ended.wait(), 30)
