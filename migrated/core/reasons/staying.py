@@ -107,7 +107,8 @@ class Why(Catalog):
     NAMED_MAPPED_DEVICE = "it has the device {path} mapped", _CLOSE_DEVICE, "mmap_dev"
     FORKED_MEMORY = (
         "it shares memory since a fork, and a move would make {copies_mib} MiB of copies",
-        "Memory stays shared only between a parent and its children that move together.",
+        "Memory stays shared only between a parent and its children that move together. "
+        "A worker moves alone if its home has room to take its copy back.",
     )
     RESERVED_MEMORY = "it reserves {reserved_gib} GiB of address space, far more than it uses", _START_THERE
     HUGE_PAGES = "it has reserved huge pages (hugetlb) mapped", _START_THERE

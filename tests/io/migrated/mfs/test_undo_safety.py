@@ -26,6 +26,7 @@ from migrated.mfs.server.locks import Locks
 from migrated.mfs.server.undo import control
 from migrated.mfs.server.undo.control import UndoControl, UndoFailed
 from tests.support.mfs_lab import AWAY, HOME, NATIVE, USER, Lab, in_lab, wait_for
+from tests.support.tiers import slow
 from tests.support.undo_lab import SET_ASIDE, STATE, contents, mapper, roll_back, sh
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -176,7 +177,7 @@ def _attempt(operation: Callable[[Path], object], root: Path) -> int:
     return 0
 
 
-@pytest.mark.parametrize("first", SEEDS[::60])
+@pytest.mark.parametrize("first", [SEEDS[0], *map(slow, SEEDS[60::60])])
 def test_every_byte_that_nobody_deleted_can_be_found(tmp_path: Path, first: int) -> None:
     def work() -> None:
         outcomes: Counter[str] = Counter()
