@@ -112,9 +112,11 @@ class Supervisor:
                     event = self._begun = None
                     if is_over:
                         return None
-                elif self._begun is None and self._is_gone(dispatcher) and not self._is_recoverable:
+                elif self._begun is not None or not self._home.events.empty():
+                    pass  # it may be the exit, after which the host ends the link
+                elif self._is_gone(dispatcher) and not self._is_recoverable:
                     return await self._guest_lost(dispatcher.why_lost)
-                elif self._begun is None and self._has_no_orphans_left:
+                elif self._has_no_orphans_left:
                     self._killed.set()
                 self._log_waiting()
                 await self._watch_original()
