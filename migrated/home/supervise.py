@@ -357,9 +357,8 @@ class Supervisor:
             session.file_server.kill()
         self._home.close_resources()
         self._home.originals.descendants.kill()
-        if (
-            signo := fatal_signal(self._home.points.why_none)
-        ) != signal.SIGKILL and self._home.originals.channel is not None:
+        signo = fatal_signal(self._home.points.why_none)
+        if signo != signal.SIGKILL and self._home.originals.channel is not None:
             with contextlib.suppress(OSError):  # it has been killed
                 self._home.originals.channel.die(signo)
             await self._wait_for_original(is_killed=False)
