@@ -65,7 +65,19 @@ class OrderedStarts:
         loop = asyncio.get_running_loop()
         outcome = self._outcomes[pid] = loop.create_future()
         loop.call_later(ORDER_S + _LOOK_S, self._expire, pid, outcome)
-        return outcome
+        return asyncio.ensure_future(self._was_placed(pid, outcome))
+
+    async def _was_placed(self, pid: int, outcome: asyncio.Future[bool]) -> bool:
+        """A late placer still lists a process that the catcher has released, and a move would take it for placed."""
+        if not await outcome:
+            await self._until_unlisted(pid)
+        return outcome.result()
+
+    async def _until_unlisted(self, pid: int) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_RETURN_S):
+                while any(one.pid == pid and one.is_placed for one in self._migration.away()):
+                    await asyncio.sleep(_RETURN_POLL_S)
 
     def _expire(self, pid: int, outcome: asyncio.Future[bool]) -> None:
         """Give up on an order that the catcher has not reported on, unless its process still waits for a slow host."""
@@ -95,10 +107,7 @@ class OrderedStarts:
     async def send_again(self, pid: int, node: int) -> None:
         """Move a process that is being recalled back to its node, where an ordinary guest shim serves more calls."""
         try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_RETURN_S):
-                    while any(one.pid == pid and one.is_placed for one in self._migration.away()):
-                        await asyncio.sleep(_RETURN_POLL_S)
+            await self._until_unlisted(pid)
             await self._migration.move(pid, node, nobody_listens, rank=Rank.AGAIN)
         except (MosixError, OSError) as error:
             log.info("placement.not_sent_again", extra={"pid": pid, "node": node, "why": str(error)})

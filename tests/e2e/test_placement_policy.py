@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 import os
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
 
+from migrated.catch.messages import STARVED_NS
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
 from tests.support.clusters import ask, configure, own_cluster, start_daemons, wait_for_map
-from tests.support.placed_lab import PATIENT, wait_until_placing
+from tests.support.fault_lab import held
+from tests.support.placed_lab import PATIENT, is_placed, send_signal, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 PROGRAMS = "/var/lib/openmosix/programs.json"
@@ -103,6 +106,27 @@ def test_mosrun_places_an_unknown_program_and_moves_it_when_it_forks(home: Node)
             assert f"process.recalled pid={job.pid} " in home.log()
         finally:
             job.kill()
+
+
+def test_mosrun_moves_the_job_if_its_placer_wakes_too_late(home: Node) -> None:
+    """That placer lists the job until it finds that the catcher has released it, so the job seems to be on its node."""
+    wait_until_placing(home)
+    command = ["mosrun", "-2", "sh", "-c", "echo started; read line"]
+    with ExitStack() as stack:
+        with held(home, "placer-ready") as reached:
+            job = stack.enter_context(home.popen(command, user="om", stdin=PIPE, stdout=PIPE))
+            placer, daemon = reached(), home.daemon.pid
+            for pid in (placer, daemon):
+                stack.callback(send_signal, home, pid, signal.SIGCONT)
+                send_signal(home, pid, signal.SIGSTOP)
+            assert job.stdout.readline() == b"started\n"
+        given_up_at = time.monotonic() + STARVED_NS / 1e9
+        send_signal(home, placer, signal.SIGCONT)
+        home.wait_for(lambda: is_placed(home, job.pid) or time.monotonic() > given_up_at, "the placer")
+        send_signal(home, daemon, signal.SIGCONT)
+        assert ask(home, "process.placed", pid=job.pid)["why_not"] == ""
+        assert not is_placed(home, job.pid)
+        assert ask(home, "where", pid=job.pid)["node"] == 2
 
 
 @pytest.mark.parametrize("interpreter", SCRIPTS)
