@@ -74,7 +74,7 @@ def _mps(arguments: Sequence[str]) -> int:
     listed = _ps(rest)
     places = _ask_places(with_cantmove="cant" in order)
     print(_CELLS.sub(lambda found: printable(found[0]), with_column(listed.stdout, places, order)), end="", flush=True)
-    _tell_of_lost_hosts(places, with_ended=False)
+    _print_notices(places, with_ended=False)
     return listed.returncode
 
 
@@ -85,9 +85,14 @@ def _ask_places(*, with_cantmove: bool) -> Places:
     return places
 
 
-def _tell_of_lost_hosts(places: Places, *, with_ended: bool) -> None:
-    """Name the jobs that wait, and the files that rollbacks have taken away.  `with_ended`: from ended jobs too."""
+def _print_notices(places: Places, *, with_ended: bool) -> None:
+    """Name the jobs that stand still, and the files that rollbacks have kept.  `with_ended`: of ended jobs too."""
     notices = list(filter(None, map(places.waiting_notice, places.by_pid)))
+    notices += [
+        f"process {pid} is paused: this node is short of memory. It goes on when it has moved, or when memory is free."
+        for pid, place in places.by_pid.items()
+        if place.is_paused
+    ]
     for kept in places.kept_files:
         if with_ended or places.of(kept.pid).kept_in == kept.path:
             notices.append(kept_files_notice(kept.pid, kept.path))
@@ -182,7 +187,7 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery
         print_json("processes", rows)
     else:
         print(_table(rows, names, with_recovery=with_recovery), flush=True)
-        _tell_of_lost_hosts(places, with_ended=with_recovery)
+        _print_notices(places, with_ended=with_recovery)
     return listed.returncode
 
 
@@ -227,6 +232,7 @@ def _row(line: str, names: tuple[str, ...], places: Places) -> dict[str, Any]:
         "nmigs": place.nmigs,
         "lock": int(place.lock),
         "waiting": place.is_waiting,
+        "paused": place.is_paused,
         "repeat_s": place.repeat_s,
         "why_lost": place.why_lost,
         "why_lost_code": place.why_lost_code,

@@ -26,7 +26,8 @@ class ProcessPlace:
 
     For a migrated process, `cpu_s` and `rss_bytes` are its usage on the host, if known. `is_waiting` means that its
     host is unreachable. `repeat_s` is the work that the loss of its host would repeat, or else `why_lost` says why it
-    would be lost. `kept_in` is the directory of the files that a rollback has taken from it.
+    would be lost. `kept_in` is the directory of the files that a rollback has taken from it. `is_paused`: for lack
+    of memory.
     """
 
     where: int = 0
@@ -40,6 +41,7 @@ class ProcessPlace:
     why_lost: str = ""
     why_lost_code: str = ""
     kept_in: str = ""
+    is_paused: bool = False
 
     @property
     def movability(self) -> str:
@@ -119,6 +121,7 @@ def ask_places(with_cantmove: bool = False) -> Places:
                 row.get("why_lost", ""),
                 row.get("why_lost_code", ""),
                 row.get("kept_in", ""),
+                row.get("paused", False),
             )
             for row in rows
         },

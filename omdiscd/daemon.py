@@ -170,6 +170,7 @@ class Daemon:
         self.services.append(Following(self.node.number, migration, balancing, placement))
         self.services.append(placed_use := PlacedUse(self.node, migration))
         administration.service.processes.placed_use = placed_use.on_hosts
+        administration.service.processes.paused = migration.holds.pids
         serves_mfs = section(config.mfs, FilesForm, paths.config_file, "mfs").enabled
         ports = PortTests(
             self.node, migration.guest_ports, lambda: serves_mfs and not administration.service.settings.nomfs

@@ -64,6 +64,10 @@ class Suspensions:
                 del self._current[pid]
             own.over.set()
 
+    def pids(self) -> frozenset[int]:
+        """Return the processes that are suspended, or are about to be."""
+        return frozenset(self._current)
+
     def shim_of(self, pid: int) -> int:
         """Return the PID of the shim that keeps `pid` suspended, or 0 if it is not suspended."""
         return self._current[pid].shim if pid in self._current else 0

@@ -72,6 +72,8 @@ class ProcessSettings:
         self._listeners: list[Callable[[], None]] = []
         self.placed_use: Callable[[Collection[int]], Awaitable[Mapping[int, tuple[float, int]]]] = _nothing_known
         """The CPU seconds and resident bytes of the jobs that are placed on these hosts, with their children's."""
+        self.paused: Callable[[], frozenset[int]] = frozenset
+        """The processes that are paused for lack of memory."""
 
     def on_change(self, listener: Callable[[], None]) -> None:
         """Call `listener` after each `set`, before its caller gets the answer."""
@@ -139,7 +141,7 @@ class ProcessSettings:
         The cantmove reasons are collected in a thread, because that reads much of /proc.
         """
         away = {pid: process for process in self._migration.away() for pid in process.tree}
-        locked = self._locked()
+        locked, paused = self._locked(), self.paused()
         guests = {guest.pid: guest for guest in self._migration.guests()}
         no_jail = ("", process_facts.pid_namespace(os.getpid()))
         homes = ((process_facts.pid_namespace(guest.pid), guest.home) for guest in guests.values())
@@ -155,6 +157,8 @@ class ProcessSettings:
             if pid in guests:
                 guest = guests[pid]
                 rows[-1] |= {"guest": guest.home, "home_pid": guest.home_pid, "nmigs": guest.nmigs}
+            if pid in paused:
+                rows[-1]["paused"] = True
             if pid in parts:
                 rows[-1]["part_of"] = parts[pid]
             if jails and (home := jails.get(process_facts.pid_namespace(pid))):

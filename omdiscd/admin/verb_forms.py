@@ -88,6 +88,7 @@ class ProcessListRow(TypedDict):
     home_pid: NotRequired[Annotated[int, "of a guest: its PID at home"]]
     jail_of: NotRequired[Annotated[int, "of any process in a guest's jail: the guest's home node"]]
     part_of: NotRequired[Annotated[int, "of a child that only serves a deputy: the deputy's PID"]]
+    paused: NotRequired[Annotated[bool, "of a process that is paused because this node is short of memory"]]
     cpu_s: NotRequired[Annotated[float, "if it is away: its CPU time; if placed, with its children's"]]
     rss_bytes: NotRequired[Annotated[int, "if it is away: its resident memory"]]
     waiting: NotRequired[Annotated[bool, "if it is away: its host is unreachable"]]

@@ -53,6 +53,14 @@ async def test_mps_shows_where_processes_are(bench: CommandBench) -> None:
     assert (await bench.say(mps.main, "--nonsense")).status == 1
 
 
+async def test_mps_names_a_process_that_is_paused(bench: CommandBench) -> None:
+    own = os.getpid()
+    assert "paused" not in (await bench.say(mps.main, "-p", str(own))).err
+    bench.service.processes.paused = lambda: frozenset({own})
+    assert f"process {own} is paused: this node is short of memory" in (await bench.say(mps.main, "-p", str(own))).err
+    assert json.loads((await bench.say(mps.main, "--json", "-p", str(own))).out)["data"][0]["paused"] is True
+
+
 @pytest.mark.parametrize("options", [[], ["u"], ["--ominfo"]])
 async def test_mps_escapes_a_name(
     bench: CommandBench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: list[str]
