@@ -83,7 +83,8 @@ def test_jobs_of_the_first_release_survive_a_rolling_upgrade_and_come_home(nodes
     home, host = nodes
     with start_first_release(home) as old_home, start_first_release(host) as old_host:
         meet(home, host)
-        home.run(["mosctl", "stay"])
+        for node in nodes:
+            node.run(["mosctl", "stay"])
         with job(home) as single, job(home) as parent, job(home) as local, job(host) as hosts_own:
             for process in (single, parent):
                 migrate(home, process, 2, "om")
@@ -159,10 +160,10 @@ def test_a_job_on_a_host_of_the_second_release_outlives_its_upgrade(nodes: list[
                 assert (ask(one, "check"), ask(one, "exit 5"), one.wait()) == ("ok", "", 5)
 
 
-def placed_job(home: Node, host: Node, user: str) -> NodeProcess:
+def placed_job(home: Node, host: Node, user: str, *options: str) -> NodeProcess:
     """Start jobs until one is placed: the first ones may come before the catcher or the link is ready."""
     for _ in range(20):
-        process = start(home, "mosrun", f"-{host.number}", PYTHON, "/tmp/answers.py", user=user)
+        process = start(home, "mosrun", *options, f"-{host.number}", PYTHON, "/tmp/answers.py", user=user)
         if is_placed(home, process.pid):
             return process
         process.close()
@@ -181,9 +182,9 @@ def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(ru
         routes = (first, second), (second, first)
         jobs: list[tuple[Node, Node, NodeProcess]] = []
 
-        def start_jobs(user: str) -> None:
+        def start_jobs(user: str, *options: str) -> None:
             for home, host in routes:
-                placed = stack.enter_context(placed_job(home, host, user))
+                placed = stack.enter_context(placed_job(home, host, user, *options))
                 moved = stack.enter_context(job(home))
                 migrate(home, moved, host.number)
                 jobs.extend([(home, host, placed), (home, host, moved)])
@@ -202,7 +203,7 @@ def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(ru
             node.path_of("/tmp/answers.py").write_bytes((PROGRAMS / "answers.py").read_bytes())
         old_daemons = {node: stack.enter_context(start_release(node, THIRD_RELEASE)) for node in (first, second)}
         meet(first, second)
-        start_jobs("om")
+        start_jobs("om", "--no-recovery")  # or that release recalls them after a minute, for a new point
         upgrade(first)
         assert f"it has 0.2.0 (c3951ee9), this node {__version__}" in str(request(first, "doctor")["findings"])
         start_jobs("root")  # another user gets a new placer and a new standing jail

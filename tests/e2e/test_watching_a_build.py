@@ -93,7 +93,8 @@ def test_the_timeline_has_each_file_of_a_build_for_its_owner_only(lab: Cluster) 
     make = ["make", "-sB", "-j8", "CC=gcc", *(name.replace(".c", ".o") for name in SOURCES)]
 
     def stays() -> list[dict[str, Any]]:
-        return [one for one in ask(home, "timeline")["stays"] if one["file"] in SOURCES]
+        """On a slow machine the balancer may also move a cc1, which then has stays of its own."""
+        return [one for one in ask(home, "timeline")["stays"] if one["file"] in SOURCES and one["program"] != "cc1"]
 
     def is_spread() -> bool:
         home.run(make, user="om", directory="/tmp", timeout_s=200)
