@@ -28,7 +28,7 @@ _DELIBERATE_REFUSALS = ("blocked", "stopped")
 """Error codes of a move that was refused because of an administrator's setting, not a fault."""
 _TAKING_PART = ("switches", "move")
 """The checks that are skipped only if a node does not take full part."""
-_ABILITIES = ("home-folders", "c-library", "namespaces", "notifications", "features", "time-outs")
+_ABILITIES = ("home-folders", "c-library", "notifications", "features", "time-outs")
 """The checks that are skipped if this machine cannot do something."""
 _ECHO_SCRIPT = f'printf {DOCTOR_PROCESS} >/proc/self/comm; while read -r line; do echo "$line"; done'
 PlainFinding = dict[str, str]

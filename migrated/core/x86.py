@@ -120,6 +120,7 @@ class Call(IntEnum):
     MSGRCV = 70
     MSGCTL = 71
     EXECVE = 59
+    EXECVEAT = 322
     EXIT = 60
     EXIT_GROUP = 231
     WAIT4 = 61

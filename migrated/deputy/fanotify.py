@@ -6,10 +6,12 @@ fatal signal ends that sleep.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import os
 import struct
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from migrated.linux import kernel_features
@@ -22,9 +24,12 @@ OPEN, OPEN_PERM, OPEN_EXEC_PERM = 0x20, 0x10000, 0x40000
 _PERMISSIONS: Final = OPEN_PERM | OPEN_EXEC_PERM
 _CLOEXEC, _NONBLOCK, _CLASS_CONTENT, _UNLIMITED_QUEUE, _REPORT_TID = 0x1, 0x2, 0x4, 0x10, 0x100
 _ADD, _REMOVE, _ALLOW = 0x1, 0x2, 0x1
+_IGNORED_MASK: Final = 0x20
 _AT_FDCWD: Final = -100
 _EVENT: Final = struct.Struct("=IBBHQii")  # struct fanotify_event_metadata
 _RESPONSE: Final = struct.Struct("=iI")
+_groups: set[int] = set()
+"""The descriptors of this process's groups."""
 
 
 class OpenEvent(NamedTuple):
@@ -43,6 +48,7 @@ class FanotifyGroup:
             raise OSError(errno.ENOSYS, "the kernel has no fanotify permission events")
         flags = _CLOEXEC | _NONBLOCK | _CLASS_CONTENT | _UNLIMITED_QUEUE | _REPORT_TID
         self.fd = fanotify_group(flags, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        _groups.add(self.fd)
 
     def mark(self, fd: int, events: int) -> None:
         """Report these events too for the file that `fd`, which may be an O_PATH one, refers to.  Raises OSError."""
@@ -69,7 +75,20 @@ class FanotifyGroup:
 
     def close(self) -> None:
         """Remove all marks and let all openers go on.  Blocks for some milliseconds."""
+        _groups.discard(self.fd)
         os.close(self.fd)
+
+
+@contextlib.contextmanager
+def own_exec_unwatched(path: str) -> Iterator[None]:
+    """Within the block, no exec of this file waits for this process, which may thus wait for one.  Raises OSError."""
+    with contextlib.ExitStack() as undo:
+        undo.callback(os.close, fd := os.open(path, os.O_PATH | os.O_CLOEXEC))
+        target = OPEN_EXEC_PERM, _AT_FDCWD, b"/proc/self/fd/%d" % fd
+        for group in list(_groups):
+            if libc.fanotify_mark(group, _ADD | _IGNORED_MASK, *target) == 0:  # else the file can have no mark
+                undo.callback(libc.fanotify_mark, group, _REMOVE | _IGNORED_MASK, *target)
+        yield
 
 
 def open_to_mark(link: str, file: tuple[int, int]) -> int:

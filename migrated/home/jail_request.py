@@ -7,7 +7,6 @@ import os
 from migrated.core.compatibility import REVISION
 from migrated.home.state import HomeState
 from migrated.inplace.id_claims import STEP
-from migrated.inplace.replace_exe import can_replace_program
 from migrated.jail.parent_cmdline import read_names
 from migrated.linux.clock import uptimes_ns
 from migrated.linux.fork_with_pid import unused_pid_range
@@ -57,5 +56,4 @@ def _jail_facts(home: HomeState) -> JailFacts:
         "children_from": home.remote_pids.start,
         "children_until": home.remote_pids.stop,
         "limits": limits_of(facts.pid),
-        "may_exec": can_replace_program(facts.pid),
     }

@@ -100,8 +100,9 @@ class DeputyMemory:
 
     def _allow(self, pid: int, runs: list[Run]) -> None:
         self._allowed[pid] = runs
-        if pid not in self._opened:
-            self._opened[pid] = ProcessMemory(pid)
+        if (earlier := self._opened.pop(pid, None)) is not None:
+            earlier.close()  # the deputy may have called execve(2) since
+        self._opened[pid] = ProcessMemory(pid)
 
 
 def _map_areas(main: Tracee, deputy: Deputy, areas: Sequence[Area]) -> list[Area]:

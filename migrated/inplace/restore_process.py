@@ -24,7 +24,7 @@ from migrated.core.file_locks import FLOCK, POSIX
 from migrated.core.page_runs import Run
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.stop_state import is_superseded
-from migrated.core.x86 import PAGE_BYTES, WORD, Call
+from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
 from migrated.deputy.blob import CODE
 from migrated.deputy.channel import unread_signals
 from migrated.deputy.cmdline import show_own_arguments
@@ -35,6 +35,7 @@ from migrated.deputy.lock_competitors import competitors_stopped
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.images.processes import signal_number
 from migrated.inplace.address_space_diff import Grow, Map, Protect, Step, Unmap, layout_reasons, layout_steps
+from migrated.inplace.deputy_exec import exec_in_deputy
 from migrated.inplace.descriptor_room import DescriptorRoom
 from migrated.inplace.displaced_watches import add_displaced, find_displaced
 from migrated.inplace.fd_diff import DescriptorPlan, duplicated_from, follow_renames, loses_lock, plan_descriptors
@@ -43,6 +44,7 @@ from migrated.inplace.replace_exe import (
     become_program,
     is_other_program,
     kept_mappings,
+    opened_program,
     program_reasons,
     with_names_at_home,
 )
@@ -229,14 +231,16 @@ class InPlaceRestore:
                 tracee.die_with_us()
                 self._prepare(tracee)
             self._move_own_pages(self._tracees, self._moved)
-            match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
             main = self._tracees[0]
             self._deputy = self._room.make(main)
             show_own_arguments(main, self._deputy)
             if self.is_other_program:
+                self._set_exe(main)
+            match_threads(self.pid, self._tracees, {thread.tid for thread in self._state.threads}, self._prepare)
+            if self.is_other_program:
                 state = replace(self._state, mappings=self._layout.mappings)
                 old = without(self._present_mappings(), *((start, start + length) for start, length in precopied))
-                become_program(main, self._deputy, old, state, self._mapped.get(state.program.path))
+                become_program(main, self._deputy, old, state)
             else:
                 place_vdso(main, self._layout.mappings)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
@@ -247,6 +251,15 @@ class InPlaceRestore:
                     self.replaced.append((step.start, step.end - step.start))
             main.write(self._layout.proxy_address, self._layout.proxy)
             set_guards(main, self._state.guards)
+
+    def _set_exe(self, main: Tracee) -> None:
+        path = self._state.program.path
+        with opened_program(main, self._deputy, path, self._mapped.get(path)) as program:
+            if program is not None:
+                match_threads(self.pid, self._tracees, {self.pid}, self._prepare)
+                self.replaced.append((0, TASK_TOP))
+                exec_in_deputy(main, self._deputy, program)
+                self._prepare(main)
 
     def _move_own_pages(self, tracees: Sequence[Tracee], target: Deputy) -> None:
         if target.code != self._deputy.code:

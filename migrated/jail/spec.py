@@ -55,7 +55,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     lacks_state: bool = False  # whether the guest shim must add state that CRIU does not restore
     limits: JobLimits = JobLimits()
     has_ipv6: bool = True  # whether home's kernel has IPv6
-    may_exec: bool = True  # whether the process could be restored in place after an execve(2)
+    may_exec: bool = True  # false if home, of release c0c5855f, could not restore it in place after an execve(2)
 
     @property
     def leads_terminal(self) -> bool:

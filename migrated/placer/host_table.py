@@ -14,7 +14,6 @@ from migrated.linux.clock import now
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.placer.host import StandingHost
-from migrated.placer.preconditions import check_can_return
 from migrated.wire.requests import Destination
 from migrated.wire.standing_requests import PlacerSpec
 from omprotocol.errors import MosixError
@@ -75,7 +74,7 @@ class HostTable:
         self._destinations[jail.node] = destination
         async with self._linking.setdefault(jail, asyncio.Lock()):
             while jail not in self._hosts:
-                await check_can_return((spec := self._spec).owner)
+                spec = self._spec
                 host = await StandingHost.open(
                     spec, destination, self._mapped, self._lookups, for_compilers=for_compilers
                 )

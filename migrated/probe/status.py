@@ -184,11 +184,12 @@ def sigill_tracer_of(pid: int) -> int:
 
 def confining_label(pid: int) -> str:
     """The AppArmor profile or SELinux context that confines the process, unless it is the caller's too; else ""."""
-    label = _security_label(pid)
-    return "" if "unconfined" in label or label == _security_label("self") else label
+    label = security_label(pid)
+    return "" if "unconfined" in label or label == security_label("self") else label
 
 
-def _security_label(task: TaskPath) -> str:
+def security_label(task: TaskPath) -> str:
+    """The task's AppArmor profile or SELinux context."""
     with contextlib.suppress(OSError):  # no security module has labels
         return read_proc(task, "attr/current", 256).decode(errors="replace").strip("\0\n")
     return "unconfined"

@@ -92,6 +92,17 @@ def set_thread_credentials(tracee: Tracee, wanted: ThreadCredentials, scratch: i
         raise OSError(errno.EPERM, f"thread {tracee.tid} would have other rights: {reached} instead of {wanted}")
 
 
+def remains_after_exec(before: ThreadCredentials, after: ThreadCredentials) -> ThreadCredentials:
+    """The credentials `before` an execve(2), without the capabilities and the secure bit that it has taken for good."""
+    return msgspec.structs.replace(
+        before,
+        permitted=before.permitted & after.permitted,
+        effective=before.effective & after.permitted,
+        ambient=before.ambient & after.permitted,
+        securebits=before.securebits & ~_KEEP_CAPS,
+    )
+
+
 def credential_calls(present: ThreadCredentials, wanted: ThreadCredentials) -> Iterator[_CallWithData]:
     """The system calls by which a thread gets from `present` to `wanted`."""
     held = present.permitted

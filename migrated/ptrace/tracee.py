@@ -498,7 +498,11 @@ class Tracee:
         finally:
             os.kill(child.tid, signal.SIGKILL)
             child.detach()
-            self.call(Call.WAIT4, child.tid, 0, WAIT_ALL, 0)
+            try:
+                self.call(Call.WAIT4, child.tid, 0, WAIT_ALL, 0)
+            except InjectedCallFailed as error:
+                if error.errno != errno.ECHILD:  # after an execve(2), a parent that ignores SIGCHLD need not reap it
+                    raise
 
     def _enter(self, number: Call, arguments: tuple[int, ...], delivered: int = 0) -> None:
         assert self.saved is not None

@@ -17,7 +17,6 @@ from pathlib import Path
 
 from balancer.speed import STANDARD_SPEED
 from migrated.core.devices import mount_point
-from migrated.inplace.replace_exe import sysctls_against_user_namespaces
 from migrated.linux import kernel_features
 from migrated.linux.disks.file_systems import ROOM_BYTES, FileSystem, file_system_named, room_bytes
 from migrated.linux.kernel_features import Feature
@@ -58,7 +57,6 @@ def check_abilities(paths: Paths) -> list[Finding]:
     return [
         *home_folders(accounts, kinds_of_mounts(os.getpid())),
         *c_library(),
-        *user_namespaces(sysctls_against_user_namespaces()),
         *notifications(Path("/proc/sys/fs")),
         *_features(),
         *time_outs(own_speed * min(1.0, processors()), timeouts.scale()),
@@ -116,13 +114,6 @@ def c_library() -> list[Finding]:
     if merged_glibc(mappings) is None:
         limits.append(f"{name} is not glibc 2.34 or later, so processes that share POSIX semaphores do not move")
     return _limited("c-library", limits, name)
-
-
-def user_namespaces(forbidding: Sequence[str]) -> list[Finding]:
-    """`forbidding`: the sysctls that deny them to users, each as NAME=VALUE."""
-    follows = "so their programs are not placed, and their guests come home before execve"
-    limits = [f"{one} denies ordinary users a user namespace, {follows}; change that sysctl" for one in forbidding]
-    return _limited("namespaces", limits, "ordinary users may create user namespaces")
 
 
 def notifications(sysctls: Path) -> list[Finding]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from balancer.candidates import LOCKED
 from balancer.lifetimes import Executable
@@ -11,7 +11,7 @@ from migrated.catch.compilations import only_links
 from migrated.catch.describe import owner_of
 from migrated.catch.description import JobOwner
 from migrated.core.reasons.placing import NotPlaced, StaysHome
-from migrated.linux.procfs import read_stat_line, status_fields
+from migrated.linux.procfs import read_stat_line, status_field, status_fields
 from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.programs import control_group
@@ -21,6 +21,8 @@ from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
 from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
+
+_ALL_BLOCKED: Final = "fffffffffffbfeff"  # but SIGKILL and SIGSTOP
 
 
 class ExecCaller(NamedTuple):
@@ -34,6 +36,14 @@ class ExecCaller(NamedTuple):
 
 class NotWanted(Exception):
     """The process is not meant for another node, so there is nothing to report."""
+
+
+def is_returning(pid: int) -> bool:
+    """Whether the exec is a step of a restore in place, and starts no program: a tracer has blocked every signal."""
+    try:
+        return status_field(pid, "SigBlk") == _ALL_BLOCKED and status_field(pid, "TracerPid") != "0"
+    except OSError:  # it has ended
+        return False
 
 
 def read_caller(pid: int) -> ExecCaller:

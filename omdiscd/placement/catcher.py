@@ -36,6 +36,7 @@ from omdiscd.placement.candidates import (
     allowed_nodes,
     check_after_exec,
     check_before_exec,
+    is_returning,
     read_caller,
     rule_against,
     runnable_on,
@@ -198,7 +199,7 @@ class Catcher:
     def _read_events(self) -> None:
         slots = self._slots
         for event in self._events.read():
-            if not event.tid:
+            if not event.tid or is_returning(event.tid):
                 self._events.allow(event)
                 continue
             if not slots.has_room_at_home:

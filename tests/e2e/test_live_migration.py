@@ -100,6 +100,16 @@ def test_a_process_that_has_started_another_program_returns_with_precopy(home, h
     assert ask(process, "check") == ask(process, "heap 8") == "ok"
 
 
+def test_precopied_pages_are_sent_again_if_the_deputy_must_execute_another_file(home):
+    with start(home, "sh", "-c", f"echo ready; read go; exec {PYTHON} /tmp/memory.py", user="om") as process:
+        move(home, process, 2)
+        assert ask(process, "go") == "ready"
+        assert ask(process, "random 24") == ask(process, "heap 24") == "ok"
+        report = move(home, process, "home")
+        assert (report["in_place"], report["stop_and_copy"]) == (True, "")
+        assert ask(process, "check") == ask(process, "heap 8") == "ok"
+
+
 def test_pages_that_a_tree_shares_travel_once_and_stay_shared(home, holder):
     process = holder("random 48", "fork", "fork")
     for to in TOUR:

@@ -394,16 +394,19 @@ def test_a_local_guest_runs_a_program_that_it_has_written_and_closed(home: Node,
         assert ask(job, f"os.fchmod(3, 0o555), os.close(3), os.system('{path}')") == "(None, None, 0)"
 
 
-def test_a_job_starts_programs_at_home_if_its_user_gets_no_user_namespace(home: Node) -> None:
-    sysctl = "/proc/sys/user/max_user_namespaces"
-    home.run(["sh", "-ec", f"echo 0 > /tmp/sysctl; mount --bind /tmp/sysctl {sysctl}"])
-    try:
-        with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
-            migrate(home, shell, 2)
-            assert ask(shell, IS_FILTERED) == "2"
-            assert ask(shell, WHERE) == "home"
-    finally:
-        home.run(["umount", sysctl])
+@pytest.mark.parametrize("way", ["moved", "placed"])
+def test_a_job_comes_home_as_the_programs_that_it_has_started(home: Node, way: str) -> None:
+    with start(home, *["mosrun", "-2"] * (way == "placed"), "sh", "-c", ANSWERS, "sh", EVALUATES, user=USER) as job:
+        if way == "moved":
+            migrate(home, job, 2)
+        assert ask(job, f'exec {PYTHON} -ISc "$1"') == "ready"
+        child = ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE)).pid")
+        is_away = "'Seccomp:\\t2' in open('/proc/self/status').read()"
+        programs = f"os.readlink('/proc/self/exe'), os.readlink('/proc/{child}/exe')"
+        away = ask(job, programs)
+        assert ask(job, is_away) == "True"
+        assert ask(job, f"libc.inotify_init() > 0, {is_away}") == "(True, False)"
+        assert ask(job, programs) == away
 
 
 def test_the_superuser_signals_all_processes_from_home(home: Node) -> None:

@@ -18,7 +18,6 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.inplace.fd_diff import plan_descriptors
-from migrated.inplace.replace_exe import can_replace_program
 from migrated.inplace.shared_descriptions import first_holders
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.procfs import fdinfo_lines, innermost_id
@@ -99,8 +98,6 @@ def _check_rights(state: BodyState, job: SavedJob) -> None:
 
 
 def _obstacles(found: Survey, user: Credentials, outer_links: set[str]) -> Iterator[str]:
-    if not can_replace_program(found.facts.pid):
-        yield "a restart needs unprivileged user namespaces, which this node forbids"
     with contextlib.suppress(FileNotFoundError):
         if user.uid and int(_YAMA.read_text()) >= _ADMIN_ONLY:
             yield "kernel.yama.ptrace_scope closes the memory of processes to their users"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from migrated.linux import fs_syscalls
-from omdiscd.doctor.abilities import home_folders, notifications, time_outs, user_namespaces
+from omdiscd.doctor.abilities import home_folders, notifications, time_outs
 from omdiscd.doctor.finding import Finding
 from tests.support.mfs_lab import in_child
 
@@ -53,12 +53,6 @@ def test_an_unknown_c_library_is_named(tmp_path: Path) -> None:
     command = [sys.executable, "-c", "from omdiscd.doctor.abilities import c_library; print(c_library())"]
     found = subprocess.check_output(command, env=os.environ | {"LD_LIBRARY_PATH": str(tmp_path)}, text=True)
     assert f"state='skipped', text='the code of {copy} is not known, so a program with a signal handler" in found
-
-
-def test_a_sysctl_against_user_namespaces_is_named() -> None:
-    found = said(user_namespaces(["user.max_user_namespaces=0"]))
-    assert found.startswith("skipped: user.max_user_namespaces=0 denies ordinary users a user namespace, so their")
-    assert said(user_namespaces([])).startswith("ok")
 
 
 def test_low_limits_of_notifications_are_named(tmp_path: Path) -> None:

@@ -1,0 +1,120 @@
+"""Has a deputy call execve(2) and stay a deputy, so that its `exe` link names its body's program.
+
+Any other way to set that link takes a capability.  The program runs no instruction: its mappings are dropped at once,
+and so are any privileges that its file gives.  An execve can kill its caller halfway, so a temporary child goes through
+all steps first.  While that child exists, nobody can write to the file.  Source: "Effect on process attributes" in
+execve(2).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import signal
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
+from migrated.deputy.blob import SITE_OFFSET
+from migrated.deputy.create import Deputy
+from migrated.deputy.fanotify import own_exec_unwatched
+from migrated.inplace.own_pages import move_pages
+from migrated.inplace.restore_state import set_cloexec
+from migrated.probe.status import read_auxv, security_label
+from migrated.ptrace.capabilities import (
+    ThreadCredentials,
+    read_thread_credentials,
+    remains_after_exec,
+    set_thread_credentials,
+)
+from migrated.ptrace.fd_state import read_open_files
+from migrated.ptrace.tracee import InjectedCallFailed, Tracee
+
+_USER_TOP: Final = TASK_TOP - PAGE_BYTES
+_CLONE_VM: Final = 0x100
+_AT_EMPTY_PATH: Final = 0x1000
+_PR_SET_NAME, _PR_GET_NAME = 15, 16
+_READ_EXECUTE, _READ_WRITE = 5, 3
+_PRIVATE_ANONYMOUS, _MAP_FIXED, _MAP_GROWSDOWN, _MAP_NORESERVE = 0x22, 0x10, 0x100, 0x4000
+_ARGUMENTS: Final = struct.Struct("=2Q")
+"""An argument vector of one string.  Its closing null pointer also serves as that string, path and environment."""
+
+
+def exec_in_deputy(main: Tracee, deputy: Deputy, program: int) -> None:
+    """Make the prepared deputy, which has one thread, execute the file at its descriptor `program`.
+
+    It keeps its descriptors, its name and its own pages, and has no other mapping afterwards.  Raises OSError,
+    ProcessGone or TimeoutError; it is then still a deputy, or has been killed.
+    """
+    with own_exec_unwatched(f"/proc/{main.tid}/fd/{program}"), main.temporary_child(_CLONE_VM) as trial:
+        _execute(trial, deputy, program)
+        label = security_label(trial.tid)
+        if label not in (security_label(main.tid), "unconfined") and not label.endswith("(unconfined)"):
+            raise OSError(errno.EACCES, f"a security module at home gives its program another label ({label})")
+        with _descriptors_kept(main):
+            _execute(main, deputy, program)
+
+
+@contextlib.contextmanager
+def _descriptors_kept(main: Tracee) -> Iterator[None]:
+    with contextlib.ExitStack() as undo:
+        for entry in read_open_files(main.tid):
+            if entry.flags & os.O_CLOEXEC:
+                set_cloexec(main, entry.fd, 0)
+                undo.callback(set_cloexec, main, entry.fd, os.O_CLOEXEC)
+        yield
+
+
+def _execute(process: Tracee, deputy: Deputy, program: int) -> None:
+    scratch, before = deputy.stack, read_thread_credentials(process)
+    process.call(Call.SET_ROBUST_LIST, 0, 24)  # or the kernel follows these stale addresses
+    process.call(Call.SET_TID_ADDRESS, 0)
+    name, null = scratch + _ARGUMENTS.size, scratch + 8
+    process.call(Call.PRCTL, _PR_GET_NAME, name)
+    process.write(scratch, _ARGUMENTS.pack(null, 0))
+    code, stack = process.read(deputy.code, PAGE_BYTES), process.read(deputy.stack, PAGE_BYTES)
+    vector = read_auxv(process.tid)
+    _use_lasting_ids(process, before)
+    has_executed = False
+    try:
+        process.call(Call.EXECVEAT, program, null, scratch, null, _AT_EMPTY_PATH)
+        has_executed = True
+        _map_own_pages(process, deputy, code, stack)
+        process.call(Call.PRCTL, _PR_SET_NAME, name)
+        set_thread_credentials(process, remains_after_exec(before, read_thread_credentials(process)), scratch)
+    except BaseException as error:
+        if isinstance(error, InjectedCallFailed) and not has_executed and read_auxv(process.tid) == vector:
+            set_thread_credentials(process, before, scratch)  # the kernel has refused, and changed nothing
+        else:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process.tid, signal.SIGKILL)  # it must never run the program, nor keep its privileges
+        raise
+
+
+def _use_lasting_ids(process: Tracee, rights: ThreadCredentials) -> None:
+    """An execve keeps only the real and the effective id.  Choose the latter so that the others can be regained."""
+    for call, (real, effective, saved, _) in ((Call.SETRESGID, rights.gids), (Call.SETRESUID, rights.uids)):
+        if saved != effective and (effective == real or (saved == 0 and call is Call.SETRESUID)):
+            process.call(call, WORD, saved, WORD)
+
+
+def _map_own_pages(process: Tracee, deputy: Deputy, code: bytes, stack: bytes) -> None:
+    """Replace all mappings by the deputy's two pages.  The new program may occupy their addresses."""
+    process.close()  # its /proc/PID/mem is that of the old program
+    process.prepare()
+    page = process.call(Call.MMAP, deputy.code, PAGE_BYTES, _READ_EXECUTE, _PRIVATE_ANONYMOUS | _MAP_NORESERVE, WORD, 0)
+    process.write(page, code)
+    process.prepare(page + SITE_OFFSET)
+    process.call(Call.MUNMAP, 0, page)
+    process.call(Call.MUNMAP, page + PAGE_BYTES, _USER_TOP - page - PAGE_BYTES)
+    if page != deputy.code:
+        move_pages(process, page, PAGE_BYTES, deputy.code)
+        process.prepare(deputy.site)
+    flags = _PRIVATE_ANONYMOUS | _MAP_FIXED
+    try:
+        process.call(Call.MMAP, deputy.stack, PAGE_BYTES, _READ_WRITE, flags, WORD, 0)
+    except InjectedCallFailed:  # a stack does not count against RLIMIT_DATA
+        process.call(Call.MMAP, deputy.stack, PAGE_BYTES, _READ_WRITE, flags | _MAP_GROWSDOWN, WORD, 0)
+    process.write(deputy.stack, stack)
