@@ -30,6 +30,7 @@ class Invocation:
     as_json: bool
     with_origin: bool
     is_inexact: bool = False
+    accepts_accounts: bool = False
 
 
 @dataclass(frozen=True)
@@ -147,6 +148,10 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         "TOKEN|-", 1, 3, "make this machine a member of the cluster that gave TOKEN; - reads it from standard input",
         lambda i: _join(i),
     ),
+    "accounts": Subcommand(
+        "", 0, 0, "name the accounts that share a uid with one on another node, and offer to accept their jobs",
+        lambda i: _accounts(i),
+    ),
     "remove": Subcommand(
         "NODE ...", 1, 256, "shut machines out of the cluster; all others get a new cluster key", lambda i: _remove(i)
     ),
@@ -194,6 +199,11 @@ def parser() -> CommandParser:
     arg_parser.add_argument(
         "--inexact", action="store_true", help="with recover: even if others have used what it has written"
     )
+    arg_parser.add_argument(
+        "--accept-other-accounts",
+        action="store_true",
+        help="with join and accounts: accept without asking that accounts with one uid can control each other's jobs",
+    )
     return arg_parser
 
 
@@ -211,7 +221,8 @@ def _mosctl(arguments: Sequence[str]) -> int:
         usage = " ".join(filter(None, ("mosctl", name, subcommand.arguments)))
         raise MosixError("usage", f"Usage: {usage}", EXIT_USAGE)
     node = node_number(options.node) if options.node is not None else 0
-    return subcommand.act(Invocation(words, node, options.json, options.origin, options.inexact))
+    switches = options.json, options.origin, options.inexact, options.accept_other_accounts
+    return subcommand.act(Invocation(words, node, *switches))
 
 
 def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
@@ -241,7 +252,14 @@ def _join(given: Invocation) -> int:
     from moscmd.mosctl_join import join
 
     _require_this_node(given)
-    return join(given.words, given.as_json)
+    return join(given.words, given.as_json, accepts_accounts=given.accepts_accounts)
+
+
+def _accounts(given: Invocation) -> int:
+    from moscmd.mosctl_accounts import accounts
+
+    _require_this_node(given)
+    return accounts(accepts=given.accepts_accounts, as_json=given.as_json)
 
 
 def _remove(given: Invocation) -> int:

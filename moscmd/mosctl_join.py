@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from moscmd.command import print_json, printable
+from moscmd.mosctl_accounts import settle
 from moscmd.restarted_daemon import restarted_status
 from moscmd.setpe_daemon import STARTING_S, is_running, start_daemon
 from omprotocol import cluster_key
@@ -47,10 +48,11 @@ def invite(validity: str, as_json: bool) -> int:
     return EXIT_OK
 
 
-def join(words: list[str], as_json: bool) -> int:
+def join(words: list[str], as_json: bool, *, accepts_accounts: bool = False) -> int:
     """Join this machine to a cluster. Raises MosixError.
 
     `words` is the token, the whole line printed by `invite`, or "-" to read either from standard input.
+    `accepts_accounts`: see `mosctl_accounts.settle`.
     """
     line = sys.stdin.readline(1024) if words == ["-"] else " ".join(words)
     token = JoinToken.parse(line.strip().removeprefix("mosctl join").strip())
@@ -70,16 +72,18 @@ def join(words: list[str], as_json: bool) -> int:
             "'mosctl doctor' says which port to open; no new token is needed."
         )
         raise MosixError("not-heard", message, EXIT_TIMEOUT)
-    refusals = _refusals_by(joined["inviter"])
     if as_json:
         facts = {name: status[name] for name in ("node", "address", "key_fingerprint")}
-        print_json("join", facts | {"inviter": joined["inviter"], "changed": changed, "refused_users": refusals})
+        facts |= settle(accepts=accepts_accounts, as_json=True) | {"refused_users": _refusals_by(joined["inviter"])}
+        print_json("join", facts | {"inviter": joined["inviter"], "changed": changed})
         return EXIT_OK
     if seeded:
         print(f"Multicast does not arrive here, so {token.address} was added to [network] seeds.")
     if changed:
         print(f"Wrote {', '.join(changed)}.")
     print(f"This machine is node {status['node']} of the cluster. 'mosctl doctor' checks that processes can move.")
+    settle(accepts=accepts_accounts, as_json=False)
+    refusals = _refusals_by(joined["inviter"])
     for why in refusals:
         print(f"Node {joined['inviter']} will refuse the jobs of one user: {printable(why)}.")
     if refusals:

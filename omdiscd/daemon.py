@@ -272,7 +272,7 @@ class Daemon:
 def _own_profile(config: Config, paths: Paths) -> tuple[Profile, list[str]]:
     profile, problems = read_own_profile()
     form = section(config.migration, MigrationForm, paths.config_file, "migration")
-    chosen = {"catches_sigill": form.unequal_processors, "accepts_other_accounts": form.accept_other_accounts}
+    chosen = {"catches_sigill": form.unequal_processors, "accepts_other_accounts": form.accept_other_accounts is True}
     return msgspec.structs.replace(profile, **chosen), problems
 
 

@@ -51,7 +51,7 @@ class Profile(msgspec.Struct, frozen=True):
 
     `criu`: CRIU's version, () if there is none.  `problem`: why no process can move to or from this node, or empty.
     `catches_sigill`: it moves a process that meets a missing instruction, and so takes part with unequal processors.
-    `accepts_other_accounts`: it hosts a process whose uid belongs to another account here.
+    `accepts_other_accounts`: it hosts any process whose uid belongs to another account here.
     """
 
     protocol: int = FIRST_PROTOCOL

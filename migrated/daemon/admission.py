@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from migrated.core.accepted_accounts import AcceptedAccounts, accepts
 from migrated.core.compatibility import FIRST_PROTOCOL, PROTOCOL, Profile, obstacle, protocol_obstacle
 from migrated.core.errors import Incompatible
 from migrated.linux import kernel_features
@@ -32,13 +33,15 @@ class _Conditions(msgspec.Struct):
     guard_regions: bool = False
 
 
-async def admit(offer: dict[str, Any], home: int, node: int, own: Profile) -> None:
+async def admit(offer: dict[str, Any], home: int, node: int, own: Profile, accepted: AcceptedAccounts = False) -> None:
     """Raise MosixError unless `node`, whose profile is `own`, can run the process that `home` offers."""
-    if why := await obstacle_to_offer(offer, home, node, own):
+    if why := await obstacle_to_offer(offer, home, node, own, accepted):
         raise Incompatible(offer.get("pid"), node, why)
 
 
-async def obstacle_to_offer(offer: dict[str, Any], home: int, node: int, own: Profile) -> str:
+async def obstacle_to_offer(
+    offer: dict[str, Any], home: int, node: int, own: Profile, accepted: AcceptedAccounts
+) -> str:
     """Return why `node` cannot run what `home` offers, or "".  Raises MosixError if the offer is malformed."""
     protocol = offer.get("protocol", FIRST_PROTOCOL)
     if not isinstance(protocol, int):
@@ -54,16 +57,17 @@ async def obstacle_to_offer(offer: dict[str, Any], home: int, node: int, own: Pr
     why = obstacle(home, conditions.profile, node, own, conditions.waived)
     if not why and conditions.guard_regions and not kernel_features.has(kernel_features.Feature.GUARD_REGION_SCAN):
         why = f"its memory has guard regions, for which node {node} needs Linux 6.15 or later"
-    if not why and home != node and not own.accepts_other_accounts:
-        why = await asyncio.to_thread(account_conflict, conditions.users, home, node)
+    if not why and home != node:
+        why = await asyncio.to_thread(account_conflict, conditions.users, home, node, accepted)
     return why
 
 
-async def has_other_account(offer: dict[str, Any], own: Profile) -> bool:
-    """For an admitted offer: whether one of its uids belongs to another account here."""
-    if not own.accepts_other_accounts or offer.get("protocol") != PROTOCOL:
-        return False
-    return bool(await asyncio.to_thread(account_conflict, msgspec.convert(offer, _Conditions).users, 0, 0))
+async def other_accounts(offer: dict[str, Any], accepted: AcceptedAccounts) -> tuple[str, ...]:
+    """For an admitted offer: both names of each of its uids that belongs to another account here."""
+    if not accepted or offer.get("protocol") != PROTOCOL:
+        return ()
+    shared = await asyncio.to_thread(_shared_uids, msgspec.convert(offer, _Conditions).users)
+    return tuple(name for names in shared.values() for name in names)
 
 
 async def local_account(offer: dict[str, Any]) -> str:
@@ -82,17 +86,22 @@ def offered_uids(offer: Mapping[str, Any]) -> list[object]:
     return [offer.get("uid"), *listed]
 
 
-def account_conflict(users: OfferedUsers, home: int, node: int) -> str:
-    """Return the reason to refuse if a uid belongs to another account here than at home, otherwise "".
+def account_conflict(users: OfferedUsers, home: int, node: int, accepted: AcceptedAccounts) -> str:
+    """Return the reason to refuse if a uid belongs to another account here that is not `accepted`, otherwise "".
 
     A guest keeps its uids, so the local owner of such a uid could signal it and read its files at home.
     """
-    for uid, name in users:
-        local_name = account_name(uid)
-        if local_name not in (name, ""):
+    for uid, (name, local_name) in _shared_uids(users).items():
+        if not accepts(accepted, (name, local_name)):
             at_home = f"is {name}" if name else "has no name"
             return (
                 f"uid {uid} {at_home} on node {home} but is {local_name} on node {node}; "
-                f"give each user the same uid on all nodes, or set [migration] accept_other_accounts on node {node}"
+                "give each user the same uid on all nodes, run 'mosctl accounts' as root, "
+                f"or set [migration] accept_other_accounts on node {node}"
             )
     return ""
+
+
+def _shared_uids(users: OfferedUsers) -> dict[int, tuple[str, str]]:
+    """The name at home and the name here of each uid for which they differ.  Blocks on the name service."""
+    return {uid: (name, local) for uid, name in users if (local := account_name(uid)) not in (name, "")}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from migrated.catch.description import JobOwner
+from migrated.core.accepted_accounts import AcceptedAccounts
 from migrated.core.compatibility import Profile
 from migrated.core.lease import LeaseTerms
 from migrated.home.state import HomeSpec
@@ -48,6 +49,10 @@ class LocalNode(Protocol):
     @property
     def waived(self) -> tuple[str, ...]:
         """The processor features in which a host may differ from this node and still run its processes."""
+
+    @property
+    def accepted_accounts(self) -> AcceptedAccounts:
+        """Whose guests may have the uid of another account here."""
 
     def obstacle_to(self, node: int) -> str:
         """Return why this node's processes cannot run on `node`, judged by its profile; empty if they can."""

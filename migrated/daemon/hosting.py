@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from migrated.daemon.admission import admit, has_other_account
+from migrated.daemon.admission import admit, other_accounts
 from migrated.daemon.cleanup import forget_guest, guest_names, remove_old_outcomes, sweep_guests
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.guest.main import NEVER_RAN, RAN
@@ -70,7 +70,7 @@ class Hosting:
             raise MosixError("blocked", refusal, 255)
         if guests >= MAX_GUESTS:
             raise MosixError("full", f"Node {self._node.number} has {MAX_GUESTS} guests and takes no more.", 255)
-        await admit(offer, home, self._node.number, self._node.profile)
+        await admit(offer, home, self._node.number, self._node.profile, self._node.accepted_accounts)
         paths = self._node.paths
         own = {
             "home": home,
@@ -80,7 +80,7 @@ class Hosting:
             "home_id": self._node.id_of(home),
             "address": self._node.listen_address,
             "ports": self._ports,
-            "has_other_account": await has_other_account(offer, self._node.profile),
+            "has_other_account": bool(await other_accounts(offer, self._node.accepted_accounts)),
             "run_dir": str(paths.run_dir),
             "state_dir": str(paths.state_dir),
             "identity": msgspec.to_builtins(self._node.identity),

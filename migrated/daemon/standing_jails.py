@@ -21,7 +21,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from migrated.daemon.admission import has_other_account, local_account, obstacle_to_offer
+from migrated.core.accepted_accounts import accepts
+from migrated.daemon.admission import local_account, obstacle_to_offer, other_accounts
 from migrated.daemon.cleanup import end_cgroups
 from migrated.daemon.daemon_interface import LocalNode
 from migrated.jail.placed_processes import PlacedGuest, jobs_of_jail
@@ -111,9 +112,9 @@ class StandingJails:
         """Start a standing shim for the StandingOffer of node `home`, and return its ports.  Raises MosixError."""
         node = self._node
         account = await local_account(fields)  # first, so that the shim notices any change during the checks
-        if why := await obstacle_to_offer(fields, home, node.number, node.profile):
+        if why := await obstacle_to_offer(fields, home, node.number, node.profile, node.accepted_accounts):
             raise MosixError("incompatible", f"Node {node.number} cannot start programs of node {home}: {why}.", 255)
-        is_other_account = await has_other_account(fields, node.profile)
+        others = await other_accounts(fields, node.accepted_accounts)
         offer = _valid_offer(fields, is_own=home == node.number)
         if (refusal := self._veto({"uid": offer.owner.uid})) is not None:
             raise MosixError("blocked", refusal, 255)
@@ -135,7 +136,8 @@ class StandingJails:
             home_port=node.peer_port,
             node=node.number,
             home_id=node.id_of(home),
-            has_other_account=is_other_account,
+            has_other_account=bool(others),
+            other_accounts=others,
             address=node.listen_address,
             ports=self._ports,
             run_dir=str(node.paths.run_dir),
@@ -180,7 +182,7 @@ class StandingJails:
     def _update_gates(self) -> None:
         has_room = bool(self._jails) and sum(len(listed_jobs(directory)) for directory in self._jails) < self._room()
         for directory, shim in self._jails.items():
-            is_stranger = shim.has_other_account and not self._node.profile.accepts_other_accounts
+            is_stranger = shim.has_other_account and not accepts(self._node.accepted_accounts, shim.other_accounts)
             if not has_room or is_stranger or self._veto({"uid": shim.owner.uid}) is not None:
                 self._close_gate(directory)
             elif directory not in self._gates:

@@ -36,7 +36,8 @@ _STATE, _START_TICKS = 0, 19
 class ShimRecord(msgspec.Struct, frozen=True):
     """The shim that a directory belongs to.  `home` is the node whose jobs it serves.
 
-    `has_other_account`: the owner's uid belongs to another account on this host.
+    `has_other_account`: the owner's uid belongs to another account on this host.  `other_accounts`: the names of
+    the two; release c0c5855f does not store them.
     """
 
     owner: JobOwner
@@ -46,6 +47,7 @@ class ShimRecord(msgspec.Struct, frozen=True):
     version: int = _VERSION
     home_id: str = ""
     has_other_account: bool = False
+    other_accounts: tuple[str, ...] = ()
 
     @property
     def is_alive(self) -> bool:
@@ -66,7 +68,7 @@ class JailUsage(NamedTuple):
 
 class _JobList:
     def __init__(
-        self, directory: Path, owner: JobOwner, home: int, home_id: str = "", *, has_other_account: bool = False
+        self, directory: Path, owner: JobOwner, home: int, home_id: str = "", *, other_accounts: tuple[str, ...] = ()
     ) -> None:
         self.directory = directory
         self._names: dict[int, str] = {}
@@ -74,7 +76,9 @@ class _JobList:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         (directory / "jobs").mkdir()
         start_ticks = int(stat_fields(os.getpid())[_START_TICKS])
-        record = ShimRecord(owner, home, os.getpid(), start_ticks, _VERSION, home_id, has_other_account)
+        record = ShimRecord(
+            owner, home, os.getpid(), start_ticks, _VERSION, home_id, bool(other_accounts), other_accounts
+        )
         (draft := directory / f".{_RECORD}").write_bytes(msgspec.json.encode(record))
         draft.rename(directory / _RECORD)
 
@@ -121,9 +125,9 @@ class StandingRecords(_JobList):
         home: int,
         home_id: str = "",
         *,
-        has_other_account: bool = False,
+        other_accounts: tuple[str, ...] = (),
     ) -> None:
-        super().__init__(run_dir / STANDING / migration_id, owner, home, home_id, has_other_account=has_other_account)
+        super().__init__(run_dir / STANDING / migration_id, owner, home, home_id, other_accounts=other_accounts)
         self._gate = f"{self.directory}/{GATE}"
         self._usage = JailUsage()
         self._usage_fd = os.open(self.directory / "usage", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)

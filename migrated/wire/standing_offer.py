@@ -40,7 +40,8 @@ class StandingOffer(msgspec.Struct, frozen=True, kw_only=True):
 class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
     """What the host's daemon tells a new standing shim.  The fields that GuestSpec has too mean the same.
 
-    `account`: the name that the owner's uid had on the host when the offer was admitted.
+    `account`: the name that the owner's uid had on the host when the offer was admitted.  `other_accounts`: see
+    ShimRecord.
     """
 
     migration_id: str
@@ -60,6 +61,7 @@ class StandingSpec(msgspec.Struct, frozen=True, kw_only=True):
     identity: Identity
     home_id: str = ""
     has_other_account: bool = False
+    other_accounts: tuple[str, ...] = ()
 
 
 async def reserve_standing(spec: PlacerSpec, destination: Destination) -> Reservation:

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from migrated.core.accepted_accounts import AcceptedAccounts
 from omdiscd import __version__
 from omdiscd.admin.verbs import whole
 from omdiscd.cluster.membership import Membership
@@ -52,7 +53,7 @@ OVERHEARING_MAX_S = 30.0
 class Probed(msgspec.Struct):
     """Another node's answer to a probe: the paths on which it heard us, its accounts, and our test of its ports.
 
-    `untried` is why it could not request that test, or empty.
+    `untried` is why it could not request that test, or empty.  `accepted`: its `accept_other_accounts`.
     """
 
     heard: list[str]
@@ -60,6 +61,7 @@ class Probed(msgspec.Struct):
     tried: Tried
     untried: str
     has_seeds: bool = False
+    accepted: AcceptedAccounts = False
 
 
 class Doctor:
@@ -212,8 +214,9 @@ class Doctor:
         if probed.untried and not any(error for _, error in here):
             untried.append(f"its ports for guests could not be tried: {probed.untried}")
         network, theirs = self._node.config.network, self._node.profile_of(member.node)
+        accepts_all = theirs is not None and theirs.accepts_other_accounts
         return [
-            *verdicts.accounts(users, probed.users, are_accepted=theirs is not None and theirs.accepts_other_accounts),
+            *verdicts.accounts(users, probed.users, are_accepted=accepts_all or probed.accepted),
             *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
             *verdicts.streams(dict(probed.tried), dict(here), untried),
         ]
@@ -230,7 +233,8 @@ class Doctor:
         except MosixError as error:
             tried, untried = [], error.message
         users = await asyncio.to_thread(_ordinary_users)
-        return msgspec.structs.asdict(Probed(heard, users, tried, untried, self._has_seeds))
+        accepted = self._migration.accepted_accounts
+        return msgspec.structs.asdict(Probed(heard, users, tried, untried, self._has_seeds, accepted))
 
     async def _send_beacons(self, node: int) -> None:
         for _ in range(BEACONS):

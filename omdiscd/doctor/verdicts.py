@@ -7,6 +7,7 @@ from typing import Annotated
 
 import msgspec
 
+from migrated.core.accepted_accounts import AcceptedAccounts, accepts
 from migrated.core.compatibility import Profile, crossing_waiver, dotted
 from migrated.core.processor import lacking
 from omdiscd.configuration.config import NetworkSection
@@ -69,23 +70,26 @@ def _processors(own: Profile, theirs: Profile, obstacle: str) -> Finding:
     return Finding("processor", "ok", "; ".join(["processes can run on both", *differences, *remedy]))
 
 
-def accounts(own: UserNames, theirs: UserNames, *, are_accepted: bool = False) -> list[Finding]:
+def accounts(own: UserNames, theirs: UserNames, *, are_accepted: AcceptedAccounts = False) -> list[Finding]:
     """The check `users`. An account that only one node has is no failure: a guest needs none on its host.
 
-    `are_accepted`: the other node has `accept_other_accounts`.
+    `are_accepted`: the other node's `accept_other_accounts`.
     """
     name_there, uid_there = dict(reversed(theirs)), {name: uid for uid, name in theirs}
-    conflicts = []
+    conflicts: list[str] = []
+    accepted: list[str] = []
     for uid, name in dict(reversed(own)).items():  # as getpwuid(3), the first name of a uid
+        found = accepted if accepts(are_accepted, (name, name_there.get(uid, name))) else conflicts
         if uid_there.get(name, uid) != uid:
-            conflicts.append(f"{name} is uid {uid} here and {uid_there[name]} there")
+            found.append(f"{name} is uid {uid} here and {uid_there[name]} there")
         elif name_there.get(uid, name) != name:
-            conflicts.append(f"uid {uid} is {name} here and {name_there[uid]} there")
-    more = f" and {len(conflicts) - _SHOWN} more" if len(conflicts) > _SHOWN else ""
-    differences = f"{', '.join(conflicts[:_SHOWN])}{more}"
-    if conflicts and are_accepted:
+            found.append(f"uid {uid} is {name} here and {name_there[uid]} there")
+    shown = conflicts or accepted
+    more = f" and {len(shown) - _SHOWN} more" if len(shown) > _SHOWN else ""
+    differences = f"{', '.join(shown[:_SHOWN])}{more}"
+    if accepted and not conflicts:
         return [Finding("users", "ok", f"{differences}; that node accepts other accounts")]
-    remedy = "give each user the same uid on all nodes (usermod -u), or set [migration] accept_other_accounts there"
+    remedy = "give each user the same uid on all nodes (usermod -u), or run 'mosctl accounts' as root"
     failure = f"{differences}; {remedy}"
     return judged("users", [failure] if conflicts else [], "names and uids agree")
 

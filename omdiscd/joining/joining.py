@@ -38,6 +38,7 @@ from omdiscd.joining.protocol import (
     Terms,
     require_root,
 )
+from omdiscd.joining.shared_uids import SharedUids
 from omprotocol import cluster_key, peer
 from omprotocol.certificates import Identity
 from omprotocol.errors import EXIT_REFUSED, EXIT_USAGE, MosixError, PeerRefused, PeerUnreachable
@@ -65,11 +66,13 @@ class Joining:
         self._node = node
         self._settings = settings
         self._restart = restart
+        self._shared_uids = SharedUids(node, restart.reread, restart.now)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Add the verbs."""
         verbs.add("cluster.join", self._join, "owner")  # both handlers require root
         verbs.add("cluster.seed", self._seed, "owner")
+        self._shared_uids.register(verbs, peer_verbs)
 
     async def run(self) -> None:
         """Do nothing: this service has no background work."""

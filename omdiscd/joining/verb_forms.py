@@ -20,6 +20,20 @@ class JoinResult(SeedResult):
     key_fingerprint: str
 
 
+class UidOfTwoAccounts(TypedDict):
+    uid: int
+    name: Annotated[str, "its account on this node"]
+    node: int
+    other: Annotated[str, "its account on `node`"]
+    is_accepted: Annotated[bool, "by both nodes"]
+    obstacle: Annotated[str, "the setting that keeps this verb from accepting it; otherwise empty"]
+
+
+class AccountsResult(TypedDict):
+    shared: Annotated[list[UidOfTwoAccounts], "as they were before this request"]
+    unasked: Annotated[list[int], "the members that have not named their accounts"]
+
+
 class KnownMachine(TypedDict):
     node: int
     address: str
@@ -73,6 +87,13 @@ FORMS = {
             "token": VerbArgument(str, "from `cluster.invite`", True),
             "keep_interface": VerbArgument(bool, "also store the interface that the daemon was started with"),
         },
+        is_for_root=True,
+    ),
+    "cluster.accounts": VerbForm(
+        "Lists the uids that belong to different accounts here and on another node. Adds the names of those in "
+        "`accept` to `accept_other_accounts` on both nodes, whose daemons then restart.",
+        AccountsResult,
+        {"accept": VerbArgument(list[dict[str, int | str]], "entries of `shared`")},
         is_for_root=True,
     ),
     "cluster.seed": VerbForm(

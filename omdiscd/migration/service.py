@@ -116,7 +116,8 @@ class Migration:
         form = section(node.config.migration, MigrationForm, node.paths.config_file, "migration")
         terms = LeaseTerms(form.lease_s, form.grace_s, form.carry_cpu_time, form.recovery)
         self._accepts_root = form.accept_root
-        self._facts = _Facts(node, form.waive_cpu_features)
+        self.accepted_accounts = form.accept_other_accounts
+        self._facts = _Facts(node, form)
         self.service = MigrationService(self._facts, self._veto, terms, (form.first_port, form.last_port))
         self.guest_ports = range(form.first_port, form.last_port + 1)
         self.holds = Suspensions(node.paths.run_dir, self.service.shims)
@@ -131,9 +132,8 @@ class Migration:
 
     def refusal_of_user(self, uid: int, name: str, home: int) -> str:
         """Why this node takes no process of that user of node `home`, or "".  Blocks on the name service."""
-        if (why := self._refusal_of_root([uid])) or self._facts.profile.accepts_other_accounts:
-            return why
-        return account_conflict(((uid, name),), home, self._node.number)
+        users, accepted = ((uid, name),), self.accepted_accounts
+        return self._refusal_of_root([uid]) or account_conflict(users, home, self._node.number, accepted)
 
     def refusal_of_guests(self) -> str | None:
         """Why this node takes no guests now, or None."""
@@ -501,9 +501,10 @@ class Migration:
 class _Facts:
     """The view of this node that `migrated.daemon.service` needs."""
 
-    def __init__(self, node: ThisNode, waived: tuple[str, ...]) -> None:
+    def __init__(self, node: ThisNode, form: MigrationForm) -> None:
         self._node = node
-        self.waived = waived
+        self.waived = form.waive_cpu_features
+        self.accepted_accounts = form.accept_other_accounts
         self.profile = node.profile_of(node.number) or Profile()
 
     @property

@@ -39,7 +39,7 @@ def main() -> int:
         standing.owner,
         standing.home,
         standing.home_id,
-        has_other_account=standing.has_other_account,
+        other_accounts=standing.other_accounts,
     )
     listeners = open_ports(spec)
     server_context(spec.identity)  # cached before the fork, so that the child inherits it
@@ -63,5 +63,5 @@ async def _serve(
 def _guest_spec(standing: StandingSpec) -> GuestSpec:
     """What all jobs have in common.  PID 0 stands for the jail."""
     shared = msgspec.structs.asdict(standing)
-    del shared["owner"], shared["account"]
+    del shared["owner"], shared["account"], shared["other_accounts"]
     return GuestSpec(**shared, root="mfs", pages_from=standing.home, uid=standing.owner.uid, pid=0, command="")

@@ -39,6 +39,11 @@ def test_accounts_conflict_by_name_and_by_uid_but_not_by_absence() -> None:
     assert "uid 1001 is bob here and eve there" in finding.text
 
 
+def test_a_shared_uid_is_in_order_only_if_both_names_are_accepted() -> None:
+    for accepted, state in ((True, "ok"), (("ann", "eve"), "ok"), (("ann", "bob"), "failed"), (("eve",), "failed")):
+        assert states(verdicts.accounts([(1000, "ann")], [(1000, "eve")], are_accepted=accepted)) == [("users", state)]
+
+
 def test_lost_multicast_fails_only_where_it_is_relied_on() -> None:
     def multicast(network: NetworkSection, has_seeds: bool) -> str:
         return verdicts.datagrams(network, has_seeds, ["unicast"], ALL_PATHS)[0].state

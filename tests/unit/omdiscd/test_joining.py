@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from omdiscd.joining.file_changes import FileChanges
-from omdiscd.joining.network_section import with_network_keys
+from omdiscd.joining.network_section import with_keys, with_network_keys
 from omprotocol.errors import MosixError
 from omprotocol.join_token import SECRET_BYTES, JoinToken
 
@@ -42,6 +42,13 @@ def test_keys_are_added_and_every_line_is_kept(text: str) -> None:
     changed = with_network_keys(text, added)
     assert tomllib.loads(changed.lstrip("\ufeff"))["network"].items() >= added.items()
     assert [line for line in changed.splitlines() if line in text.splitlines()] == text.splitlines()
+
+
+def test_a_key_is_replaced_only_if_it_has_a_line_of_its_own() -> None:
+    changed = with_keys("[migration]\nrecover = true\nnames = ['a']  # old\n", "migration", {"names": ["a", "b"]})
+    assert tomllib.loads(changed) == {"migration": {"recover": True, "names": ["a", "b"]}}
+    with pytest.raises(ValueError):
+        with_keys("[migration]\nnames = [\n  'a',\n]\n", "migration", {"names": ["a", "b"]})
 
 
 @pytest.mark.parametrize("text", ["network = { multicast_ttl = 2 }\n", 'a = """\n[network]\n"""\n', "[network"])
