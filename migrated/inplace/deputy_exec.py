@@ -2,8 +2,11 @@
 
 Any other way to set that link takes a capability.  The program runs no instruction: its mappings are dropped at once,
 and so are any privileges that its file gives.  An execve can kill its caller halfway, so a temporary child goes through
-all steps first.  While that child exists, nobody can write to the file.  Source: "Effect on process attributes" in
-execve(2).
+all steps first.  While that child exists, nobody can write to the file.
+
+The user can rewrite the deputy's pages, and so choose which file is executed, with its privileges.  Hence nothing from
+those pages enters the process until /proc shows that it has its former rights.  Source: "Effect on process attributes"
+in execve(2).
 """
 
 from __future__ import annotations
@@ -17,19 +20,22 @@ from collections.abc import Iterator
 from typing import Final
 
 from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
-from migrated.deputy.blob import SITE_OFFSET
+from migrated.deputy.blob import CODE, SITE_OFFSET
 from migrated.deputy.create import Deputy
 from migrated.deputy.fanotify import own_exec_unwatched
+from migrated.images.processes import signal_number
 from migrated.inplace.own_pages import move_pages
 from migrated.inplace.restore_state import set_cloexec
-from migrated.probe.status import read_auxv, security_label
+from migrated.probe.status import security_label
 from migrated.ptrace.capabilities import (
     ThreadCredentials,
+    credentials_of,
     read_thread_credentials,
     remains_after_exec,
     set_thread_credentials,
 )
 from migrated.ptrace.fd_state import read_open_files
+from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 
 _USER_TOP: Final = TASK_TOP - PAGE_BYTES
@@ -50,9 +56,6 @@ def exec_in_deputy(main: Tracee, deputy: Deputy, program: int) -> None:
     """
     with own_exec_unwatched(f"/proc/{main.tid}/fd/{program}"), main.temporary_child(_CLONE_VM) as trial:
         _execute(trial, deputy, program)
-        label = security_label(trial.tid)
-        if label not in (security_label(main.tid), "unconfined") and not label.endswith("(unconfined)"):
-            raise OSError(errno.EACCES, f"a security module at home gives its program another label ({label})")
         with _descriptors_kept(main):
             _execute(main, deputy, program)
 
@@ -68,29 +71,54 @@ def _descriptors_kept(main: Tracee) -> Iterator[None]:
 
 
 def _execute(process: Tracee, deputy: Deputy, program: int) -> None:
-    scratch, before = deputy.stack, read_thread_credentials(process)
+    before, label = credentials_of(process.tid, 0), security_label(process.tid)
     process.call(Call.SET_ROBUST_LIST, 0, 24)  # or the kernel follows these stale addresses
     process.call(Call.SET_TID_ADDRESS, 0)
-    name, null = scratch + _ARGUMENTS.size, scratch + 8
+    arguments, null, name = deputy.stack, deputy.stack + 8, deputy.stack + _ARGUMENTS.size
     process.call(Call.PRCTL, _PR_GET_NAME, name)
-    process.write(scratch, _ARGUMENTS.pack(null, 0))
+    process.write(arguments, _ARGUMENTS.pack(null, 0))
     code, stack = process.read(deputy.code, PAGE_BYTES), process.read(deputy.stack, PAGE_BYTES)
-    vector = read_auxv(process.tid)
     _use_lasting_ids(process, before)
-    has_executed = False
+    refusal = None
+    with _killed_on_failure(process):
+        try:
+            process.call(Call.EXECVEAT, program, null, arguments, null, _AT_EMPTY_PATH)
+        except InjectedCallFailed as error:
+            if signal.SIGSEGV in map(signal_number, process.pending(shared=False)):  # it has failed halfway
+                raise
+            refusal = error
+        _restore_rights(process, before, label)
+        if refusal is None:
+            _map_own_pages(process, deputy)
+            process.write(deputy.code, code)
+            process.write(deputy.stack, stack)
+            process.call(Call.PRCTL, _PR_SET_NAME, name)
+    if refusal is not None:
+        process.prepare(deputy.site)
+        raise refusal
+
+
+@contextlib.contextmanager
+def _killed_on_failure(process: Tracee) -> Iterator[None]:
+    """The process must never run the program, nor keep its privileges."""
     try:
-        process.call(Call.EXECVEAT, program, null, scratch, null, _AT_EMPTY_PATH)
-        has_executed = True
-        _map_own_pages(process, deputy, code, stack)
-        process.call(Call.PRCTL, _PR_SET_NAME, name)
-        set_thread_credentials(process, remains_after_exec(before, read_thread_credentials(process)), scratch)
-    except BaseException as error:
-        if isinstance(error, InjectedCallFailed) and not has_executed and read_auxv(process.tid) == vector:
-            set_thread_credentials(process, before, scratch)  # the kernel has refused, and changed nothing
-        else:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(process.tid, signal.SIGKILL)  # it must never run the program, nor keep its privileges
+        yield
+    except BaseException:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process.tid, signal.SIGKILL)
         raise
+
+
+def _restore_rights(process: Tracee, before: ThreadCredentials, label: str) -> None:
+    """Uses only code and memory that the kernel has just mapped.  Raises OSError unless /proc shows success."""
+    process.close()  # its /proc/PID/mem is that of the old program
+    if not process.is_64_bit:
+        raise OSError(errno.ENOEXEC, "its program is not a 64-bit one")
+    if (now := security_label(process.tid)) not in (label, "unconfined") and not now.endswith("(unconfined)"):
+        raise OSError(errno.EACCES, f"a security module at home gives its program another label ({now})")
+    process.prepare()
+    with scratch_in(process) as scratch:
+        set_thread_credentials(process, remains_after_exec(before, read_thread_credentials(process)), scratch)
 
 
 def _use_lasting_ids(process: Tracee, rights: ThreadCredentials) -> None:
@@ -100,12 +128,10 @@ def _use_lasting_ids(process: Tracee, rights: ThreadCredentials) -> None:
             process.call(call, WORD, saved, WORD)
 
 
-def _map_own_pages(process: Tracee, deputy: Deputy, code: bytes, stack: bytes) -> None:
+def _map_own_pages(process: Tracee, deputy: Deputy) -> None:
     """Replace all mappings by the deputy's two pages.  The new program may occupy their addresses."""
-    process.close()  # its /proc/PID/mem is that of the old program
-    process.prepare()
     page = process.call(Call.MMAP, deputy.code, PAGE_BYTES, _READ_EXECUTE, _PRIVATE_ANONYMOUS | _MAP_NORESERVE, WORD, 0)
-    process.write(page, code)
+    process.write(page, CODE)
     process.prepare(page + SITE_OFFSET)
     process.call(Call.MUNMAP, 0, page)
     process.call(Call.MUNMAP, page + PAGE_BYTES, _USER_TOP - page - PAGE_BYTES)
@@ -117,4 +143,3 @@ def _map_own_pages(process: Tracee, deputy: Deputy, code: bytes, stack: bytes) -
         process.call(Call.MMAP, deputy.stack, PAGE_BYTES, _READ_WRITE, flags, WORD, 0)
     except InjectedCallFailed:  # a stack does not count against RLIMIT_DATA
         process.call(Call.MMAP, deputy.stack, PAGE_BYTES, _READ_WRITE, flags | _MAP_GROWSDOWN, WORD, 0)
-    process.write(deputy.stack, stack)

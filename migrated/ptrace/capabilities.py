@@ -93,13 +93,13 @@ def set_thread_credentials(tracee: Tracee, wanted: ThreadCredentials, scratch: i
 
 
 def remains_after_exec(before: ThreadCredentials, after: ThreadCredentials) -> ThreadCredentials:
-    """The credentials `before` an execve(2), without the capabilities and the secure bit that it has taken for good."""
+    """The credentials `before` an execve(2), without the capabilities that it has taken, and with its secure bits."""
     return msgspec.structs.replace(
         before,
         permitted=before.permitted & after.permitted,
         effective=before.effective & after.permitted,
         ambient=before.ambient & after.permitted,
-        securebits=before.securebits & ~_KEEP_CAPS,
+        securebits=after.securebits,
     )
 
 

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
+from migrated.core.x86 import Call
 from migrated.deputy.create import make_deputies
 from migrated.deputy.fanotify import OPEN_EXEC_PERM, FanotifyGroup
 from migrated.inplace.restore_process import InPlaceRestore
@@ -23,6 +24,7 @@ from tests.support.interpreter import PYTHON
 
 pytestmark = pytest.mark.root
 
+MKDIR = 83
 ORIGINAL = """
 import ctypes, fcntl, os, signal, sys, threading
 program, *uids = sys.argv[1:]
@@ -66,9 +68,15 @@ class Job:
         return self.process.stdout.readline().strip()
 
     @contextlib.contextmanager
-    def restoring(self) -> Iterator[InPlaceRestore]:
+    def restoring(self, at_site: bytes = b"") -> Iterator[InPlaceRestore]:
+        """`at_site`: code that the user writes over the deputy's `syscall` instruction."""
         restore = InPlaceRestore(self.pid, self.deputy, self.state)
         assert restore.plan() == []
+        if at_site:
+            os.kill(self.pid, signal.SIGSTOP)  # its other thread waits in that instruction
+            os.waitpid(self.pid, os.WUNTRACED)
+            with open(f"/proc/{self.pid}/mem", "r+b", buffering=0) as memory:
+                os.pwrite(memory.fileno(), at_site, self.deputy.site)
         try:
             restore.begin()
             yield restore
@@ -99,7 +107,8 @@ def job_away(uids: str = "1234 1234 1234") -> Iterator[Job]:
             try:
                 yield Job(process, program)
             finally:
-                os.killpg(process.pid, signal.SIGKILL)
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
 
 
 @pytest.mark.parametrize("uids", ["1234 1234 1234", "0 0 0", "1234 1234 0", "1234 7 0", "1234 1234 7"])
@@ -114,6 +123,39 @@ def test_it_gains_nothing_from_a_program_that_has_become_set_user_id() -> None:
         with job.restoring():
             status = read_status(job.pid)
             assert (status["Uid"].split(), int(status["CapPrm"], 16)) == (["1234"] * 4, 0)
+        job.come_home()
+
+
+def diverted(call: Call, to: int, path: Path, instruction: str = "0f05") -> bytes:
+    """Code that makes any system call, but in place of `call` the one numbered `to`, with `path` and zeros."""
+    other = f"b8{to.to_bytes(4, 'little').hex()} 31f6 31d2 488d3d04000000 {instruction}"  # eax, esi, edx, rdi
+    return bytes.fromhex(f"3d{call.to_bytes(4, 'little').hex()} 7512 {other} 0f05") + bytes(path) + b"\0"
+
+
+def test_code_that_the_user_has_put_into_the_deputy_never_runs_with_privileges() -> None:
+    with job_away() as job:
+        job.program.chmod(0o4755)
+        only_root_can_make = job.program.with_name("made")
+        with job.restoring(diverted(Call.MUNMAP, MKDIR, only_root_can_make)):
+            pass
+        assert not only_root_can_make.exists()
+
+
+@pytest.mark.parametrize(("number", "instruction"), [(Call.EXECVE, "0f05"), (11, "cd80")], ids=["x86-64", "i386"])
+def test_a_deputy_that_turns_an_injected_call_into_an_exec_is_killed(number: int, instruction: str) -> None:
+    with job_away() as job:
+        job.program.chmod(0o4755)
+        code = diverted(Call.OPEN, number, job.program, instruction)
+        with pytest.raises(ProcessGone), job.restoring(code):
+            pass
+
+
+def test_it_stays_a_deputy_if_the_kernel_refuses_the_program() -> None:
+    with job_away() as job:
+        job.program.chmod(0o644)
+        with pytest.raises(InPlaceRestoreFailed, match="Permission denied"), job.restoring():
+            pass
+        job.program.chmod(0o755)
         job.come_home()
 
 
