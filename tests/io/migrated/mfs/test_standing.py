@@ -26,7 +26,7 @@ from tests.support.mfs_script import Script, picture
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 STANDING = ServerConfig(ServerMode.STANDING)
 SETTLED_S = 1.1
-IN_OPEN, IN_Q_OVERFLOW = 0x20, 0x4000
+IN_OPEN, IN_Q_OVERFLOW, MAP_LOCKED = 0x20, 0x4000, 0x2000
 
 
 def standing(**more: object) -> contextlib.AbstractContextManager[Lab]:
@@ -43,6 +43,12 @@ def without_home(lab: Lab) -> Iterator[None]:
     assert rescue.is_alive(), "a request has waited for home"
     rescue.cancel()
     os.kill(lab.server_pid, signal.SIGCONT)
+
+
+def kept_in_memory(path: Path) -> mmap.mmap:
+    """A kernel that reclaims idle pages would otherwise read the file from home again."""
+    with open(path, "rb") as file:
+        return mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE | MAP_LOCKED, mmap.PROT_READ)
 
 
 def overwrite(path: Path, data: bytes = b"new", mode: str = "r+b") -> None:
@@ -219,7 +225,7 @@ def test_a_warm_job_needs_no_answer_from_home(tmp_path: Path) -> None:
         (HOME / "include").mkdir()
         (HOME / "include/header").write_bytes(b"text")
         time.sleep(SETTLED_S)
-        with standing() as lab:
+        with standing() as lab, kept_in_memory(AWAY / "include/header"):
             os.chdir(AWAY / "include")
             for _ in range(3):
                 job()
