@@ -17,7 +17,7 @@ from typing import Any
 
 from moscmd.command import CommandParser, run
 from moscmd.mosctl_request import problems_of_nodes
-from moscmd.mosrun_checkpoints import save_own_program, use_checkpoint
+from moscmd.mosrun_checkpoints import list_jobs, save_own_program, use_checkpoint
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
@@ -64,7 +64,7 @@ def parser() -> CommandParser:
            mosrun -j1-4,7 simulate    on one of nodes 1, 2, 3, 4 and 7
            mosrun -c -l simulate      a CPU job, free to migrate
            mosrun -h ./daemon         at home, locked
-           mosrun --checkpoint a sim  saved to the file a every hour
+           mosrun --checkpoint a sim  saved to the file a every hour; outlives a reboot
            mosrun --restart a         go on from that file""",
         has_json=False,
     )
@@ -73,7 +73,8 @@ def parser() -> CommandParser:
         "[--no-recovery|--inexact-recovery] [--portable] [--wide] [--checkpoint FILE [--every SECONDS]] "
         "PROGRAM [ARG ...]\n"
         "       mosrun --restart FILE [--force] [--new-input] [--every SECONDS]\n"
-        "       mosrun --inspect FILE [--json]"
+        "       mosrun --inspect FILE [--json]\n"
+        "       mosrun --list [--json]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
     place = arg_parser.add_argument_group("where (at most one)")
@@ -113,7 +114,9 @@ def parser() -> CommandParser:
         "--wide", action="store_true", help="let nproc, ninja, process pools and the like count the cluster; implies -l"
     )
     saving = arg_parser.add_argument_group("checkpoints")
-    saving.add_argument("--checkpoint", metavar="FILE", help="save the program to this new file, again and again")
+    saving.add_argument(
+        "--checkpoint", metavar="FILE", help="save the program to this new file, periodically and at a shutdown"
+    )
     saving.add_argument(
         "--every", metavar="SECONDS", help="the time between two saves; with --checkpoint, 3600 by default"
     )
@@ -125,7 +128,8 @@ def parser() -> CommandParser:
     saving.add_argument(
         "--inspect", metavar="FILE", help="show what a checkpoint holds, and whether it can be restarted"
     )
-    saving.add_argument("--json", action="store_true", help="with --inspect: print one JSON object")
+    saving.add_argument("--list", action="store_true", help="list your jobs of --checkpoint, also interrupted ones")
+    saving.add_argument("--json", action="store_true", help="with --inspect or --list: print one JSON object")
     return arg_parser
 
 
@@ -135,9 +139,11 @@ def _mosrun(arguments: Sequence[str]) -> int:
         return EXIT_OWN_FAULT
     if arguments and arguments[0] in ("--restart", "--inspect"):
         return use_checkpoint(arguments)
+    if arguments and arguments[0] == "--list":
+        return list_jobs(arguments)
     options = parse_wishes(list(arguments))
     if options.checkpoint is not None:
-        save_own_program(options.checkpoint, options.every_s)
+        save_own_program(options.program[0], options.checkpoint, options.every_s)
     if options.is_mpi:
         os.environ.update(MPI_ENVIRONMENT | os.environ)
     if not options.has_io_uring:

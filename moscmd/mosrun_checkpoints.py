@@ -1,34 +1,34 @@
-"""The options of `mosrun` for checkpoints: --checkpoint, --restart and --inspect."""
+"""The options of `mosrun` for checkpoints: --checkpoint, --restart, --inspect and --list."""
 
 from __future__ import annotations
 
-import contextlib
 import os
-import select
-import signal
 import time
 from collections.abc import Sequence
 from typing import Any
 
-from moscmd.checkpoint_program import run_program, save
+from moscmd.checkpoint_program import run_program
+from moscmd.checkpoint_saver import forget, start_saver
 from moscmd.command import print_json, printable
 from moscmd.mosrun_options import EXIT_OWN_FAULT, interval, usage
-from moscmd.placement_watch import warn
 from moscmd.restarted_job import RestartedJob
+from omprotocol.checkpoint_list import is_discarded
+from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
+from omprotocol.process_rows import user_name
 
 DEFAULT_EVERY_S = 3600
 _FATES = {"ran-on": "it ran on", "ended": "it ended with the checkpoint", "restarted": "it has been restarted"}
 
 
-def save_own_program(path: str, every_s: int | None) -> None:
+def save_own_program(program: str, path: str, every_s: int | None) -> None:
     """Have the program that this process is about to execute saved periodically.  Raises MosixError."""
     if os.path.lexists(path):
         text = f"{path} exists, and the program was not started: go on with --restart, or remove the file."
         raise MosixError("exists", text, EXIT_OWN_FAULT)
     if not os.access(directory := os.path.dirname(os.path.abspath(path)), os.W_OK):
         raise MosixError("permission", f"{directory} cannot be written; the program was not started.", EXIT_OWN_FAULT)
-    _start_saver(os.getpid(), path, every_s or DEFAULT_EVERY_S)
+    start_saver(os.getpid(), os.path.basename(program), path, every_s or DEFAULT_EVERY_S)
 
 
 def use_checkpoint(arguments: Sequence[str]) -> int:
@@ -46,48 +46,32 @@ def use_checkpoint(arguments: Sequence[str]) -> int:
         return _inspect(path, as_json=bool(rest))
     job = RestartedJob(path, is_forced="--force" in rest, has_new_input="--new-input" in rest)
     if every_s and job.pid > 0:
-        _start_saver(job.pid, path, every_s)
+        start_saver(job.pid, job.command, path, every_s)
+    else:
+        forget(path)
     return job.wait()
 
 
-def _start_saver(pid: int, path: str, every_s: int) -> None:
-    """The saver is not a child of the job, keeps only standard error open, and exits with the job."""
-    try:
-        job = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    path = os.path.abspath(path)
-    if middle := os.fork():
-        os.close(job)
-        with contextlib.suppress(ChildProcessError):  # SIGCHLD is ignored: the kernel has reaped it
-            os.waitpid(middle, 0)
-        return
-    try:
-        os.setsid()
-        os.chdir("/")
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        null = os.open(os.devnull, os.O_RDWR)
-        for fd in {0, 1} - {job}:
-            os.dup2(null, fd)
-        os.closerange(3, job)
-        os.closerange(max(3, job + 1), os.sysconf("SC_OPEN_MAX"))
-        if not os.fork():
-            _save_until_end(pid, job, path, every_s)
-    finally:
-        os._exit(0)
+def list_jobs(arguments: Sequence[str]) -> int:
+    """Carry out --list, the first of `arguments`.  An interrupted job of the caller is left out if its file is gone."""
+    if others := set(arguments[1:]) - {"--json"}:
+        raise usage(f"--list does not take {min(others)}")
+    jobs = [job for job in request("checkpoint.list")["jobs"] if not is_discarded(job)]
+    if "--json" in arguments:
+        print_json("checkpoint-list", {"jobs": jobs})
+        return EXIT_OK
+    print(f"{'STATE':<12}{'USER':<10}{'PID':>8}  {'SAVED':<21}{'COMMAND':<16}FILE")
+    for job in jobs:
+        saved = _local_time(job["saved_s"]) if job["saved_s"] else "not yet"
+        who = f"{job['state']:<12}{user_name(job['uid']):<10}{job['pid']:>8}"
+        print(printable(f"{who}  {saved:<21}{job['command']:<15} {job['path']}"))
+        if job["problem"]:
+            print(f"{'':<12}{printable(job['problem'])}")
+    return EXIT_OK
 
 
-def _save_until_end(pid: int, job: int, path: str, every_s: int) -> None:
-    ended, told = select.poll(), set[str]()
-    ended.register(job, select.POLLIN)
-    while not ended.poll(every_s * 1000):
-        try:
-            notices = set(save(pid, path, "run")["notices"])
-        except MosixError as error:
-            notices = {f"no new checkpoint. {error.message}"}
-        for notice in () if ended.poll(0) else sorted(notices - told):
-            warn(notice)
-        told = notices
+def _local_time(time_s: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_s))
 
 
 def _inspect(path: str, *, as_json: bool) -> int:
@@ -106,7 +90,7 @@ def _inspect(path: str, *, as_json: bool) -> int:
 
 
 def _rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
-    saved = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(facts["time_s"]))
+    saved = _local_time(facts["time_s"])
     options = " and ".join(["--force"] * bool(facts["doubts"]) + ["--new-input"] * facts["needs_new_input"])
     return [
         ("job", f"{facts['command']}, PID {facts['pid']}, in {facts['directory']}"),

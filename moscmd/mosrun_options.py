@@ -85,7 +85,7 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             else:
                 result.checkpoint = arguments[position]
             position += 1
-        elif word in ("--restart", "--inspect"):
+        elif word in ("--restart", "--inspect", "--list"):
             raise usage(f"{word} must come first, and takes no program")
         elif word == "--node":
             if position >= len(arguments):

@@ -33,6 +33,7 @@ _PASSED_ON = {
 _SI_KERNEL = 0x80
 _MESSAGE_BYTES = 1 << 17
 _START_S = scaled(600.0)
+_ATTEMPTS = 4
 
 
 class RestartedJob:
@@ -40,15 +41,13 @@ class RestartedJob:
 
     def __init__(self, path: str, *, is_forced: bool, has_new_input: bool) -> None:
         self._progress = ProgressDisplay()
-        self._line, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        options = json.dumps({"is_forced": is_forced, "has_new_input": has_new_input}).encode()
         try:
-            with theirs, open(path, "r+b", buffering=0) as file:
+            with open(path, "r+b", buffering=0) as file:
                 _lock(file.fileno())
                 order = run_program(["order"], file.fileno())
-                request("restart", {"fd": theirs.fileno(), **order}, timeout_s=_START_S)
-                options = json.dumps({"is_forced": is_forced, "has_new_input": has_new_input}).encode()
-                socket.send_fds(self._line, [options], [0, 1, 2, file.fileno()])
-            _, (self._pidfd,) = self._receive("started")
+                self.command: str = order.pop("command")
+                self._pidfd = self._start(order, options, file.fileno())
         except (MosixError, OSError) as error:
             code, why = (error.code, error.message) if isinstance(error, MosixError) else ("failed", error.strerror)
             raise MosixError(code, f"{path} was not restarted: {str(why).rstrip('.')}.", EXIT_OWN_FAULT) from None
@@ -76,6 +75,20 @@ class RestartedJob:
                 signal.pthread_sigmask(signal.SIG_UNBLOCK, {signo})
             signal.raise_signal(signo)
         return os.WEXITSTATUS(status)
+
+    def _start(self, order: dict[str, Any], options: bytes, file: int, attempts: int = _ATTEMPTS) -> int:
+        """Returns a pidfd of the job."""
+        self._line, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with theirs:
+            request("restart", {"fd": theirs.fileno(), **order}, timeout_s=_START_S)
+        socket.send_fds(self._line, [options], [0, 1, 2, file])
+        try:
+            return self._receive("started")[1][0]
+        except MosixError as error:
+            if error.code != "id-taken" or attempts == 1:
+                raise
+        self._line.close()
+        return self._start(order, options, file, attempts - 1)
 
     def _receive(self, wanted: str) -> tuple[Any, list[int]]:
         while True:

@@ -135,7 +135,7 @@ class Daemon:
             ClusterVerbs(self.node, self.membership, self.peers, self.control, settings),
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
-            Checkpoints(migration),
+            Checkpoints(migration, paths),
             UsersElsewhere(self.node),
             recorder := ActivityRecorder(administration.service, migration),
             refused := RefusedUsers(self.node, migration.refusal_of_user),

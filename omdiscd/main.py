@@ -1,4 +1,4 @@
-"""The command `omdiscd`: its options, and the choice between the daemon and an evacuation."""
+"""The command `omdiscd`: its options, and the choice between the daemon and the steps of a shutdown or a boot."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ import contextlib
 import os
 import resource
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from omdiscd import __version__
 from omdiscd.configuration import config
 from omdiscd.io import logs
 from omdiscd.io.sd_notify import notify_starting
+from omdiscd.lifecycle.reboot import SAVING_S, restart_jobs, save_jobs
 from omdiscd.lifecycle.shutdown import evacuate
 from omprotocol.errors import EXIT_FAILED
 from omprotocol.paths import Paths
@@ -40,7 +41,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = _parser().parse_args(arguments)
     os.umask(0o022)
     if given.evacuate:
-        return _evacuate()
+        return _as_root("--evacuate", evacuate)
+    if given.save_jobs is not None:
+        return _as_root("--save-jobs", lambda paths: save_jobs(paths, given.save_jobs))
+    if given.restart_jobs:
+        return _as_root("--restart-jobs", restart_jobs)
     notify_starting()
     # Most of the start-up time.  It must not count against systemd's unscaled time-outs, here or in an evacuation.
     from omdiscd.lifecycle.startup import start
@@ -49,12 +54,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return start(given.interface, given.multicast_ttl, finds_map=given.find_map, detaches=not given.nodaemon)
 
 
-def _evacuate() -> int:
+def _as_root(option: str, step: Callable[[Paths], int]) -> int:
     if os.geteuid() != 0:
-        sys.stderr.write("omdiscd: only root may use --evacuate\n")
+        sys.stderr.write(f"omdiscd: only root may use {option}\n")
         return EXIT_FAILED
     logs.start_logging(is_background=False)
-    return evacuate(Paths.from_environment())
+    return step(Paths.from_environment())
 
 
 def _set_limits() -> None:
@@ -95,10 +100,22 @@ def _parser() -> argparse.ArgumentParser:
         action="store_true",
         help="number the nodes by /etc/openmosix.map, /etc/mosix.map or /etc/hpc.map if there is one, as at boot",
     )
-    parser.add_argument(
+    steps = parser.add_mutually_exclusive_group()
+    steps.add_argument(
         "--evacuate",
         action="store_true",
         help="start no daemon: empty this node before a shutdown or sleep, and keep it empty until the next start",
+    )
+    steps.add_argument(
+        "--save-jobs",
+        metavar="SECONDS",
+        nargs="?",
+        const=SAVING_S,
+        type=_seconds,
+        help="start no daemon: save and end the jobs of mosrun --checkpoint, and wait for that, by default up to 300 s",
+    )
+    steps.add_argument(
+        "--restart-jobs", action="store_true", help="start no daemon: restart the jobs that --save-jobs has ended"
     )
     parser.add_argument("--version", action="version", version=f"omdiscd {__version__}")
     return parser
@@ -109,6 +126,12 @@ def _interface_list(text: str) -> tuple[str, ...]:
     if not all(names) or len(set(names)) != len(names) or len(names) > config.INTERFACES_MAX:
         raise argparse.ArgumentTypeError(f"one to {config.INTERFACES_MAX} different interfaces are expected")
     return names
+
+
+def _seconds(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= 86400:
+        raise argparse.ArgumentTypeError("1 to 86400 seconds are expected")
+    return int(text)
 
 
 def _ttl(text: str) -> int:

@@ -102,6 +102,9 @@ install_support_files() {
     for unit in "$root"/init.d/*.service "$root"/init.d/*.slice; do
         if [ -f "$unit" ]; then install_file 644 "$unit" "/lib/systemd/system/$(basename "$unit")"; fi
     done
+    for logins in session-.scope user@.service; do
+        install_file 644 "$root/init.d/openmosix-checkpoints.conf" "/lib/systemd/system/$logins.d/openmosix-checkpoints.conf"
+    done
 }
 
 # Removes the files named on standard input.

@@ -2,7 +2,7 @@
 
     save PID FILE run|stop|exit     write a checkpoint
     inspect                         describe the one at standard input, and say whether it could be restarted
-    order                           the arguments of the verb `restart` for it, unless its job is running
+    order                           its command, and the arguments of the verb `restart`, unless its job is running
 
 It runs as the user, and prints the lines of the control protocol: progress, and then a result or an error.
 """
@@ -51,7 +51,7 @@ def _carry_out(words: list[str]) -> dict[str, Any]:
             _, job = read_beginning(read_frames(sys.stdin.buffer))
             if why := running_reason(job):
                 raise MosixError("running", why)
-            return {"ids": job.ids, "clocks_ns": job.clocks_ns}
+            return {"ids": job.ids, "clocks_ns": job.clocks_ns, "command": job.command}
     raise MosixError("usage", "this program is for migrate and mosrun")
 
 

@@ -1,38 +1,50 @@
-"""The verbs `checkpoint` and `restart`.  The daemon sees neither the file nor its name; see docs/dev/checkpoints.md."""
+"""The verbs of checkpoints.  The daemon never opens such a file; see docs/dev/checkpoints.md."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import time
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 import msgspec
+from msgspec.structs import asdict, replace
 
 from migrated.checkpoint.restarting.order import StartOrder, start_keeper
+from migrated.checkpoint.saving.hidden_end import is_shutting_down
 from migrated.daemon.arguments import find_process_or_deputy
+from migrated.probe.status import ProcessStatus, boot_id, read_facts
 from migrated.wire.requests import SaveRequest
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerRegistry
+from omdiscd.migration.checkpoint_jobs import JobList, ListedJob, SaverNote
 from omdiscd.migration.precedence import Rank
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
 
 log = logging.getLogger(__name__)
 _Order = TypeVar("_Order")
+_SHOWN = "path", "uid", "pid", "command", "every_s", "saved_s", "problem"
 
 
 class Checkpoints:
     """A service (see `omdiscd.cluster.service.Service`)."""
 
-    def __init__(self, migration: Migration) -> None:
-        self._migration = migration
-        self._starting = asyncio.Lock()
+    def __init__(self, migration: Migration, paths: Paths) -> None:
+        self._migration, self._run_dir = migration, paths.run_dir
+        self._jobs = JobList(paths.state_dir)
+        self._starting, self._writing = asyncio.Lock(), asyncio.Lock()
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
-        """Add the two verbs."""
+        """Add the verbs."""
         verbs.add("checkpoint", self._save, "owner")
         verbs.add("restart", self._restart, "anyone")
+        verbs.add("checkpoint.note", self._note, "owner")
+        verbs.add("checkpoint.forget", self._forget, "owner")
+        verbs.add("checkpoint.list", self._list, "owner")
 
     async def run(self) -> None:
         """It has no work of its own."""
@@ -49,7 +61,7 @@ class Checkpoints:
         away = next((one for one in self._migration.away() if facts.pid in one.tree), None)
         if away is not None or self._migration.service.root_of(facts.pid) in self._migration.moving():
             await self._migration.move(facts.pid, "home", caller.progress, rank=Rank.HOME)
-        runs_on, notices = True, []
+        runs_on, notices, writer = True, [], read_facts(caller.pid)
         try:
             if facts.pid in self._migration.moving():
                 raise MosixError("busy", f"Process {facts.pid} was not saved: it is being moved. Try again.", 255)
@@ -59,7 +71,45 @@ class Checkpoints:
         finally:
             if runs_on and away is not None and not _is_cancelled():
                 notices = await self._send_back(away.pid, away.node, caller)
+        if request.then == "exit":
+            await self._write(lambda: self._mark_due(writer))
         return {"notices": notices}
+
+    def _mark_due(self, writer: ProcessStatus) -> None:
+        """The shim has found the writer unconfined.  So is the saver that started it, and that named the file."""
+        for job in self._jobs.read(writer.uid):
+            if job.saver_pid == writer.ppid and job.has_saver() and is_shutting_down(self._run_dir):
+                self._jobs.store(replace(job, is_due=True, saved_s=time.time(), problem=""))
+
+    async def _note(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        note, ticks = asdict(_order(SaverNote, caller, args)), read_facts(caller.pid).start_ticks
+        job = ListedJob(**note, uid=caller.uid, boot_id=boot_id(), saver_pid=caller.pid, saver_ticks=ticks)
+        await self._write(lambda: self._jobs.store(job))
+        return {}
+
+    async def _forget(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        def forget() -> None:
+            job = self._jobs.find(caller.uid, str(args.get("path")))
+            if job is not None and (job.saver_pid == caller.pid or not job.has_saver()):
+                self._jobs.remove(job)
+
+        await self._write(forget)
+        return {}
+
+    async def _list(self, caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
+        def rows() -> list[dict[str, Any]]:
+            jobs = self._jobs.read(None if caller.is_admin else caller.uid)
+            return [{name: getattr(job, name) for name in _SHOWN} | {"state": job.standing()} for job in jobs]
+
+        return {"jobs": await asyncio.to_thread(rows)}
+
+    async def _write(self, change: Callable[[], None]) -> None:
+        try:
+            async with self._writing:
+                await asyncio.to_thread(change)
+        except OSError as error:
+            log.error("checkpoint.list_not_written", extra={"why": str(error)})
+            raise MosixError("failed", f"The node's list of jobs cannot be written: {error.strerror}.", 255) from None
 
     async def _send_back(self, pid: int, node: int, caller: Caller) -> list[str]:
         try:

@@ -5,6 +5,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.wire.requests import AfterSave, MoveReport
 from omdiscd.control.verb_form import PID, VerbArgument, VerbForm
+from omdiscd.migration.checkpoint_jobs import JobStanding
 from omdiscd.migration.log import Cursor, LoggedMove
 from omdiscd.migration.recalls import RecallOrder
 
@@ -74,6 +75,27 @@ class RestartResult(TypedDict):
     """Empty."""
 
 
+class NoteResult(TypedDict):
+    """Empty."""
+
+
+class CheckpointedJob(TypedDict):
+    path: str
+    uid: int
+    pid: int
+    command: str
+    every_s: int
+    saved_s: Annotated[float, "the time of the last checkpoint, since 1970; 0 if there is none"]
+    problem: Annotated[str, "why the last save has failed; may be empty"]
+    state: Annotated[JobStanding, "`saved`: a shutdown has ended it, and the next boot restarts it"]
+
+
+class CheckpointedJobs(TypedDict):
+    jobs: list[CheckpointedJob]
+
+
+_FILE = VerbArgument(str, "the absolute path of the checkpoint", is_required=True)
+
 FORMS = {
     "migrate": VerbForm(
         "Moves a process tree, and returns when it runs at the destination. Progress lines name the `phase`.",
@@ -110,6 +132,25 @@ FORMS = {
             "ids": VerbArgument(list[int], "the process and thread ids that it may choose", is_required=True),
             "clocks_ns": VerbArgument(list[int], "the least CLOCK_MONOTONIC and CLOCK_BOOTTIME", is_required=True),
         },
+    ),
+    "checkpoint.note": VerbForm(
+        "Lists the caller as the [saver](checkpoints.md#across-a-reboot) of a job. For `mosrun` only.",
+        NoteResult,
+        {
+            "path": _FILE,
+            "pid": PID,
+            "command": VerbArgument(str, "the job's name", is_required=True),
+            "every_s": VerbArgument(int, "the time between two saves", is_required=True),
+            "saved_s": VerbArgument(float, "as in `checkpoint.list`"),
+            "problem": VerbArgument(str, "likewise"),
+            "refusals": VerbArgument(int, "how often it could not end the job for a shutdown"),
+        },
+    ),
+    "checkpoint.forget": VerbForm(
+        "Takes a job of the caller off the list, unless another process saves it.", NoteResult, {"path": _FILE}
+    ),
+    "checkpoint.list": VerbForm(
+        "The caller's jobs of `mosrun --checkpoint` on this node; for an administrator, all.", CheckpointedJobs
     ),
     "where": VerbForm("Where a process runs.", WhereResult, {"pid": PID}),
     "cantmove": VerbForm("Why a process cannot move.", CantmoveResult, {"pid": PID}),

@@ -57,7 +57,8 @@ if on 1 '/usr/lib/openmosix/venv/bin/python -I -v -c "import omdiscd.main, omdis
 fi
 on 1 'if command -v systemd-analyze >/dev/null; then
     systemd-analyze verify /lib/systemd/system/omdiscd.service /lib/systemd/system/openmosix.service \
-        /lib/systemd/system/openmosix-metrics.service /lib/systemd/system/openmosix-sleep.service
+        /lib/systemd/system/openmosix-metrics.service /lib/systemd/system/openmosix-sleep.service \
+        /lib/systemd/system/openmosix-checkpoints.service
 fi'
 on 1 /etc/init.d/openmosix restart
 soon 1 '[ "$(mosctl isup)" = yes ]' || fail "the daemon does not run after a restart"

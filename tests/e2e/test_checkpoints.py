@@ -13,6 +13,7 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 from subprocess import CompletedProcess
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -83,6 +84,22 @@ class Desk:
 
     def contents(self) -> dict[str, bytes]:
         return {path.name: hashlib.sha256(path.read_bytes()).digest() for path in self.path.iterdir()}
+
+    def listed(self) -> dict[str, Any]:
+        """Its entry in the user's list of jobs; empty if there is none."""
+        jobs = json.loads(self.run("mosrun", "--list", "--json").stdout)["data"]["jobs"]
+        return next((job for job in jobs if job["path"] == f"{self.directory}/saved"), {})
+
+    def saver(self) -> int:
+        """Waits until the daemon knows it."""
+
+        def find() -> int:
+            records = self.node.path_of("/var/lib/openmosix/checkpoints").glob("*.json")
+            jobs = (json.loads(record.read_text()) for record in records)
+            (job,) = (job for job in jobs if job["path"] == f"{self.directory}/saved")
+            return job["saver_pid"] if job["saver_pid"] in self.node.processes() else 0
+
+        return int(self.node.wait_for(find, "its saver"))
 
     def output(self) -> str:
         return (self.path / "out").read_text()
@@ -295,3 +312,62 @@ def test_a_restart_gives_no_right_that_its_caller_lacks(desk: Desk) -> None:
     lines = desk.run("nice", "-n", "19", "prlimit", "--nofile=200", "mosrun", "--restart", "saved").stdout.splitlines()
     assert {"Uid:\t1000\t1000\t1000\t1000", "CapPrm:\t0000000000000000"} <= set(lines)
     assert lines[-2:] == ["19", "200"]
+
+
+def test_a_job_goes_on_after_each_shutdown(desk: Desk) -> None:
+    node, log = desk.node, desk.path / "saved.out"
+    script = desk.start("sh", "-c", f"mosrun --checkpoint saved {' '.join(JOB)} threads reopened; touch next-step")
+    desk.saver()
+    pid = desk.listed()["pid"]
+    desk.run("migrate", str(pid), "2")
+    node.kill_daemon(signal.SIGTERM)
+    node.start_daemon()
+    node.run(["omdiscd", "--restart-jobs"])
+    assert (desk.listed()["state"], desk.listed()["saved_s"]) == ("running", 0)
+    assert "only root" in desk.run("omdiscd", "--save-jobs", status=1).stderr
+    assert f"shutdown.job_saved pid={pid} uid={UID} " in node.run(["omdiscd", "--save-jobs"]).stderr
+    script.send_signal(signal.SIGTERM)
+    assert (script.wait(), desk.listed()["state"]) == (-signal.SIGTERM, "saved")
+    assert not (desk.path / "next-step").exists()
+
+    node.wait_for(lambda: pid not in node.processes(), "its free id")
+    desk.allow(20)
+    node.run(["omdiscd", "--restart-jobs"])
+    node.wait_for(lambda: "waiting 40" in log.read_text(), "its restart")
+    desk.saver()
+    assert (desk.listed()["pid"], desk.listed()["state"], log.stat().st_uid) == (pid, "running", UID)
+    assert node.path_of(f"/proc/{pid}").stat().st_uid == UID
+    node.run(["omdiscd", "--save-jobs"])
+    desk.allow(40)
+    node.run(["omdiscd", "--restart-jobs"])
+    node.wait_for(lambda: "has ended with status 7" in log.read_text(), "its end")
+    assert (desk.output(), (desk.path / "reopened").read_text()) == (ALL_LINES, "line\n" * 60)
+    node.wait_for(lambda: not desk.listed(), "its removal from the list")
+
+
+def test_a_job_that_a_shutdown_cannot_end_is_listed_but_not_restarted(desk: Desk) -> None:
+    job = desk.start("mosrun", "--checkpoint", "saved", *JOB, stdin=PIPE)
+    saver = desk.saver()
+    refused = desk.node.run(["omdiscd", "--save-jobs"], check=False)
+    assert (refused.returncode, job.poll()) == (1, None)
+    assert "shutdown.job_not_saved" in refused.stderr
+    assert "whose data its end would lose" in refused.stderr
+    desk.node.run(["kill", "-STOP", str(saver)])
+    assert "has not answered" in desk.node.run(["omdiscd", "--save-jobs", "1"], check=False).stderr
+
+    desk.node.run(["kill", "-KILL", str(saver), str(job.pid)])  # as by a power cut
+    job.communicate()
+    assert "boot.restarting" not in desk.node.run(["omdiscd", "--restart-jobs"]).stderr
+    assert desk.listed()["state"] == "interrupted"
+    assert f"{desk.directory}/saved\n" in desk.run("mosrun", "--list").stdout
+    assert desk.directory not in desk.node.run(["runuser", "-u", "nobody", "--", "mosrun", "--list"]).stdout
+    desk.allow(20, 40)
+    desk.restart("--force", "--new-input")
+    assert (desk.output(), desk.listed()) == (ALL_LINES, {})
+
+
+def test_a_confined_job_is_not_restarted_outside_its_confinement(desk: Desk) -> None:
+    job = desk.start("setpriv", "--no-new-privs", "mosrun", "--checkpoint", "saved", *JOB)
+    desk.saver()
+    assert "no_new_privs" in desk.node.run(["omdiscd", "--save-jobs"], check=False).stderr
+    assert (desk.listed()["state"], job.poll()) == ("running", None)

@@ -37,7 +37,11 @@ job = subprocess.Popen(["sleep", "600"], stdin=null, stdout=null, stderr=null)
 threading.Thread(target=lambda: list(read_frames(ours.makefile("rb"))) and ours.send(STORED), daemon=True).start()
 saved = request("checkpoint", {"pid": job.pid, "fd": theirs.fileno(), "then": "exit"})
 started = request("restart", {"fd": keepers.fileno(), "ids": [], "clocks_ns": [0, 0]})
-print(json.dumps({"checkpoint": saved, "restart": started}))
+results = {"checkpoint": saved, "restart": started}
+note = {"path": "/tmp/saved", "pid": job.pid, "command": "sleep", "every_s": 1}
+for verb in ("checkpoint.note", "checkpoint.list", "checkpoint.forget"):
+    results[verb] = request(verb, note)
+print(json.dumps(results))
 """
 
 

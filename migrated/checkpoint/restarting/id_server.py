@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 from collections.abc import Container, Iterator
 from typing import Final
 
+from migrated.inplace.reserve_pids import read_counter
 from migrated.inplace.restore_threads import next_id
+from migrated.inplace.sessions import has_group
 from omprotocol.timeouts import scaled
 
 _ID_BYTES: Final = 4
 _HOLD_S: Final = scaled(2.0)
 """After this time the kernel's counter is put back, even if the keeper has not used the id."""
+_NEAR: Final = 64
+"""The ids just ahead of the kernel's counter are as good as taken."""
+
+
+def is_any_taken(ids: list[int]) -> bool:
+    """Whether a job with these ids needs a PID namespace of its own."""
+    last, limit = read_counter()
+    return any(
+        0 < one - last <= _NEAR or one >= limit or os.path.exists(f"/proc/{one}") or has_group(one) for one in ids
+    )
 
 
 def serve_ids(line: socket.socket, allowed: Container[int]) -> None:

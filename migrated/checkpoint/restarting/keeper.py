@@ -12,6 +12,7 @@ import json
 import os
 import resource
 import select
+import signal
 import socket
 import time
 from functools import partial
@@ -20,7 +21,7 @@ from typing import Any, BinaryIO, Final
 from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint, set_fate
 from migrated.checkpoint.file.records import JobFate
 from migrated.checkpoint.restarting.assessment import RestartAssessment, assess, few, owner_reason
-from migrated.checkpoint.restarting.id_server import borrowed_id
+from migrated.checkpoint.restarting.id_server import borrowed_id, is_any_taken
 from migrated.checkpoint.restarting.restore import restore_job
 from migrated.checkpoint.restarting.set_back import OutputFiles
 from migrated.checkpoint.restarting.stand_in_files import StandInFiles
@@ -71,6 +72,7 @@ def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
         finally:
             for fd in streams:
                 os.close(fd)
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a shutdown sends it to the job too, whose end is to be told
         if is_apart:
             command.tell(notice=_APART)
         command.tell([os.pidfd_open(pid)], started=True)
@@ -86,6 +88,8 @@ def _restart(source: BinaryIO, streams: list[int], command: _Command, *, is_forc
     command.tell(progress={"phase": "check"})
     checkpoint = read_checkpoint(source)
     assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input)
+    if os.getpid() != 1 and is_any_taken(checkpoint.job.ids):  # the checks take long, and a boot starts many processes
+        raise MosixError("id-taken", "one of its process ids has just been taken; try again")
     outputs = OutputFiles(checkpoint, assessment)
     with contextlib.closing(StandInFiles(checkpoint)) as stand_ins:
 

@@ -21,11 +21,9 @@ import msgspec
 
 from migrated.checkpoint.callers import checked_caller
 from migrated.checkpoint.restarting import keeper
-from migrated.checkpoint.restarting.id_server import serve_ids
+from migrated.checkpoint.restarting.id_server import is_any_taken, serve_ids
 from migrated.checkpoint.restarting.keeper_title import ROLE
 from migrated.checkpoint.restarting.order import StartOrder
-from migrated.inplace.reserve_pids import read_counter
-from migrated.inplace.sessions import has_group
 from migrated.linux import fs_syscalls, syscalls
 from migrated.linux.cgroups import groups_of
 from migrated.linux.clock import CLONE_NEWTIME, advance_clocks, uptimes_ns
@@ -39,8 +37,6 @@ from omprotocol.timeouts import scaled
 
 _READY: Final = b"ready"
 _START_S: Final = scaled(20.0)
-_NEAR: Final = 64
-"""The ids just ahead of the kernel's counter are as good as taken."""
 _MODEST_POLICIES: Final = os.SCHED_BATCH, os.SCHED_IDLE
 _SYS_KEYCTL, _JOIN_SESSION_KEYRING = 250, 1
 
@@ -108,7 +104,7 @@ def _start(order: StartOrder) -> None:
     if any(ahead_ns):  # or a sleep until a given time would last as long as the old uptime
         syscalls.unshare(CLONE_NEWTIME)
         advance_clocks((ahead_ns[0], ahead_ns[1]))
-    if is_apart := _is_any_taken(order.ids):
+    if is_apart := is_any_taken(order.ids):
         syscalls.unshare(syscalls.CLONE_NEWPID)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if (child := os.fork()) == 0:
@@ -121,13 +117,6 @@ def _start(order: StartOrder) -> None:
     if said != _READY:
         os.kill(child, signal.SIGKILL)
         raise OSError(said.decode(errors="replace") or "its keeper did not start")
-
-
-def _is_any_taken(ids: list[int]) -> bool:
-    last, limit = read_counter()
-    return any(
-        0 < one - last <= _NEAR or one >= limit or os.path.exists(f"/proc/{one}") or has_group(one) for one in ids
-    )
 
 
 def _become_keeper(

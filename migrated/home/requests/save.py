@@ -13,6 +13,7 @@ from migrated.checkpoint.callers import checked_caller
 from migrated.checkpoint.file.frames import FrameWriter
 from migrated.checkpoint.saving.capture import CapturedTree
 from migrated.checkpoint.saving.handshake import DONE, STORED
+from migrated.checkpoint.saving.hidden_end import hide_end, is_shutting_down
 from migrated.checkpoint.saving.obstacles import SavableTree, Unsavable
 from migrated.core.commit_states import State
 from migrated.core.refusals import listed
@@ -75,6 +76,8 @@ async def _attempt(home: HomeState, request: SaveRequest, user: Credentials, lin
         held.callback(captured.close)
         await home.at("home-saving")
         await asyncio.to_thread(_send, captured, line)
+        if request.then == "exit" and is_shutting_down(home.run_dir):
+            await asyncio.to_thread(hide_end, home.pid, home.run_dir)
         for pid in tree.pids if request.then in _SIGNALS else ():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, _SIGNALS[request.then])
