@@ -60,7 +60,7 @@ async def precopy_out(
     """Send the rounds from home.  The state is LOCAL before and after.  Raises MosixError."""
     began, there = _begin(home), reservation.destination
     try:
-        await _start_tracking(home, layout, precopy)
+        await begin_tracking(home, layout, precopy)
         await home.at("home-tracking")
 
         async def send() -> None:
@@ -167,7 +167,7 @@ def _as_failed_copy(home: HomeState, where: str) -> Iterator[None]:
         raise MosixError("pages-lost", text, 255) from error
 
 
-async def _start_tracking(home: HomeState, layout: MemoryLayout, precopy: Precopy) -> None:
+async def begin_tracking(home: HomeState, layout: MemoryLayout, precopy: Precopy) -> None:
     """Take the step to OFFERED and start to track the tree's writes, which may need a brief freeze."""
     pids = {pid: pid for pid in layout.areas}
     if not needs_freeze():

@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from migrated.core import precopy_policy as policy
 from migrated.core.errors import ProcessGone
@@ -22,7 +22,7 @@ from migrated.memory.direct_reads import DirectReads
 from migrated.memory.layout import ranges_of
 from migrated.memory.pages import common_runs
 from migrated.memory.process_vm import ProcessMemory
-from migrated.memory.stream import PageStream, Part
+from migrated.memory.stream import Part, Sent
 from migrated.memory.tracking import Tracker, start_tracking
 from migrated.probe.forked_memory import shares_pages
 from migrated.probe.relatives import waits_in_vfork
@@ -37,6 +37,28 @@ ROUNDS_STALL_S: Final = scaled(25)
 """How long that may carry nothing."""
 _REPORT_S, _POLL_S = 0.2, 0.004
 _READS_TIMEOUT_S: Final = scaled(15.0)
+_Result = TypeVar("_Result")
+
+
+class RoundsCarrier(Protocol):
+    """What the rounds use of a `PageStream`."""
+
+    @property
+    def carried_bytes(self) -> int:
+        """Sent so far."""
+
+    @property
+    def read_bytes(self) -> int:
+        """Dealt with so far."""
+
+    def send(self, parts: Iterable[Part], *, is_running: bool = False) -> Sent:
+        """Send one round."""
+
+    def finish(self) -> None:
+        """After the last round."""
+
+    async def in_thread(self, work: Callable[[], _Result]) -> _Result:
+        """Run `work`, which blocks."""
 
 
 class Current(NamedTuple):
@@ -74,7 +96,7 @@ class Precopy:
             name: _Process(pid, ranges[pid], trackers[pid]) for name, pid in pids.items() if pid in trackers
         }
 
-    async def run(self, stream: PageStream, report: Callable[[RoundsStatus], Awaitable[None]]) -> None:
+    async def run(self, stream: RoundsCarrier, report: Callable[[RoundsStatus], Awaitable[None]]) -> None:
         """Send the rounds on a connected stream, and finish it.  Raises OSError."""
         began, sizes, rate = time.monotonic(), list[int](), 0.0
         repeats = all(one.tracker.repeats for one in self._processes.values())
@@ -150,7 +172,7 @@ class Precopy:
             await asyncio.sleep(_POLL_S)
         return not reads
 
-    def _send(self, stream: PageStream, left: Mapping[int, list[Run]]) -> None:
+    def _send(self, stream: RoundsCarrier, left: Mapping[int, list[Run]]) -> None:
         with contextlib.ExitStack() as opened:
             parts = []
             for name, runs in left.items():

@@ -23,7 +23,7 @@ from migrated.checkpoint.file.reader import decode_job
 from migrated.core.msgpack_paths import encode
 from omlab.cluster import Cluster
 from omlab.node import Node
-from omlab.process import NULL, PIPE, NodeProcess
+from omlab.process import NULL, PIPE, TERMINAL, NodeProcess
 from tests.e2e.conftest import PYTHON, migrate, read_line, status_field
 from tests.support.clusters import ask as request
 
@@ -249,6 +249,53 @@ def test_input_from_outside_needs_consent_and_signals_reach_the_job(desk: Desk) 
     command.send_signal(signal.SIGUSR1)
     assert command.wait() == -signal.SIGUSR1
     assert not desk.processes()
+
+
+def test_a_restart_on_a_terminal_shows_its_progress_and_passes_on_ctrl_c(desk: Desk) -> None:
+    desk.end(desk.start("sh", "-c", "trap 'echo caught; exit 5' INT; echo waiting 20; while :; do sleep 1; done"))
+    on_terminal = {"stdin": TERMINAL, "stdout": TERMINAL, "stderr": TERMINAL}
+    with desk.node.popen(["mosrun", "--restart", "saved"], user=USER, directory=desk.directory, **on_terminal) as run:
+
+        def read_until(words: bytes) -> bytes:
+            seen = b""
+            while words not in seen:
+                seen += os.read(run.terminal, 4096)
+            return seen
+
+        assert b"\rrestore " in read_until(b"the job goes on as process")
+        os.write(run.terminal, b"\x03")
+        read_until(b"caught")
+        assert run.wait() == 5
+
+
+def test_memory_that_changes_during_a_periodic_save_is_stored_as_it_was_last(desk: Desk) -> None:
+    job = desk.start(*JOB, "large")
+    points = desk.node.path_of("/run/openmosix/fault-points")
+    points.mkdir(exist_ok=True)
+    hold, reached = points / "home-saved-early", points / "home-saved-early.reached"
+    hold.touch()
+    try:
+        command = desk.start("migrate", str(job.pid), "checkpoint", "saved", until="")
+        desk.node.wait_for(reached.exists, "the end of the rounds")
+        desk.allow(20)
+        assert read_line(job) == "waiting 40"
+    finally:
+        hold.unlink()
+        reached.unlink(missing_ok=True)
+    assert command.wait() == 0, command.communicate()
+    desk.allow(40)
+    assert job.wait() == 7
+    with (desk.path / "saved").open("r+b") as file:
+        last = max(one.offset for one in frames.read_frames(file) if one.tag == frames.PAGES) + frames.PLACE.size
+        byte = os.pread(file.fileno(), 1, last)
+        os.pwrite(file.fileno(), bytes([byte[0] ^ 1]), last)
+        before = desk.contents()
+        assert "wrong checksum" in desk.restart("--force", status=REFUSED).stderr
+        assert desk.contents() == before
+        os.pwrite(file.fileno(), byte, last)
+    desk.node.wait_for(lambda: not desk.processes(), "the end of its deputy")
+    desk.restart("--force")
+    assert desk.output() == ALL_LINES
 
 
 def test_a_failed_save_harms_neither_the_job_nor_the_previous_file(desk: Desk) -> None:

@@ -5,10 +5,11 @@ A frame's CRC begins with its number, so that a frame which is missing or out of
 
 from __future__ import annotations
 
+import os
 import struct
 import zlib
 from collections.abc import Callable, Iterator
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final, Literal, NamedTuple
 
 from omprotocol.errors import MosixError
 
@@ -18,6 +19,8 @@ FATE, JOB, PAGES, DATA, FILES, END = b"FATE", b"JOB ", b"PAGE", b"DATA", b"FILE"
 PLACE: Final = struct.Struct("<IQ")
 """Begins a PAGES frame (PID and address) and a DATA frame (number of the copy, and offset)."""
 FRAME_BYTES_MAX: Final = 256 << 20
+PAGES_BYTES: Final = 512 << 10
+"""The most memory that this release puts into one frame.  It fits the processor's cache."""
 _HEAD: Final = struct.Struct("<4sII")
 _KNOWN: Final = frozenset({FATE, JOB, PAGES, DATA, FILES})
 
@@ -28,16 +31,22 @@ class CheckpointFrame(NamedTuple):
     tag: bytes
     payload: bytes
     offset: int
+    head: bytes
+
+    @property
+    def length(self) -> int:
+        """That of the whole payload."""
+        return int(_HEAD.unpack(self.head)[1])
 
 
 class FrameWriter:
     """Writes the first line, and then frames."""
 
-    def __init__(self, write: Callable[[bytes], object]) -> None:
+    def __init__(self, write: Callable[[bytes | memoryview], object]) -> None:
         self._write, self._count = write, 0
         write(FIRST_LINE)
 
-    def add(self, tag: bytes, *parts: bytes) -> None:
+    def add(self, tag: bytes, *parts: bytes | memoryview) -> None:
         """Write one frame, whose payload is `parts`.  Raises OSError, MosixError."""
         if sum(map(len, parts)) > FRAME_BYTES_MAX:
             raise MosixError("too-large", f"its description is larger than {FRAME_BYTES_MAX >> 20} MiB")
@@ -45,8 +54,14 @@ class FrameWriter:
             self._write(part)
         self._count += 1
 
+    def pass_on(self, frame: CheckpointFrame) -> None:
+        """Write a frame that has had the same number elsewhere.  Raises OSError."""
+        self._write(frame.head)
+        self._write(frame.payload)
+        self._count += 1
 
-def head_of(number: int, tag: bytes, *parts: bytes) -> bytes:
+
+def head_of(number: int, tag: bytes, *parts: bytes | memoryview) -> bytes:
     """The bytes that precede the payload `parts` in the frame with this number, counted from 0."""
     crc = zlib.crc32(tag, number & 0xFFFF_FFFF)
     for part in parts:
@@ -54,9 +69,10 @@ def head_of(number: int, tag: bytes, *parts: bytes) -> bytes:
     return _HEAD.pack(tag, sum(map(len, parts)), crc)
 
 
-def read_frames(source: BinaryIO) -> Iterator[CheckpointFrame]:
+def read_frames(source: BinaryIO, pages: Literal["check", "trust", "skip"] = "check") -> Iterator[CheckpointFrame]:
     """Read from the first line to END, and yield the frames in between that this release knows.
 
+    `pages`: what to do with the memory in PAGES frames, whose CRC is most of the cost.  "skip" reads only their PLACE.
     Raises MosixError, whose message is a clause about "it", and OSError.
     """
     if (line := source.readline(2 * len(FIRST_LINE))) != FIRST_LINE:
@@ -67,14 +83,17 @@ def read_frames(source: BinaryIO) -> Iterator[CheckpointFrame]:
         tag, length, _ = _HEAD.unpack(head)
         if length > FRAME_BYTES_MAX:
             raise damaged(f"frame {number} is too long")
-        if len(payload := source.read(length)) < length:
+        wanted = min(length, PLACE.size) if tag == PAGES and pages == "skip" else length
+        if len(payload := source.read(wanted)) < wanted:
             break
-        if head != head_of(number, tag, payload):
+        if wanted < length:
+            source.seek(length - wanted, os.SEEK_CUR)
+        if (tag != PAGES or pages == "check") and head != head_of(number, tag, payload):
             raise damaged(f"frame {number} has a wrong checksum")
         if tag == END:
             return
         if tag in _KNOWN:
-            yield CheckpointFrame(tag, payload, offset + _HEAD.size)
+            yield CheckpointFrame(tag, payload, offset + _HEAD.size, head)
         elif not tag.islower():
             raise _too_new()
         number, offset = number + 1, offset + _HEAD.size + length

@@ -21,7 +21,7 @@ _FILES: Final[msgspec.msgpack.Decoder[list[SavedFile]]] = msgspec.msgpack.Decode
 
 @dataclass
 class CheckpointFile:
-    """A file that has been checked from end to end.
+    """A file that has been checked from end to end, except perhaps for its memory, which `pages` checks.
 
     `pieces`: for each copy, the offset in it, the offset in `source` and the length of each of its DATA frames.
     """
@@ -33,12 +33,12 @@ class CheckpointFile:
     pieces: dict[int, list[tuple[int, int, int]]]
     memory_bytes: int
 
-    def pages(self) -> Iterator[tuple[int, int, bytes]]:
+    def pages(self) -> Iterator[tuple[int, int, memoryview]]:
         """Read the file again, and yield PID, address and contents of each run of pages."""
         self.source.seek(0)
         for frame in read_frames(self.source):
             if frame.tag == frames.PAGES:
-                yield *_place_of(frame), frame.payload[PLACE.size :]
+                yield *_place_of(frame), memoryview(frame.payload)[PLACE.size :]
 
     def unpack(self, copy: int, size: int, fd: int) -> None:
         """Replace the contents of the file `fd` by those of a copy."""
@@ -50,16 +50,16 @@ class CheckpointFile:
                 target.write(os.pread(self.source.fileno(), length, offset))
 
 
-def read_checkpoint(source: BinaryIO) -> CheckpointFile:
+def read_checkpoint(source: BinaryIO, *, checks_pages: bool = True) -> CheckpointFile:
     """Read the whole file.  Keeps the descriptions in memory, but no pages and no copies."""
     source.seek(0)
-    rest = read_frames(source)
+    rest = read_frames(source, "check" if checks_pages else "skip")
     fate, job = read_beginning(rest)
     files: list[SavedFile] | None = None
     pieces: dict[int, list[tuple[int, int, int]]] = {}
     pids, memory_bytes = {state.pid for state in job.states}, 0
     for frame in rest:
-        length = len(frame.payload) - PLACE.size
+        length = frame.length - PLACE.size
         if frame.tag == frames.PAGES and _place_of(frame)[0] in pids:
             memory_bytes += length
         elif frame.tag == frames.DATA:

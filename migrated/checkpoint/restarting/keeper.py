@@ -86,7 +86,7 @@ def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
 
 def _restart(source: BinaryIO, streams: list[int], command: _Command, *, is_forced: bool, has_new_input: bool) -> int:
     command.tell(progress={"phase": "check"})
-    checkpoint = read_checkpoint(source)
+    checkpoint = read_checkpoint(source, checks_pages=False)
     assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input)
     if os.getpid() != 1 and is_any_taken(checkpoint.job.ids):  # the checks take long, and a boot starts many processes
         raise MosixError("id-taken", "one of its process ids has just been taken; try again")

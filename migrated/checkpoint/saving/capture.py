@@ -19,8 +19,9 @@ from msgspec.structs import replace
 
 from migrated.checkpoint.file import frames
 from migrated.checkpoint.file.frames import PLACE, FrameWriter
-from migrated.checkpoint.file.records import FILES_MAX, NamelessFile, SavedJob
+from migrated.checkpoint.file.records import FILES_MAX, JobFate, NamelessFile, SavedJob
 from migrated.checkpoint.saving.obstacles import SavableTree, Unsavable, check_captured
+from migrated.checkpoint.saving.pages import PageSender
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.msgpack_paths import encode
 from migrated.deputy.file_locks import read_file_locks
@@ -70,9 +71,9 @@ class CapturedTree:
         self, tree: SavableTree, freezer: Freezer, waits: list[Wait], user: Credentials, *, with_cpu_time: bool
     ) -> None:
         _refuse_hidden_state(tree, freezer)
-        self._snapshots = _take_snapshots(tree.pids, freezer)
-        set_remaining_timeouts(self._snapshots, waits)
-        states = {pid: snapshot.state for pid, snapshot in self._snapshots.items()}
+        snapshots = _take_snapshots(tree.pids, freezer)
+        set_remaining_timeouts(snapshots, waits)
+        self.states = states = {pid: snapshot.state for pid, snapshot in snapshots.items()}
         self.job = _describe(tree, states, user)
         self.job.cpu = tree_usage(tree.pids[0], {}) if with_cpu_time else {}
         check_captured(self.job)
@@ -83,13 +84,11 @@ class CapturedTree:
             self.close()
             raise
 
-    def send(self, out: FrameWriter) -> None:
+    def send(self, out: FrameWriter, pages: PageSender) -> None:
         """Write all that only root can read.  Blocks for as long as that takes."""
+        out.add(frames.FATE, JobFate.RAN_ON.value)
         out.add(frames.JOB, encode(self.job))
-        for snapshot in self._snapshots.values():
-            shared = {(one.inode, one.offset) for one in snapshot.state.mappings}  # it is among the nameless files
-            for address, data in snapshot.pages(shared):
-                out.add(frames.PAGES, PLACE.pack(snapshot.state.pid, address), data)
+        pages.send_rest(out)
         for file, fd in zip(self.job.nameless, self._nameless, strict=True):
             for offset, data in data_in(fd, 0, file.size):
                 out.add(frames.DATA, PLACE.pack(file.copy, offset), data)

@@ -7,6 +7,7 @@ of this process lets the job run on.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import socket
 import stat
@@ -15,14 +16,16 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 
 from migrated.checkpoint.file import frames
 from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of, sync_path
 from migrated.checkpoint.file.frames import PLACE, FrameWriter, read_frames
-from migrated.checkpoint.file.reader import decode_job, set_fate
+from migrated.checkpoint.file.reader import read_beginning, set_fate
 from migrated.checkpoint.file.records import FILES_MAX, JobFate, SavedFile, SavedJob
 from migrated.checkpoint.saving.handshake import DONE, STORED
+from migrated.checkpoint.saving.scratch import ScratchPages
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.msgpack_paths import encode
 from migrated.inplace.sparse_file import data_in
@@ -33,11 +36,13 @@ from omprotocol.errors import MosixError
 
 COPIED_BYTES_MAX: Final = 64 << 20
 """Of a file that is not code, the contents are stored only up to this size."""
+_Role = Literal["read", "mapped", "appended", "written"]
 _ROLES: Final = "read", "mapped", "appended", "written"
 """A later one takes precedence."""
 _ANSWER_S: Final = 7 * 86400.0
 """The daemon is silent during the copy.  The shim has its own deadlines."""
 _PROGRESS_S: Final = 0.2
+_OPEN_MAX: Final = 512
 _SYS_SYNCFS: Final = 306
 _Progress = Callable[[dict[str, Any]], None]
 
@@ -46,7 +51,7 @@ class _Use(NamedTuple):
     """`is_same`: whether a file that is found under the name is the one in use."""
 
     path: str
-    role: Literal["read", "mapped", "appended", "written"]
+    role: _Role
     is_code: bool
     is_same: Callable[[os.stat_result], bool]
 
@@ -57,16 +62,19 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
     ours, theirs = socket.socketpair()
     with ours, ours.makefile("rb") as stream, contextlib.ExitStack() as held:
         with _as_failure(f"Process {pid} was not saved, and runs on"):
-            draft = held.enter_context(contextlib.closing(_Draft(path)))
+            draft = held.enter_context(contextlib.closing(_Draft(path, progress)))
         answer = _ask(pid, theirs, then, progress)
-        if not stream.peek(1):
-            answer.result()
-        with _as_failure(f"Process {pid} was not saved, and runs on"):
-            job = draft.add_job(read_frames(stream), progress)
-            files = _add_files(job, draft.frames)
+        with _as_failure(f"Process {pid} was not saved, and runs on", answer):
+            scratch = held.enter_context(contextlib.closing(ScratchPages(os.path.dirname(path))))
+            if then == "run":
+                scratch.receive(stream, draft.show_bytes)
+            job = draft.add_job(read_frames(stream, "trust"))
+            files, mapped = _add_files(job, draft.frames, held)
             if then == "run":
                 ours.sendall(STORED)
             stopped_ns = time.time_ns() - job.time_ns
+            files += filter(None, (add() for add in mapped))
+            scratch.add_to(draft.frames)
             progress({"phase": "sync"})
             draft.publish(files)
         if then != "run":
@@ -90,10 +98,13 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
 
 
 @contextlib.contextmanager
-def _as_failure(outcome: str) -> Iterator[None]:
+def _as_failure(outcome: str, answer: Future[dict[str, Any]] | None = None) -> Iterator[None]:
+    """`answer` has the reason if the stream breaks off."""
     try:
         yield
     except MosixError as error:
+        if error.code in ("incomplete", "no-checkpoint") and answer is not None:
+            answer.result()
         why = "its shim has broken off" if error.code == "incomplete" else error.message
         raise MosixError("not-saved", f"{outcome}: {why}.", 255) from None
     except OSError as error:
@@ -120,7 +131,7 @@ def _ask(pid: int, theirs: socket.socket, then: AfterSave, progress: _Progress) 
 class _Draft:
     """The new file.  It has no name, or a temporary one on a file system without O_TMPFILE, such as NFS."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, progress: _Progress) -> None:
         _require_replaceable(path)
         self._path, self._directory = path, os.path.dirname(path)
         self._temporary = os.path.join(self._directory, f".checkpoint-{os.urandom(6).hex()}")
@@ -130,18 +141,20 @@ class _Draft:
             fd, self._is_named = os.open(self._temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600), True
         self.file = open(fd, "wb")  # noqa: SIM115
         self.frames = FrameWriter(self.file.write)
-        self.frames.add(frames.FATE, JobFate.RAN_ON.value)
+        self._progress, self._shown_s = progress, 0.0
 
-    def add_job(self, rest: Iterator[frames.CheckpointFrame], progress: _Progress) -> SavedJob:
-        job = decode_job(first := next(rest))
-        self.frames.add(first.tag, first.payload)
-        shown_s = 0.0
-        for frame in rest:
-            self.frames.add(frame.tag, frame.payload)
-            if time.monotonic() > shown_s + _PROGRESS_S:
-                progress({"phase": "save", "bytes": self.file.tell()})
-                shown_s = time.monotonic()
+    def add_job(self, rest: Iterator[frames.CheckpointFrame]) -> SavedJob:
+        first = list(itertools.islice(rest, 2))
+        _, job = read_beginning(iter(first))
+        for frame in itertools.chain(first, rest):
+            self.frames.pass_on(frame)
+            self.show_bytes(frame.offset)
         return job
+
+    def show_bytes(self, count: int) -> None:
+        if time.monotonic() > self._shown_s + _PROGRESS_S:
+            self._progress({"phase": "save", "bytes": count})
+            self._shown_s = time.monotonic()
 
     def publish(self, files: list[SavedFile]) -> None:
         """The job's output reaches the disk first: after a power cut it must not be older than the checkpoint."""
@@ -181,15 +194,31 @@ def _require_replaceable(path: str) -> None:
         raise MosixError("exists", f"{path} exists, and is not a checkpoint")
 
 
-def _add_files(job: SavedJob, out: FrameWriter) -> list[SavedFile]:
+def _add_files(
+    job: SavedJob, out: FrameWriter, held: contextlib.ExitStack
+) -> tuple[list[SavedFile], list[Callable[[], SavedFile | None]]]:
+    """Add the files while the job is frozen.  Programs and libraries are only opened: a call adds each later."""
     uses: dict[str, list[_Use]] = {}
     for use in _uses(job):
         if not use.path.endswith(DELETED) and not use.path.startswith(KERNEL_FILES):
             uses.setdefault(use.path, []).append(use)
     if len(uses) > FILES_MAX:
         raise MosixError("too-large", f"it has more than {FILES_MAX} files")
-    files = (_add_file(of_one, copy, out) for copy, of_one in enumerate(uses.values(), len(job.nameless)))
-    return [one for one in files if one is not None]
+    files, later = [], list[Callable[[], SavedFile | None]]()
+    for copy, of_one in enumerate(uses.values(), len(job.nameless)):
+        with contextlib.ExitStack() as opened:
+            opened.callback(os.close, fd := os.open(of_one[0].path, os.O_RDONLY | os.O_NONBLOCK))
+            add = partial(_add_file, fd, os.fstat(fd), of_one, copy, out)
+            if _role_of(of_one) == "mapped" and len(later) < _OPEN_MAX:
+                later.append(add)
+                held.push(opened.pop_all())
+            elif (file := add()) is not None:
+                files.append(file)
+    return files, later
+
+
+def _role_of(uses: list[_Use]) -> _Role:
+    return max((use.role for use in uses), key=_ROLES.index)
 
 
 def _uses(job: SavedJob) -> Iterator[_Use]:
@@ -214,21 +243,20 @@ def _has_version(version: tuple[int, int] | None) -> Callable[[os.stat_result], 
     return lambda status: version in (None, (status.st_size, status.st_mtime_ns))
 
 
-def _add_file(uses: list[_Use], copy: int, out: FrameWriter) -> SavedFile | None:
+def _add_file(fd: int, status: os.stat_result, uses: list[_Use], copy: int, out: FrameWriter) -> SavedFile | None:
     """Describe one file, and store its contents if a restart may need them.  None for a mapped device."""
-    path, role = uses[0].path, max((use.role for use in uses), key=_ROLES.index)
-    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-        status = os.fstat(fd := file.fileno())
-        if not all(use.is_same(status) for use in uses):
-            raise MosixError("replaced", f"{path} has just been replaced")
-        if not stat.S_ISREG(status.st_mode):
-            return None
-        size = status.st_size
-        is_small = size <= (sys.maxsize if any(use.is_code for use in uses) else COPIED_BYTES_MAX)
-        digest = digest_of(fd, size) if is_small or role != "read" else b""
-        if is_stored := is_small and role != "read":
-            for offset, data in data_in(fd, 0, size):
-                out.add(frames.DATA, PLACE.pack(copy, offset), data)
+    path, role, size = uses[0].path, _role_of(uses), status.st_size
+    if not all(use.is_same(status) for use in uses):
+        raise MosixError("replaced", f"{path} has just been replaced")
+    if not stat.S_ISREG(status.st_mode):
+        return None
+    is_small = size <= (sys.maxsize if any(use.is_code for use in uses) else COPIED_BYTES_MAX)
+    digest = digest_of(fd, size) if is_small or role != "read" else b""
+    if is_stored := is_small and role != "read":
+        for offset, data in data_in(fd, 0, size):
+            out.add(frames.DATA, PLACE.pack(copy, offset), data)
+    if role == "mapped" and not _has_version((size, status.st_mtime_ns))(os.fstat(fd)):
+        raise MosixError("replaced", f"{path} has just been changed")
     return SavedFile(path, role, size, status.st_mtime_ns, status.st_mode & 0o777, digest, copy if is_stored else None)
 
 

@@ -15,15 +15,19 @@ from migrated.checkpoint.saving.capture import CapturedTree
 from migrated.checkpoint.saving.handshake import DONE, STORED
 from migrated.checkpoint.saving.hidden_end import hide_end, is_shutting_down
 from migrated.checkpoint.saving.obstacles import SavableTree, Unsavable
+from migrated.checkpoint.saving.pages import PageSender
 from migrated.core.commit_states import State
 from migrated.core.refusals import listed
 from migrated.home.freeze import freeze_settled, temporary_freezer
+from migrated.home.precopy import begin_tracking
 from migrated.home.state import HomeState
 from migrated.linux.credentials import Credentials
-from migrated.probe.status import ProcessVanished, read_facts, state_of
+from migrated.memory.layout import inspect_memory
+from migrated.probe.status import ProcessVanished, descendants, read_facts, state_of
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.interface.errors import CannotMove
+from migrated.wire.memory_messages import RoundsStatus
 from migrated.wire.requests import MoveReport, SaveRequest
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.timeouts import scaled
@@ -46,12 +50,17 @@ async def save_tree(home: HomeState, request: SaveRequest) -> MoveReport:
     try:
         with checked_caller(caller) as line:
             user = Credentials(caller.uid, caller.gid, read_facts(caller.pid).groups)
-        with line:
+        with line, contextlib.closing((pages := PageSender(line, user)).precopy):
+            with contextlib.suppress(PermissionError):
+                line.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _BUFFER_BYTES)
+            line.settimeout(_STALL_S)
+            if request.then == "run":
+                await _send_rounds(home, request, user, pages)
             for _ in range(_ATTEMPTS - 1):
                 with contextlib.suppress(_NotYet):
-                    return await _attempt(home, request, user, line)
+                    return await _attempt(home, request, user, line, pages)
                 await asyncio.sleep(_PAUSE_S)
-            return await _attempt(home, request, user, line)
+            return await _attempt(home, request, user, line, pages)
     except (_NotYet, OSError) as error:
         if state_of(home.pid) in "ZX":
             raise MosixError("ended", f"Process {home.pid} has ended before it was saved.", EXIT_NOT_FOUND) from None
@@ -59,10 +68,32 @@ async def save_tree(home: HomeState, request: SaveRequest) -> MoveReport:
 
 
 class _NotYet(Exception):
-    """An attempt has failed before it sent anything."""
+    """An attempt has failed before it sent a frame."""
 
 
-async def _attempt(home: HomeState, request: SaveRequest, user: Credentials, line: socket.socket) -> MoveReport:
+async def _send_rounds(home: HomeState, request: SaveRequest, user: Credentials, pages: PageSender) -> None:
+    """Does nothing for a small tree, or one that has an obstacle at present."""
+
+    async def ignore(_status: RoundsStatus) -> None:
+        return
+
+    try:
+        layout = inspect_memory({pid: pid for pid in (home.pid, *descendants(home.pid))})
+        if layout.why_not:
+            return
+        _examine(home, request, user)
+        await begin_tracking(home, layout, pages.precopy)
+    except (MosixError, FileNotFoundError, ProcessLookupError):
+        return
+    finally:
+        _settle(home)
+    await pages.precopy.run(pages, ignore)
+    await home.at("home-saved-early")
+
+
+async def _attempt(
+    home: HomeState, request: SaveRequest, user: Credentials, line: socket.socket, pages: PageSender
+) -> MoveReport:
     async with contextlib.AsyncExitStack() as held:
         held.callback(_settle, home)
         try:
@@ -75,7 +106,7 @@ async def _attempt(home: HomeState, request: SaveRequest, user: Credentials, lin
             raise _NotYet(str(error).rstrip(".")) from None
         held.callback(captured.close)
         await home.at("home-saving")
-        await asyncio.to_thread(_send, captured, line)
+        await asyncio.to_thread(_send, captured, request, line, pages)
         if request.then == "exit" and is_shutting_down(home.run_dir):
             await asyncio.to_thread(hide_end, home.pid, home.run_dir)
         for pid in tree.pids if request.then in _SIGNALS else ():
@@ -108,11 +139,9 @@ async def _capture(
     return tree, CapturedTree(tree, freezer, waits, user, with_cpu_time=home.carries_cpu_time)
 
 
-def _send(captured: CapturedTree, line: socket.socket) -> None:
-    with contextlib.suppress(PermissionError):
-        line.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _BUFFER_BYTES)
-    line.settimeout(_STALL_S)
-    captured.send(FrameWriter(line.sendall))
+def _send(captured: CapturedTree, request: SaveRequest, line: socket.socket, pages: PageSender) -> None:
+    pages.end_rounds(captured.states, has_rounds=request.then == "run")
+    captured.send(FrameWriter(line.sendall), pages)
     line.settimeout(_STORING_S)
     if line.recv(1) != STORED:
         raise ConnectionAbortedError("the command has given up")

@@ -112,6 +112,20 @@ def reopened(_held):
         yield True
 
 
+def large(_held):
+    """Enough memory for a pre-copy.  Each line rewrites one part of it, and discards another."""
+    part, parts = 1 << 19, [255] * 120
+    memory = mmap.mmap(-1, part * len(parts), flags=mmap.MAP_PRIVATE)
+    memory.write(b"\xff" * len(memory))
+    for number in itertools.count():
+        memory[number * part : (number + 1) * part] = bytes([number + 1]) * part
+        parts[number] = number + 1
+        if number % 2:
+            memory.madvise(mmap.MADV_DONTNEED, (60 + number) * part, part)
+            parts[60 + number] = 0
+        yield memory[::4096] == b"".join(bytes([one]) * (part // 4096) for one in parts)
+
+
 def listener(held):
     held.enter_context(socket.create_server(("127.0.0.1", 0)))
     yield from itertools.repeat(True)
