@@ -13,6 +13,7 @@ from typing import Any
 from aiohttp import web
 
 from omprotocol.errors import MosixError
+from openmosixview.checkpoints_route import CheckpointsRoute
 from openmosixview.cluster_orders import ClusterOrders
 from openmosixview.collector_orders import CollectorOrders
 from openmosixview.guard import Guard, cookie_name
@@ -43,6 +44,7 @@ def make_app(view: ViewState, names: frozenset[str] = frozenset()) -> web.Applic
     ClusterOrders(view).add_to(app)
     MetricsRoute(view.client).add_to(app)
     TimelineRoute(view.lists).add_to(app)
+    CheckpointsRoute(view.client).add_to(app)
     _General(view).add_to(app)
 
     async def lifetime(_app: web.Application) -> AsyncIterator[None]:

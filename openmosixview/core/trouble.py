@@ -129,7 +129,8 @@ def _end_of_wait(waiting: Sequence[_Row], count: int) -> str:
     first_s = min((jobs["kept_for_s"] for jobs in waiting if jobs["kept_for_s"] is not None), default=None)
     when = "after `grace_s`" if first_s is None else "in " + rough_duration(first_s).replace(" ", "\N{NO-BREAK SPACE}")
     who = "it" if count == 1 else "the first" if doomed == count else "the first that cannot be recovered"
-    return f"Failing that, {who} is killed {when}. If the host is lost, `kill -9` ends the wait."
+    advice = "A job's window says why, and whether `mosctl recover --inexact` can save it; `kill -9` ends the wait."
+    return f"Failing that, {who} is killed {when}. {advice}"
 
 
 def _lost_jobs(rows: Mapping[int, _Row], events: Sequence[_Row]) -> Iterator[Trouble]:

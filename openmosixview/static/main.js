@@ -1,6 +1,7 @@
 // The first page: is anything wrong, what is the cluster doing, and what has it gained?
 
 import { follow, known } from "./api.js";
+import { checkpointList } from "./checkpoint_list.js";
 import { openDoctorWindow } from "./doctor_window.js";
 import { h, icon, replace, text } from "./dom.js";
 import { eventList } from "./event_list.js";
@@ -15,7 +16,7 @@ const summary = h("span", { class: "soft" });
 const banner = h("div", { class: "banner", role: "alert", hidden: true });
 const empty = h("div", { class: "card empty" }, h("strong", {}, "Asking the daemon…"));
 const trouble = troubleList();
-const overview = h("div", { class: "overview", hidden: true }, trouble, tiles(), h("div", { class: "column" }, nodeTable(), jobsAway()), eventList());
+const overview = h("div", { class: "overview", hidden: true }, trouble, tiles(), h("div", { class: "column" }, nodeTable(), jobsAway(), checkpointList()), eventList());
 
 replace(
   document.getElementById("page"),

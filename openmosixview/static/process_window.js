@@ -1,7 +1,7 @@
 // The window for one process: its details, where it runs, why it cannot move, and actions on it.
 
 import { follow, get, known, post } from "./api.js";
-import { attribute, h, replace, text } from "./dom.js";
+import { attribute, h, replace, text, textWithCode } from "./dom.js";
 import { bytes, duration, loadOf, nodeTitle } from "./format.js";
 import { attempt } from "./shell.js";
 import { confirmed, facts, forbid, openWindow } from "./window.js";
@@ -31,7 +31,8 @@ export function openProcessWindow(row) {
   const moving = h("div", { class: "banner", role: "status", hidden: true });
   const nodes = h("div", { class: "row", role: "group", "aria-label": "Nodes" });
   const reasons = h("p");
-  const waiting = h("div", { class: "banner bad", role: "status", hidden: true });
+  const waitingWords = h("div");
+  const waiting = h("div", { class: "banner bad", role: "status", hidden: true }, waitingWords);
   const explain = h("div", { class: "explain" });
   const figures = h("div", { class: "explain soft" });
   const moreFigures = h("details", { hidden: true }, h("summary", {}, "The balancer's figures"), figures);
@@ -176,7 +177,7 @@ export function openProcessWindow(row) {
     isWaiting = now.waiting;
     waiting.hidden = !isWaiting;
     whyHere.hidden = isWaiting;
-    text(waiting, isWaiting ? said.join(" ") : "");
+    textWithCode(waitingWords, isWaiting ? said.join(" ") : "");
     text(reasons, body.facts.error ? body.facts.error.message : blocked?.length ? `It cannot move: ${blocked.join(", ")}.` : isLocked ? "It could move, but it is locked." : "");
     reasons.hidden = !reasons.textContent;
     text(explain, said.join("\n"));

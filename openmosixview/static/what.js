@@ -9,6 +9,7 @@ export const WORDS = {
   invite: "Shows the steps by which another machine joins this cluster.",
   gain: "The CPU time that processes have used on other nodes than their home, as in mosctl report.",
   "jobs-away": "The jobs away from home that have run longest, and what the loss of its host would do to each.",
+  checkpoints: "The jobs of mosrun --checkpoint on this node; only their owners and administrators see them. An interrupted one was not saved as it ended, so its restart will ask for --force.",
   events: "The latest moves, failed moves and starts on other nodes. The starts of one program are counted in one entry.",
   map: "One square for each node, filled as high as its load. A red one is down, and one with an amber edge takes no guests.",
   node: "The number, state, address and version of a node; a version other than this node's is amber. Its name opens its window: its settings, its guests and processes, a shell on it.",

@@ -252,6 +252,17 @@ def test_trouble_is_seen_at_a_glance(visit: Walk) -> None:
         job.kill()
 
 
+def test_an_interrupted_job_shows_how_it_is_restarted(visit: Walk) -> None:
+    argv = ["mosrun", "--checkpoint", "/tmp/week 1", "--every", "1", "sleep", "900"]
+    with visit.home.popen(argv, user="om") as job:
+        visit.open("/")
+        visit.shows(".checkpoints .chip", "running")
+        visit.home.wait_for(lambda: "not yet" not in visit.home.run(["mosrun", "--list"]).stdout, "a checkpoint")
+        savers = visit.home.run(["pgrep", "-f", "mosrun --checkpoint"]).stdout.split()
+        visit.home.run(["kill", "-KILL", *savers, str(job.pid)], check=False)
+    visit.shows(".checkpoints .copy", "mosrun --restart '/tmp/week 1' --every 1")
+
+
 def test_another_user_can_look_and_is_told_why_changes_are_refused(visit: Walk) -> None:
     with served(visit.home, "om", PORT + 1) as address:
         theirs = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)
