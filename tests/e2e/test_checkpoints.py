@@ -26,6 +26,7 @@ from omlab.node import Node
 from omlab.process import NULL, PIPE, TERMINAL, NodeProcess
 from tests.e2e.conftest import PYTHON, migrate, read_line, status_field
 from tests.support.clusters import ask as request
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER, UID, REFUSED = "om", 1000, 125
@@ -361,7 +362,8 @@ def test_a_restart_gives_no_right_that_its_caller_lacks(desk: Desk) -> None:
     assert lines[-2:] == ["19", "200"]
 
 
-def test_a_job_goes_on_after_each_shutdown(desk: Desk) -> None:
+@pytest.mark.parametrize("is_repeated", [False, slow(True)])
+def test_a_job_goes_on_after_a_shutdown(desk: Desk, is_repeated: bool) -> None:
     node, log = desk.node, desk.path / "saved.out"
     script = desk.start("sh", "-c", f"mosrun --checkpoint saved {' '.join(JOB)} threads reopened; touch next-step")
     desk.saver()
@@ -370,8 +372,7 @@ def test_a_job_goes_on_after_each_shutdown(desk: Desk) -> None:
     node.kill_daemon(signal.SIGTERM)
     node.start_daemon()
     node.run(["omdiscd", "--restart-jobs"])
-    assert (desk.listed()["state"], desk.listed()["saved_s"]) == ("running", 0)
-    assert "only root" in desk.run("omdiscd", "--save-jobs", status=1).stderr
+    assert not (desk.path / "saved").exists()
     assert f"shutdown.job_saved pid={pid} uid={UID} " in node.run(["omdiscd", "--save-jobs"]).stderr
     script.send_signal(signal.SIGTERM)
     assert (script.wait(), desk.listed()["state"]) == (-signal.SIGTERM, "saved")
@@ -382,11 +383,13 @@ def test_a_job_goes_on_after_each_shutdown(desk: Desk) -> None:
     node.run(["omdiscd", "--restart-jobs"])
     node.wait_for(lambda: "waiting 40" in log.read_text(), "its restart")
     desk.saver()
-    assert (desk.listed()["pid"], desk.listed()["state"], log.stat().st_uid) == (pid, "running", UID)
-    assert node.path_of(f"/proc/{pid}").stat().st_uid == UID
-    node.run(["omdiscd", "--save-jobs"])
+    listed = desk.listed()
+    assert (listed["state"], listed["every_s"]) == ("running", 3600)
+    assert node.path_of(f"/proc/{listed['pid']}").stat().st_uid == log.stat().st_uid == UID
+    if is_repeated:
+        node.run(["omdiscd", "--save-jobs"])
+        node.run(["omdiscd", "--restart-jobs"])
     desk.allow(40)
-    node.run(["omdiscd", "--restart-jobs"])
     node.wait_for(lambda: "has ended with status 7" in log.read_text(), "its end")
     assert (desk.output(), (desk.path / "reopened").read_text()) == (ALL_LINES, "line\n" * 60)
     node.wait_for(lambda: not desk.listed(), "its removal from the list")

@@ -50,8 +50,10 @@ class FrameWriter:
         """Write one frame, whose payload is `parts`.  Raises OSError, MosixError."""
         if sum(map(len, parts)) > FRAME_BYTES_MAX:
             raise MosixError("too-large", f"its description is larger than {FRAME_BYTES_MAX >> 20} MiB")
-        for part in (head_of(self._count, tag, *parts), *filter(None, parts)):
-            self._write(part)
+        self._write(head_of(self._count, tag, *parts))
+        for part in parts:
+            if part:
+                self._write(part)
         self._count += 1
 
     def pass_on(self, frame: CheckpointFrame) -> None:

@@ -33,12 +33,12 @@ class CheckpointFile:
     pieces: dict[int, list[tuple[int, int, int]]]
     memory_bytes: int
 
-    def pages(self) -> Iterator[tuple[int, int, memoryview]]:
+    def pages(self) -> Iterator[tuple[int, int, bytes]]:
         """Read the file again, and yield PID, address and contents of each run of pages."""
         self.source.seek(0)
         for frame in read_frames(self.source):
             if frame.tag == frames.PAGES:
-                yield *_place_of(frame), memoryview(frame.payload)[PLACE.size :]
+                yield *_place_of(frame), frame.payload[PLACE.size :]
 
     def unpack(self, copy: int, size: int, fd: int) -> None:
         """Replace the contents of the file `fd` by those of a copy."""

@@ -40,6 +40,6 @@ async def start_keeper(order: StartOrder) -> None:
         starter.kill()
         complaint = b""
     if await starter.wait():
-        raise MosixError("not-restarted", "The job was not restarted: the starter has failed; see the daemon's log.")
+        raise MosixError("not-restarted", "the starter has failed; see the daemon's log")
     if complaint:
         raise MosixError.from_wire(json.loads(complaint))

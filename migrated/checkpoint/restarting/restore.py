@@ -11,6 +11,7 @@ import fcntl
 import os
 import signal
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -82,10 +83,7 @@ def restore_job(
             with contextlib.ExitStack() as ends:
                 restore = _plan(job, deputies | children.deputies, children, _gifts(job, streams, ends))
                 restore.begin()
-                written_bytes = 0
-                for pid, address, data in checkpoint.pages():
-                    restore.write_pages(pid, address, data)
-                    on_pages(written_bytes := written_bytes + len(data))
+                _write_pages(checkpoint, restore, on_pages)
                 children.end_stand_ins(restore.held)
                 for pid, account in accounts_for(job.pid, job.cpu).items():
                     if pid in restore.held:
@@ -101,6 +99,17 @@ def restore_job(
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
             raise
+
+
+def _write_pages(checkpoint: CheckpointFile, restore: TreeRestore, on_pages: Callable[[int], None]) -> None:
+    """A thread reads and checks the next frame meanwhile.  The job has all its ids by now, so it cannot take one."""
+    pages, written_bytes = checkpoint.pages(), 0
+    with ThreadPoolExecutor(1) as reader:
+        coming = reader.submit(next, pages, None)
+        while (run := coming.result()) is not None:
+            coming = reader.submit(next, pages, None)
+            restore.write_pages(*run)
+            on_pages(written_bytes := written_bytes + len(run[2]))
 
 
 def _adopt(job: SavedJob) -> None:

@@ -94,7 +94,7 @@ def main() -> None:
     except MosixError as error:
         print(json.dumps(error.to_wire()))
     except OSError as error:
-        print(json.dumps(MosixError("not-restarted", f"The job was not restarted: {error}.").to_wire()))
+        print(json.dumps(MosixError("not-restarted", str(error)).to_wire()))
 
 
 def _start(order: StartOrder) -> None:

@@ -24,9 +24,10 @@ def run(data: bytes) -> bool:
             out.add(frame[:4].ljust(4), frame[4:])
         source.truncate()
     try:
-        checkpoint = read_checkpoint(source)
+        checkpoint = read_checkpoint(source, checks_pages=False)
+        restored_bytes = sum(len(data) for _, _, data in checkpoint.pages())
     except MosixError:
         return False
-    assert sum(len(data) for _, _, data in checkpoint.pages()) == checkpoint.memory_bytes
+    assert restored_bytes == checkpoint.memory_bytes == read_checkpoint(source).memory_bytes
     assert checkpoint.job.pid in checkpoint.job.ids
     return True

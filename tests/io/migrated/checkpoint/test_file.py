@@ -25,6 +25,8 @@ WRITTEN = b"written\n"
 def refusal(data: bytes) -> str:
     with pytest.raises(MosixError) as caught:
         read_checkpoint(io.BytesIO(data))
+    with pytest.raises(MosixError):  # as a restart reads it
+        list(read_checkpoint(io.BytesIO(data), checks_pages=False).pages())
     return caught.value.code
 
 
