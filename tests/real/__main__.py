@@ -12,6 +12,7 @@ from pathlib import Path
 
 from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
+from tests.real.checkpoints import restarting
 from tests.real.journey import Outcome, Travel, journey, there_and_back
 from tests.real.programs import PROGRAMS, Program
 from tests.real.wandering import wandering
@@ -30,6 +31,7 @@ def main() -> int:
     parser.add_argument("--before", default="", metavar="COMMAND", help="run in its directory before --command")
     parser.add_argument("--result", action="append", default=[], metavar="FILE", help="one that --command leaves there")
     parser.add_argument("--seed", type=int, help="move at random moments, to random nodes, until the end")
+    parser.add_argument("--checkpoints", action="store_true", help="save and restart at random moments; do not move")
     parser.add_argument("--every", type=float, default=2.0, metavar="SECONDS", help="mean between these moves")
     parser.add_argument("--jobs", type=int, default=1, help="programs at a time (default: 1)")
     parser.add_argument("--write", action="store_true", help="update docs/conformance.md with these programs")
@@ -41,9 +43,10 @@ def main() -> int:
         command, results = f"sh -c {shlex.quote(options.command)}", tuple(options.result)
         programs = [Program("command", (), "", command, before=options.before, results=results)]
     travel = there_and_back if options.seed is None else wandering(options.seed, options.every)
+    travel = restarting(options.seed or 0) if options.checkpoints else travel
     install(sorted({package for program in programs for package in program.packages}))
     reset_ignored_internal_signals()
-    write = options.write and not options.command and options.seed is None
+    write = options.write and not options.command and travel is there_and_back
     outcomes = run(programs, options.name, options.jobs, travel, logs=options.logs, write=write)
     wrong = [outcome.name for outcome in outcomes if not outcome.same]
     print(f"{len(outcomes) - len(wrong)} identical, {len(wrong)} not{': ' if wrong else ''}{', '.join(wrong)}")

@@ -46,7 +46,14 @@ class Result(msgspec.Struct):
     told: str
 
 
-Travel = Callable[[dict[int, Node], NodeProcess, float], str]
+class Restarted(msgspec.Struct):
+    """The report on a program that has ended as another process."""
+
+    told: str
+    status: int
+
+
+Travel = Callable[[dict[int, Node], NodeProcess, float], str | Restarted]
 """Moves a running program, given the seconds that its unmoved run took, and returns a report."""
 
 
@@ -82,7 +89,7 @@ def journey(nodes: dict[int, Node], program: Program, travel: Travel = there_and
     return Outcome(program.name, True, moved.told)
 
 
-def _run(nodes: dict[int, Node], program: Program, disturb: Callable[[NodeProcess], str]) -> Result:
+def _run(nodes: dict[int, Node], program: Program, disturb: Callable[[NodeProcess], str | Restarted]) -> Result:
     home, place = nodes[1], f"{DIRECTORY}/{program.name}"
     home.run(["sh", "-c", f"rm -rf {place} && mkdir -p {place}"], user=USER)
     for name in program.sources:
@@ -91,19 +98,16 @@ def _run(nodes: dict[int, Node], program: Program, disturb: Callable[[NodeProces
         done = home.run(["sh", "-c", program.before], user=USER, directory=place, check=False, timeout_s=120)
         if done.returncode:
             raise Failed(f"cannot be prepared: {done.stderr.strip()[-200:]}")
-    with home.popen(
-        ["sh", "-c", f"exec {program.command}"],
-        user=USER,
-        directory=place,
-        stdout=f"{place}/said.out",
-        stderr=f"{place}/said.err",
-    ) as process:
+    command = f"exec {program.command} >>said.out 2>>said.err"
+    with home.popen(["sh", "-c", command], user=USER, directory=place) as process:
         told = disturb(process)
         used_s = 0.0
         while process.poll() is None:
             used_s = max(used_s, _used_s(home, process.pid))
             time.sleep(_POLL_S)
         status = process.wait(RUN_TIMEOUT_S)
+    if isinstance(told, Restarted):
+        told, status = told.told, told.status
     text = home.path_of(f"{place}/said.out").read_text() + home.path_of(f"{place}/said.err").read_text()
     if program.varies:
         text = re.sub(program.varies, "", text)

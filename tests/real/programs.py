@@ -111,10 +111,12 @@ PROGRAMS = (
         "`mdrun`: 2 ps of a box of water, two threads",
         "gmx mdrun -reprod -ntmpi 1 -ntomp 2 -pin off -deffnm run",
         ("run.mdp", "water.top"),
-        "gmx -quiet solvate -cs spc216.gro -box 2.4 2.4 2.4 -o water.gro -p water.top"
-        " && gmx -quiet grompp -f run.mdp -c water.gro -p water.top -o run.tpr -maxwarn 5",
+        "gmx -quiet solvate -nice 0 -cs spc216.gro -box 2.4 2.4 2.4 -o water.gro -p water.top"
+        " && gmx -quiet grompp -nice 0 -f run.mdp -c water.gro -p water.top -o run.tpr -maxwarn 5",
         ("run.gro",),
         varies=r".*",
     ),
     Program("octave", ("octave",), "eigenvalues and a differential equation", "octave-cli -qf work.m", ("work.m",)),
+    Program("go", ("golang-go",), "goroutines, timers, garbage collection", "./work", ("work.go",), "go build work.go"),
+    Program("R", ("r-base-core",), "regressions on resampled data", "Rscript work.R", ("work.R",)),
 )
