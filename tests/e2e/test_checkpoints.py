@@ -13,6 +13,7 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 from subprocess import CompletedProcess
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -22,9 +23,10 @@ from migrated.checkpoint.file.reader import decode_job
 from migrated.core.msgpack_paths import encode
 from omlab.cluster import Cluster
 from omlab.node import Node
-from omlab.process import NULL, PIPE, NodeProcess
+from omlab.process import NULL, PIPE, TERMINAL, NodeProcess
 from tests.e2e.conftest import PYTHON, migrate, read_line, status_field
 from tests.support.clusters import ask as request
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER, UID, REFUSED = "om", 1000, 125
@@ -83,6 +85,22 @@ class Desk:
 
     def contents(self) -> dict[str, bytes]:
         return {path.name: hashlib.sha256(path.read_bytes()).digest() for path in self.path.iterdir()}
+
+    def listed(self) -> dict[str, Any]:
+        """Its entry in the user's list of jobs; empty if there is none."""
+        jobs = json.loads(self.run("mosrun", "--list", "--json").stdout)["data"]["jobs"]
+        return next((job for job in jobs if job["path"] == f"{self.directory}/saved"), {})
+
+    def saver(self) -> int:
+        """Waits until the daemon knows it."""
+
+        def find() -> int:
+            records = self.node.path_of("/var/lib/openmosix/checkpoints").glob("*.json")
+            jobs = (json.loads(record.read_text()) for record in records)
+            (job,) = (job for job in jobs if job["path"] == f"{self.directory}/saved")
+            return job["saver_pid"] if job["saver_pid"] in self.node.processes() else 0
+
+        return int(self.node.wait_for(find, "its saver"))
 
     def output(self) -> str:
         return (self.path / "out").read_text()
@@ -234,6 +252,53 @@ def test_input_from_outside_needs_consent_and_signals_reach_the_job(desk: Desk) 
     assert not desk.processes()
 
 
+def test_a_restart_on_a_terminal_shows_its_progress_and_passes_on_ctrl_c(desk: Desk) -> None:
+    desk.end(desk.start("sh", "-c", "trap 'echo caught; exit 5' INT; echo waiting 20; while :; do sleep 1; done"))
+    on_terminal = {"stdin": TERMINAL, "stdout": TERMINAL, "stderr": TERMINAL}
+    with desk.node.popen(["mosrun", "--restart", "saved"], user=USER, directory=desk.directory, **on_terminal) as run:
+
+        def read_until(words: bytes) -> bytes:
+            seen = b""
+            while words not in seen:
+                seen += os.read(run.terminal, 4096)
+            return seen
+
+        assert b"\rrestore " in read_until(b"the job goes on as process")
+        os.write(run.terminal, b"\x03")
+        read_until(b"caught")
+        assert run.wait() == 5
+
+
+def test_memory_that_changes_during_a_periodic_save_is_stored_as_it_was_last(desk: Desk) -> None:
+    job = desk.start(*JOB, "large")
+    points = desk.node.path_of("/run/openmosix/fault-points")
+    points.mkdir(exist_ok=True)
+    hold, reached = points / "home-saved-early", points / "home-saved-early.reached"
+    hold.touch()
+    try:
+        command = desk.start("migrate", str(job.pid), "checkpoint", "saved", until="")
+        desk.node.wait_for(reached.exists, "the end of the rounds")
+        desk.allow(20)
+        assert read_line(job) == "waiting 40"
+    finally:
+        hold.unlink()
+        reached.unlink(missing_ok=True)
+    assert command.wait() == 0, command.communicate()
+    desk.allow(40)
+    assert job.wait() == 7
+    with (desk.path / "saved").open("r+b") as file:
+        last = max(one.offset for one in frames.read_frames(file) if one.tag == frames.PAGES) + frames.PLACE.size
+        byte = os.pread(file.fileno(), 1, last)
+        os.pwrite(file.fileno(), bytes([byte[0] ^ 1]), last)
+        before = desk.contents()
+        assert "wrong checksum" in desk.restart("--force", status=REFUSED).stderr
+        assert desk.contents() == before
+        os.pwrite(file.fileno(), byte, last)
+    desk.node.wait_for(lambda: not desk.processes(), "the end of its deputy")
+    desk.restart("--force")
+    assert desk.output() == ALL_LINES
+
+
 def test_a_failed_save_harms_neither_the_job_nor_the_previous_file(desk: Desk) -> None:
     job = desk.start(*JOB, "threads", "clocks")
     assert "is not a checkpoint" in desk.run("migrate", str(job.pid), "chkexit", "out", status=255).stderr
@@ -295,3 +360,64 @@ def test_a_restart_gives_no_right_that_its_caller_lacks(desk: Desk) -> None:
     lines = desk.run("nice", "-n", "19", "prlimit", "--nofile=200", "mosrun", "--restart", "saved").stdout.splitlines()
     assert {"Uid:\t1000\t1000\t1000\t1000", "CapPrm:\t0000000000000000"} <= set(lines)
     assert lines[-2:] == ["19", "200"]
+
+
+@pytest.mark.parametrize("is_repeated", [False, slow(True)])
+def test_a_job_goes_on_after_a_shutdown(desk: Desk, is_repeated: bool) -> None:
+    node, log = desk.node, desk.path / "saved.out"
+    script = desk.start("sh", "-c", f"mosrun --checkpoint saved {' '.join(JOB)} threads reopened; touch next-step")
+    desk.saver()
+    pid = desk.listed()["pid"]
+    desk.run("migrate", str(pid), "2")
+    node.kill_daemon(signal.SIGTERM)
+    node.start_daemon()
+    node.run(["omdiscd", "--restart-jobs"])
+    assert not (desk.path / "saved").exists()
+    assert f"shutdown.job_saved pid={pid} uid={UID} " in node.run(["omdiscd", "--save-jobs"]).stderr
+    script.send_signal(signal.SIGTERM)
+    assert (script.wait(), desk.listed()["state"]) == (-signal.SIGTERM, "saved")
+    assert not (desk.path / "next-step").exists()
+
+    node.wait_for(lambda: pid not in node.processes(), "its free id")
+    desk.allow(20)
+    node.run(["omdiscd", "--restart-jobs"])
+    node.wait_for(lambda: "waiting 40" in log.read_text(), "its restart")
+    desk.saver()
+    listed = desk.listed()
+    assert (listed["state"], listed["every_s"]) == ("running", 3600)
+    assert node.path_of(f"/proc/{listed['pid']}").stat().st_uid == log.stat().st_uid == UID
+    if is_repeated:
+        node.run(["omdiscd", "--save-jobs"])
+        node.run(["omdiscd", "--restart-jobs"])
+    desk.allow(40)
+    node.wait_for(lambda: "has ended with status 7" in log.read_text(), "its end")
+    assert (desk.output(), (desk.path / "reopened").read_text()) == (ALL_LINES, "line\n" * 60)
+    node.wait_for(lambda: not desk.listed(), "its removal from the list")
+
+
+def test_a_job_that_a_shutdown_cannot_end_is_listed_but_not_restarted(desk: Desk) -> None:
+    job = desk.start("mosrun", "--checkpoint", "saved", *JOB, stdin=PIPE)
+    saver = desk.saver()
+    refused = desk.node.run(["omdiscd", "--save-jobs"], check=False)
+    assert (refused.returncode, job.poll()) == (1, None)
+    assert "shutdown.job_not_saved" in refused.stderr
+    assert "whose data its end would lose" in refused.stderr
+    desk.node.run(["kill", "-STOP", str(saver)])
+    assert "has not answered" in desk.node.run(["omdiscd", "--save-jobs", "1"], check=False).stderr
+
+    desk.node.run(["kill", "-KILL", str(saver), str(job.pid)])  # as by a power cut
+    job.communicate()
+    assert "boot.restarting" not in desk.node.run(["omdiscd", "--restart-jobs"]).stderr
+    assert desk.listed()["state"] == "interrupted"
+    assert f"{desk.directory}/saved\n" in desk.run("mosrun", "--list").stdout
+    assert desk.directory not in desk.node.run(["runuser", "-u", "nobody", "--", "mosrun", "--list"]).stdout
+    desk.allow(20, 40)
+    desk.restart("--force", "--new-input")
+    assert (desk.output(), desk.listed()) == (ALL_LINES, {})
+
+
+def test_a_confined_job_is_not_restarted_outside_its_confinement(desk: Desk) -> None:
+    job = desk.start("setpriv", "--no-new-privs", "mosrun", "--checkpoint", "saved", *JOB)
+    desk.saver()
+    assert "no_new_privs" in desk.node.run(["omdiscd", "--save-jobs"], check=False).stderr
+    assert (desk.listed()["state"], job.poll()) == ("running", None)

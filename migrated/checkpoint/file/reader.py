@@ -21,7 +21,7 @@ _FILES: Final[msgspec.msgpack.Decoder[list[SavedFile]]] = msgspec.msgpack.Decode
 
 @dataclass
 class CheckpointFile:
-    """A file that has been checked from end to end.
+    """A file that has been checked from end to end, except perhaps for its memory, which `pages` checks.
 
     `pieces`: for each copy, the offset in it, the offset in `source` and the length of each of its DATA frames.
     """
@@ -50,16 +50,16 @@ class CheckpointFile:
                 target.write(os.pread(self.source.fileno(), length, offset))
 
 
-def read_checkpoint(source: BinaryIO) -> CheckpointFile:
+def read_checkpoint(source: BinaryIO, *, checks_pages: bool = True) -> CheckpointFile:
     """Read the whole file.  Keeps the descriptions in memory, but no pages and no copies."""
     source.seek(0)
-    rest = read_frames(source)
+    rest = read_frames(source, "check" if checks_pages else "skip")
     fate, job = read_beginning(rest)
     files: list[SavedFile] | None = None
     pieces: dict[int, list[tuple[int, int, int]]] = {}
     pids, memory_bytes = {state.pid for state in job.states}, 0
     for frame in rest:
-        length = len(frame.payload) - PLACE.size
+        length = frame.length - PLACE.size
         if frame.tag == frames.PAGES and _place_of(frame)[0] in pids:
             memory_bytes += length
         elif frame.tag == frames.DATA:
