@@ -6,9 +6,11 @@ The rules are openMosix's: the process has no `cantmove` reason and is not locke
 
 from __future__ import annotations
 
+import math
+
 from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts
 from balancer.hysteresis import may_return, residence_left_s
-from balancer.memory import fits, room_needed
+from balancer.memory import MB, fits, room_needed
 
 LOCKED = "it is locked (by mosrun -L, nomig, runon, runhome or its lock file)"
 
@@ -62,9 +64,12 @@ def pair_reason(
         return "it lacks an instruction that the process uses"
     if peer.incompatible and peer.node != process.home and peer.node not in process.also_allowed:
         return peer.incompatible
-    size = room_needed(process.rss_bytes, process.soon_bytes, emergency=emergency)
+    if not emergency and process.asked_cpus > math.ceil(peer.cpus):
+        return f"it has fewer than the {process.asked_cpus} processors that the job has asked for"
+    size = room_needed(process.rss_bytes, process.soon_bytes, emergency=emergency, asked_bytes=process.asked_bytes)
     if not fits(size, peer.mem_free, peer.mem_total) and not (paging and size <= peer.mem_total):
-        return "too little memory free"
+        asked = f" for the {size / MB:.0f} MB that the job has asked for" if size == process.asked_bytes > 0 else ""
+        return f"too little memory free{asked}"
     if not emergency and not may_return(process, peer.node, nodes, limits):
         return "the process was there a moment ago"
     return ""

@@ -167,11 +167,14 @@ class Departures:
         self._asking = out
         core.ring.note(out.move, MoveOutcome("asking", f"asking node {node} for room"))
         process = out.process
+        asked_bytes = process.asked_bytes if out.move.step == "load" else 0.0
         ask = LeaseAsk(
             core.node,
             out.ask_id,
             process.demand,
-            room_needed(process.rss_bytes, process.soon_bytes, emergency=out.move.step == "memory"),
+            room_needed(
+                process.rss_bytes, process.soon_bytes, emergency=out.move.step == "memory", asked_bytes=asked_bytes
+            ),
             core.peers.load_of(node, core.gossip),
             out.move.step,
             LEASE_S + 3 * (core.move_cost.seconds(process.rss_bytes) + core.move_cost.transfer_s(process.rss_bytes)),

@@ -38,6 +38,8 @@ class ProcessSample(msgspec.Struct, gc=False):
     avoided: frozenset[int] = frozenset()  # nodes that lack an instruction which it uses
     also_allowed: frozenset[int] = frozenset()  # incompatible nodes that can run it all the same
     is_freezable: bool = False  # in spite of its vetoes; only known while memory is running out
+    asked_cpus: int = 0  # what its user has said that it needs; 0 if unknown
+    asked_bytes: float = 0.0
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):

@@ -76,8 +76,10 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     remaining_s: float | None = None  # CPU time left to it, by earlier runs of its program; None without any
     is_sure: bool = False  # those runs are good evidence even for a process that has only just started
     program_loss: float = 0.0  # seconds that its program loses away per second of CPU time
-    avoided: frozenset[int] = frozenset()  # see ProcessSample, also for the next
+    avoided: frozenset[int] = frozenset()  # see ProcessSample, also for the next three
     also_allowed: frozenset[int] = frozenset()
+    asked_cpus: int = 0
+    asked_bytes: float = 0.0
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):

@@ -24,12 +24,13 @@ def shortage_bytes(used_bytes: float, total_bytes: float) -> float:
     return max(0.0, used_bytes - USABLE * total_bytes)
 
 
-def room_needed(rss_bytes: float, soon_bytes: float, *, emergency: bool) -> float:
+def room_needed(rss_bytes: float, soon_bytes: float, *, emergency: bool, asked_bytes: float = 0.0) -> float:
     """What a target must have free for a process that is expected to grow by `soon_bytes`.
 
     In an `emergency` a part of that must do. A process that grows fast would otherwise fit nowhere.
+    Only then may the target have less than the `asked_bytes` that its user has named.
     """
-    return rss_bytes + (min(soon_bytes, rss_bytes / 2) if emergency else soon_bytes)
+    return rss_bytes + min(soon_bytes, rss_bytes / 2) if emergency else max(rss_bytes + soon_bytes, asked_bytes)
 
 
 def fits(rss_bytes: float, free_bytes: float, total_bytes: float) -> bool:

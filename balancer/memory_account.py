@@ -22,6 +22,8 @@ class MemoryAccount:
         self.used = 0.0
         self.spare_for_guests = math.inf
         """What guests can take at most, since they may have a limit of their own.  Without any promises."""
+        self.asked = 0.0
+        """What the processes here have asked for and do not use yet.  It keeps guests out, but is no shortage."""
         self._leases = leases
         self._reserved: dict[Hashable, tuple[float, float]] = {}  # the size, and until when
 
@@ -35,7 +37,7 @@ class MemoryAccount:
 
     def free_for_guests(self) -> float:
         """How much more may be promised to guests."""
-        return max(0.0, min(self.total - self.used, self.spare_for_guests) - self.promised())
+        return max(0.0, min(self.total - self.used - self.asked, self.spare_for_guests) - self.promised())
 
     def reserve(self, key: Hashable, size: float, until: float) -> None:
         """Promise memory.  This replaces an earlier reservation with the same key."""

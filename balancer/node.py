@@ -227,7 +227,7 @@ class BalancerCore:
         table = self.processes
         table.update(event.processes, now, relative_speed(settings.speed), settings.decay)
         self.memory.total, self.memory.used = event.mem_total, max(0.0, event.mem_used - table.held_bytes())
-        self.memory.spare_for_guests = event.mem_for_guests
+        self.memory.spare_for_guests, self.memory.asked = event.mem_for_guests, table.unused_asked_bytes()
         self._other_load, self._guests = event.other_load, event.guests
         self.placing.tick(now)
         self.memory.expire(now)

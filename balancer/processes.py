@@ -140,6 +140,8 @@ class TrackedProcess:
             FORESIGHT_S * self.growth_per_s,
             avoided=sample.avoided,
             also_allowed=sample.also_allowed,
+            asked_cpus=sample.asked_cpus,
+            asked_bytes=sample.asked_bytes,
         )
 
 
@@ -157,6 +159,11 @@ class ProcessTable:
     def held_bytes(self) -> float:
         """The memory of the suspended processes."""
         return sum(t.sample.rss_bytes for t in self.tracked.values() if t.held_until and t.sample is not None)
+
+    def unused_asked_bytes(self) -> float:
+        """The memory that the processes have asked for and do not use yet."""
+        samples = (t.sample for t in self.tracked.values() if t.sample is not None)
+        return sum([max(0.0, sample.asked_bytes - sample.rss_bytes) for sample in samples])
 
     def growth_bytes(self) -> float:
         """The expected memory growth of the running processes during a move."""

@@ -19,7 +19,8 @@ class Hints(msgspec.Struct, frozen=True):
     time, scaled to the standard processor, and its age.  `left`: the nodes it has left, and how many seconds ago.
     `locked` and the decay of its statistics are set by its user.  `with_children`, for a move home: restore the
     children that it has forked away in place too, or leave the tree where it is.  `is_urgent`: it could use
-    up its node's memory if it ran on during the move.
+    up its node's memory if it ran on during the move.  `asked_cpus`, `asked_bytes`: its share of what its Slurm job
+    has asked for.
     """
 
     ask_id: Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)] = 0
@@ -32,6 +33,8 @@ class Hints(msgspec.Struct, frozen=True):
     own_interval_s: Annotated[int, msgspec.Meta(ge=1, le=65535)] = 2
     with_children: bool = False
     is_urgent: bool = False
+    asked_cpus: Annotated[int, msgspec.Meta(ge=0, le=1 << 30)] = 0
+    asked_bytes: Annotated[float, msgspec.Meta(ge=0)] = 0.0
 
 
 NO_HINTS = Hints()

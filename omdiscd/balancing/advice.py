@@ -82,6 +82,7 @@ class Advice:
         tracked = self._core.processes.tracked.get(pid)
         facts = tracked.facts(time.monotonic()) if tracked is not None else None
         if facts is not None:
+            known = msgspec.structs.replace(known, asked_cpus=facts.asked_cpus, asked_bytes=facts.asked_bytes)
             return msgspec.structs.replace(known, ask_id=0, cpu_s=facts.cpu_s, age_s=facts.age_s, left=facts.left)
         cpu_s = cpu_used_s(pid) * relative_speed(self._core.settings.speed)
         return msgspec.structs.replace(known, ask_id=0, cpu_s=known.cpu_s + cpu_s)

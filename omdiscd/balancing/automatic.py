@@ -29,6 +29,7 @@ _SERVICE_OF_USER = "it is a service of systemd --user"
 _SYSTEM_ACCOUNT = "it belongs to the system (a system account, outside any login session)"
 _OWN_MODULE = re.compile(r"(moscmd|migrated|omdiscd|omlab|openmosixview)\.[a-z_.]+")
 _USER_SERVICE = re.compile(r"/user@\d+\.service/(init\.scope|([^/]+\.slice/)*[^/]+\.service)(/|$)")
+_OF_SLURM = re.compile(r"/system\.slice/(slurmd\.service|([^/]+_)?slurmstepd\.scope)(/|$)")
 
 
 @dataclass(frozen=True)
@@ -90,6 +91,8 @@ def remedy_for(exempt: str, uid: int) -> str:
 
 
 def _service_reason(seen: Seen, control_group: str) -> str:
+    if seen.uid >= FIRST_ORDINARY_UID and _OF_SLURM.search(control_group):
+        return ""
     if "/system.slice/" in control_group or control_group.startswith("/init.scope"):
         return _SYSTEM_SERVICE
     # Some terminal emulators run as user services, and the jobs started in them with them.

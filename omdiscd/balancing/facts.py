@@ -31,6 +31,7 @@ from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.local_calls import LocalCalls
 from omdiscd.balancing.programs import DesktopClients, control_group
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
+from omdiscd.balancing.slurm_tasks import shares_of, slurm_tasks_of
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.program_keys import (
     arguments_key,
@@ -183,7 +184,18 @@ class ProcessFactsOfHere:
                 surveys -= asked
             samples.append(sample)
         self._local_calls.keep_only(in_the_kernel)
+        self._add_asked(samples)
         return samples
+
+    def _add_asked(self, samples: list[ProcessSample]) -> None:
+        """Give each process its share of what its Slurm job has asked for.  A guest's home has worked that out."""
+        busy = slurm_tasks_of(sample.pid for sample in samples if sample.program)
+        shares = shares_of(busy | slurm_tasks_of(entry.pid for entry in self._migration.away())) if busy else {}
+        for sample in samples:
+            if (guest := self._guests.get(sample.pid)) is not None:
+                sample.asked_cpus, sample.asked_bytes = guest.hints.asked_cpus, guest.hints.asked_bytes
+            elif sample.pid in shares:
+                sample.asked_cpus, sample.asked_bytes = shares[sample.pid]
 
     def obstacles(self, pid: int, now: float) -> tuple[list[str], str]:
         """Return the reasons that keep the balancer from moving this process now, and advice for its user."""

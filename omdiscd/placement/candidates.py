@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import os
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from balancer.candidates import LOCKED
 from balancer.lifetimes import Executable
+from balancer.slots import NodeSize
 from migrated.catch.compilations import only_links
 from migrated.catch.describe import owner_of
 from migrated.catch.description import JobOwner
@@ -16,6 +19,7 @@ from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.programs import control_group
 from omdiscd.balancing.sampler import Seen
+from omdiscd.balancing.slurm_tasks import SlurmTask
 from omdiscd.io.program_keys import arguments_of, program_names
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
@@ -68,6 +72,12 @@ def runnable_on(allowed: frozenset[int] | None, pid: int, path: str, loads: Catc
     if loads is None or not loads.wider or profile_of(path).may_hide_avx512 or is_portable_process(pid):
         return allowed
     return (frozenset(host.node for host in loads.hosts) if allowed is None else allowed) - loads.wider
+
+
+def large_enough(allowed: frozenset[int] | None, task: SlurmTask, hosts: Iterable[NodeSize]) -> frozenset[int]:
+    """`allowed` without the hosts that have fewer processors or less free memory than a task of Slurm has asked for."""
+    large = (host.node for host in hosts if math.ceil(host.cpus) >= task.cpus and host.free_bytes >= task.memory_bytes)
+    return frozenset(node for node in large if allowed is None or node in allowed)
 
 
 def check_before_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> None:

@@ -29,6 +29,7 @@ from migrated.catch.kill_timer import KillTimer
 from migrated.catch.messages import BEAT_S, Caught, FromPlacer
 from migrated.catch.packets import PacketChannel
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from omdiscd.balancing.slurm_tasks import slurm_task_of
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.candidates import (
     ExecCaller,
@@ -36,6 +37,7 @@ from omdiscd.placement.candidates import (
     allowed_nodes,
     check_after_exec,
     check_before_exec,
+    large_enough,
     read_caller,
     rule_against,
     runnable_on,
@@ -261,6 +263,9 @@ class Catcher:
         """Complete the ticket of a process that is inside its exec.  Raises NotWanted, StaysHome, OSError."""
         ticket, program = attempt.ticket, attempt.program
         ticket.allowed = allowed = self._allowed(attempt.pid, program.path)
+        if self._loads is not None and (task := slurm_task_of(attempt.pid)) is not None:
+            ticket.allowed = allowed = large_enough(allowed, task, self._loads.hosts)
+            ticket.need_bytes = max(ticket.need_bytes, task.memory_bytes // task.cpus)
         has_host = bool(self._slots.better_hosts(now, allowed, ticket.need_bytes))
         if not has_host and not (program.profile.waits_for_room and self._slots.jobs_away and allowed != frozenset()):
             raise NotWanted
