@@ -103,6 +103,13 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         lambda i: whois(i.words[0] if i.words else None, i.as_json),
     ),
     "nproc": Subcommand("", 0, 0, "the number of jobs that keeps the cluster busy, for make -j", lambda i: _nproc(i)),
+    "slurm-config": Subcommand(
+        "", 0, 0, "print a slurm.conf that gives the cluster a queue; as root, also write its two scripts",
+        lambda i: _slurm_config(i),
+    ),
+    "slurm-update": Subcommand(
+        "", 0, 0, "tell Slurm the present size of the cluster; slurmd runs this by itself", lambda i: _slurm_update(i)
+    ),
     "setspeed": Subcommand(
         "SPEED|auto", 1, 1, "override the measured speed of the node (1-65535); auto undoes it",
         lambda i: setspeed(i.words[0], i.node, i.as_json),
@@ -222,6 +229,20 @@ def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
 def _nproc(given: Invocation) -> int:
     _require_this_node(given)
     return nproc(given.as_json)
+
+
+def _slurm_config(given: Invocation) -> int:
+    from moscmd.slurm.commands import slurm_config
+
+    _require_this_node(given)
+    return slurm_config(given.as_json)
+
+
+def _slurm_update(given: Invocation) -> int:
+    from moscmd.slurm.commands import slurm_update
+
+    _require_this_node(given)
+    return slurm_update(given.as_json)
 
 
 def _doctor(given: Invocation) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from moscmd.command import print_json, printable
 from moscmd.mosctl_queries import FLAGS
@@ -53,21 +53,30 @@ def nproc(as_json: bool) -> int:
 
 def usable_processors() -> UsableProcessors:
     """The processors on which the children of this process can run.  Raises MosixError."""
+    own, hosts, why_alone = home_and_hosts(for_caller=True)
+    if (bound := cpu_count()) < own["cpus"]:
+        return _alone(bound, "this process is bound to some processors")
+    if not hosts:
+        return _alone(own["cpus"], why_alone)
+    return UsableProcessors(sum(row["cpus"] for row in (own, *hosts)), own["cpus"], [row["node"] for row in hosts])
+
+
+def home_and_hosts(*, for_caller: bool) -> tuple[dict[str, Any], list[dict[str, Any]], str]:
+    """The facts of this node, those of the nodes that take its jobs, and the reason if none does.  Raises MosixError.
+
+    For `for_caller` see `ask_problems`.
+    """
     table = request("node.table", {"heard": True}, timeout_s=QUERY_S)
-    answer = ask_problems(for_caller=True)
+    answer = ask_problems(for_caller=for_caller)
     unfit = {int(node): "; ".join(why) for node, why in answer["problems"].items()}
     rows = {row["node"]: row for row in table["nodes"] if row["up"]}
     own = rows.pop(table["node"], None) or request("node.facts", {"node": 0}, timeout_s=QUERY_S)
-    if (bound := cpu_count()) < own["cpus"]:
-        return _alone(bound, "this process is bound to some processors")
     if why := answer.get("caller_stays") or unfit.get(answer["node"]):
-        return _alone(own["cpus"], why)
+        return own, [], why
     if own["status"] & _KEEPS_JOBS:
-        return _alone(own["cpus"], "this node keeps its processes (see mosctl status)")
+        return own, [], "this node keeps its processes (see mosctl status)"
     hosts = [row for node, row in rows.items() if not row["status"] & _TAKES_NONE and node not in unfit]
-    if not hosts:
-        return _alone(own["cpus"], "no other node takes your jobs (see mosctl doctor)")
-    return UsableProcessors(sum(row["cpus"] for row in (own, *hosts)), own["cpus"], [row["node"] for row in hosts])
+    return own, hosts, "" if hosts else "no other node takes your jobs (see mosctl doctor)"
 
 
 def _alone(cpus: int, why: str) -> UsableProcessors:

@@ -35,6 +35,8 @@ complete -c mosctl -n __fish_use_subcommand -a 'getdecay' -d 'how fast the balan
 complete -c mosctl -n __fish_use_subcommand -a 'gettune' -d 'openMosix'\''s cost parameters, which have no effect here'
 complete -c mosctl -n __fish_use_subcommand -a 'whois' -d 'the number of this node or of a host, or the address of a node'
 complete -c mosctl -n __fish_use_subcommand -a 'nproc' -d 'the number of jobs that keeps the cluster busy, for make -j'
+complete -c mosctl -n __fish_use_subcommand -a 'slurm-config' -d 'print a slurm.conf that gives the cluster a queue; as root, also write its two scripts'
+complete -c mosctl -n __fish_use_subcommand -a 'slurm-update' -d 'tell Slurm the present size of the cluster; slurmd runs this by itself'
 complete -c mosctl -n __fish_use_subcommand -a 'setspeed' -d 'override the measured speed of the node (1-65535); auto undoes it'
 complete -c mosctl -n __fish_use_subcommand -a 'setyard' -d 'set the unit in which loads are shown'
 complete -c mosctl -n __fish_use_subcommand -a 'setdecay' -d 'every INTERVAL s, keep SLOW or FAST thousandths of a process'\''s statistics'

@@ -1,0 +1,92 @@
+"""The text of the files in /etc/slurm.  Sources: slurm.conf(5), and Slurm's guides to licences and job submit plugins.
+
+Slurm cannot resize a node without a restart that kills jobs.  A partition's MaxCPUsPerNode can change, but a waiting
+job that exceeds it once is held for good.  So the node is larger than any cluster, every job takes licences for its
+processors and memory, and a reservation withholds the licences that the cluster does not cover.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+from importlib.resources import files
+from pathlib import Path
+from typing import Final, NamedTuple
+
+
+class SlurmSize(NamedTuple):
+    """Processors, and memory in MiB."""
+
+    cpus: int
+    memory_mib: int
+
+
+SUBMIT_SCRIPT, UPDATE_SCRIPT = "job_submit.lua", "openmosix-update"
+MARK: Final = "Written by mosctl slurm-config."
+"""In every file that may be replaced."""
+RESERVATION: Final = "openmosix"
+LARGEST: Final = SlurmSize(4096, 64 << 20)
+UPDATE_S: Final = 10
+
+
+def licences(size: SlurmSize) -> str:
+    """The size in Slurm's syntax for licences."""
+    return f"cpus:{size.cpus},memory:{size.memory_mib}"
+
+
+def withheld(size: SlurmSize) -> SlurmSize:
+    """What to reserve so that `size` is left.  Slurm takes no reservation of 0."""
+    return SlurmSize(max(1, LARGEST.cpus - size.cpus), max(1, LARGEST.memory_mib - size.memory_mib))
+
+
+def slurm_conf(directory: Path) -> str:
+    """The paths and the account are those of Debian's packages."""
+    return f"""\
+# {MARK} Slurm runs on this machine only; openMosix spreads its jobs.
+ClusterName=openmosix
+SlurmctldHost=localhost
+SlurmUser=slurm
+StateSaveLocation=/var/lib/slurm/slurmctld
+SlurmdSpoolDir=/var/lib/slurm/slurmd
+SlurmctldPidFile=/run/slurmctld.pid
+SlurmdPidFile=/run/slurmd.pid
+SlurmctldLogFile=/var/log/slurm/slurmctld.log
+SlurmdLogFile=/var/log/slurm/slurmd.log
+JobCompType=jobcomp/filetxt
+JobCompLoc=/var/log/slurm/jobs.log
+MaxArraySize=10001
+ReturnToService=2
+
+# Set no TaskPlugin: a job that is bound to processors of this machine stays here.
+ProctrackType=proctrack/linuxproc
+
+# These numbers are upper bounds. Each job takes licences for its processors and its MiB of memory, and the
+# reservation "{RESERVATION}" leaves as many as the cluster has at the moment.
+SlurmdParameters=config_overrides
+NodeName=localhost CPUs={LARGEST.cpus} Sockets=1 CoresPerSocket={LARGEST.cpus} RealMemory={LARGEST.memory_mib}
+PartitionName=openmosix Nodes=localhost Default=YES
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core
+Licenses={licences(LARGEST)}
+JobSubmitPlugins=lua
+SchedulerParameters=bf_licenses,bf_interval=5
+HealthCheckProgram={directory / UPDATE_SCRIPT}
+HealthCheckInterval={UPDATE_S}
+"""
+
+
+def submit_script(nodes: Iterable[SlurmSize]) -> str:
+    """The job submit plugin, for a cluster with nodes of these sizes."""
+    sizes = ", ".join(f"{{cpus = {cpus}, mib = {mib}}}" for cpus, mib in sorted(set(nodes)))
+    head = f'-- {MARK} Changes are lost.\nlocal RESERVATION = "{RESERVATION}"\nlocal NODES = {{{sizes}}}\n\n'
+    return head + files(__package__).joinpath(SUBMIT_SCRIPT).read_text()
+
+
+def update_script(python: str) -> str:
+    """The health check, which Slurm runs without arguments and without a PATH."""
+    return f"""\
+#!/bin/sh
+# {MARK}
+export PATH=/usr/local/bin:/usr/bin:/bin
+exec {shlex.quote(python)} -P -m moscmd.mosctl slurm-update
+"""
