@@ -26,7 +26,7 @@ MARK: Final = "Written by mosctl slurm-config."
 """In every file that may be replaced."""
 RESERVATION: Final = "openmosix"
 LARGEST: Final = SlurmSize(4096, 64 << 20)
-UPDATE_S: Final = 10
+UPDATE_S: Final = 20
 
 
 def licences(size: SlurmSize) -> str:
