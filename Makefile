@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup lint check test test-slow browser demo conformance real corpus faults soak stress fuzz vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup lint check test test-slow browser demo conformance real corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -55,6 +55,11 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 	@sh setup/vm.sh
 	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -o log_level=INFO \
 		--log-format='%(asctime)s %(message)s' -vv tests/vm $(ARGS)
+
+slurm: setup ## Debian's Slurm and its clients on three virtual nodes; 15 minutes (root, installs)
+	@sh setup/slurm.sh
+	@$(BIN)/python -m compileall -q $(PACKAGES)
+	$(BIN)/pytest -o python_files='scenario_*.py' -o timeout=900 -rP tests/slurm $(PYTEST_ARGS)
 
 soak: setup ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
 	$(BIN)/python -m tests.soak $(ARGS)
