@@ -56,7 +56,7 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -o log_level=INFO \
 		--log-format='%(asctime)s %(message)s' -vv tests/vm $(ARGS)
 
-slurm: setup ## Debian's Slurm and its clients on three virtual nodes; 15 minutes (root, installs)
+slurm: setup ## Debian's Slurm and its clients on three virtual nodes (root, installs)
 	@sh setup/slurm.sh
 	@$(BIN)/python -m compileall -q $(PACKAGES)
 	$(BIN)/pytest -o python_files='scenario_*.py' -o timeout=900 -rP tests/slurm $(PYTEST_ARGS)
