@@ -204,6 +204,8 @@ def test_a_parent_leaves_a_child_frozen_that_is_on_its_way(home: Node) -> None:
         with held(home, "home-dumped") as reached:
             childs_move = stack.enter_context(home.popen(["migrate", child, "2"]))
             reached()
+            status = home.path_of(f"/proc/{child}/status")
+            home.wait_for(lambda: "State:\tR" not in status.read_text(), "its sleep after CRIU's detach")
             before = time_run.read_text()
             home.run(["kill", "-CONT", shim])
             assert parents_move.wait() == 255

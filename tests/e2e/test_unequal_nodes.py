@@ -171,6 +171,7 @@ def placed_job(home: Node, host: Node, user: str, *options: str) -> NodeProcess:
 
 
 @pytest.mark.history
+@pytest.mark.timeout(300)
 def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(run_label: str) -> None:
     """Each node is home and host, so the shims of both releases meet in both roles."""
     with (
