@@ -17,7 +17,6 @@ from typing import Any
 
 from moscmd.command import CommandParser, run
 from moscmd.mosctl_request import problems_of_nodes
-from moscmd.mosrun_checkpoints import list_jobs, save_own_program, use_checkpoint
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
@@ -137,12 +136,14 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in ("--help", "--version"):
         parser().parse_args(arguments)
         return EXIT_OWN_FAULT
-    if arguments and arguments[0] in ("--restart", "--inspect"):
-        return use_checkpoint(arguments)
-    if arguments and arguments[0] == "--list":
-        return list_jobs(arguments)
+    if arguments and arguments[0] in ("--restart", "--inspect", "--list"):
+        from moscmd.mosrun_checkpoints import list_jobs, use_checkpoint  # not at the top: that delays every job
+
+        return list_jobs(arguments) if arguments[0] == "--list" else use_checkpoint(arguments)
     options = parse_wishes(list(arguments))
     if options.checkpoint is not None:
+        from moscmd.mosrun_checkpoints import save_own_program
+
         save_own_program(options.program[0], options.checkpoint, options.every_s)
     if options.is_mpi:
         os.environ.update(MPI_ENVIRONMENT | os.environ)
