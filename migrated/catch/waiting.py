@@ -73,7 +73,7 @@ _CALL_OFFSET: Final = len(_WAIT) - 4
 """The `syscall` of the loop at 2.  A call that is made there is followed by pause(2)."""
 _SCRATCH_BYTES: Final = 32 + len(_CODE)
 _MARK: Final = int.from_bytes(b"om-waits", "little")
-_PAUSE, _EXECVE, _EXECVEAT = 34, 59, 322
+_PAUSE: Final = 34
 _CALLS: Final = (_PAUSE, Call.GETITIMER, Call.PRCTL)
 _AT_BASE, _AT_ENTRY, _AT_VDSO = 7, 9, 33
 _ELF_ENTRY_OFFSET: Final = 24
@@ -219,7 +219,7 @@ def find_waiting() -> Iterator[tuple[int, int]]:
 
 def _is_untouched(registers: Registers, auxiliary: dict[int, int], memory: int) -> bool:
     """Whether the process is leaving execve(2), or is in the page fault of its first instruction."""
-    if registers.orig_rax in (_EXECVE, _EXECVEAT):
+    if registers.orig_rax in (Call.EXECVE, Call.EXECVEAT):
         return registers.rax == 0
     is_at_entry = registers.rip == _entry_point(auxiliary, memory)
     return is_at_entry and not any((registers.rax, registers.rbx, registers.rbp, registers.rdi))
