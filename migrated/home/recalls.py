@@ -221,7 +221,10 @@ class HomeRecalls:
         return self._give_up(link, wanted, obstacle) if obstacle else 0
 
     async def _wait_for_taken_id(self, why: str, is_over: Callable[[], Awaitable[bool]]) -> bool:
-        """If one of the tree's ids is taken, wait until it is free.  Returns whether there was one."""
+        """If one of the tree's ids is taken, wait until it is free.  Returns whether the wait was announced.
+
+        A short wait does not count: a failed attempt leaves the deputies of orphans as zombies until init reaps them.
+        """
         if await is_over() or not (taken := self._taken_ids()):
             return False
         for turn in itertools.count(1):
@@ -230,7 +233,7 @@ class HomeRecalls:
                 break
             if turn == _SILENT_PAUSES:
                 announce_taken_id(self._home, why, taken[0])
-        return True
+        return turn > _SILENT_PAUSES
 
     def _taken_ids(self) -> list[int]:
         """The tree's ids that home has given to others in spite of `id_claim` and `ids_away`."""

@@ -29,6 +29,14 @@ if sys.argv[1:]:
     os.system("sleep 99 &")  # an orphan rules out a local guest
 os.listdir("/run/openmosix/hpc")
 """
+REAPS_LATE = """
+import ctypes, os, subprocess, sys, time
+ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)  # PR_SET_CHILD_SUBREAPER
+job = subprocess.Popen(sys.argv[1:])
+while (ended := os.waitpid(-1, os.WNOHANG))[0] != job.pid:
+    time.sleep(0 if ended[0] else 0.7)
+os._exit(128 + os.WTERMSIG(ended[1]))
+"""
 SENDS = """
 import socket, subprocess, sys
 ours, theirs = socket.socketpair()
@@ -54,8 +62,10 @@ def barred(home: Node) -> Iterator[None]:
 
 @pytest.mark.usefixtures("barred")
 def test_a_job_without_a_recovery_point_is_killed(home: Node, screen: Screen) -> None:
+    """Each attempt leaves a zombie with the orphan's id for a moment.  That must not restart the time limit."""
     home.path_of("/tmp/needs_home.py").write_text(NEEDS_HOME)
-    screen.type(f"{PYTHON} -IS /tmp/needs_home.py waits; echo status $?\n")
+    home.path_of("/tmp/reaps_late.py").write_text(REAPS_LATE)
+    screen.type(f"{PYTHON} -IS /tmp/reaps_late.py {PYTHON} -IS /tmp/needs_home.py waits; echo status $?\n")
     screen.expect("ready")
     pid = screen.expect(".").split()[0]
     home.run(["migrate", pid, "2"])
