@@ -23,6 +23,7 @@ _IDLE_LOOKS = 4
 """So many in a row must find no thread busy, since the threads are not all seen at the same moment."""
 _FUSE_WAIT = re.compile(b"request_wait_answer|fuse_.*request")
 """The kernel function in which a thread waits for a FUSE server, or the caller into which it is inlined."""
+_PASSING_WAIT = re.compile(b"^0$|seccomp|" + _FUSE_WAIT.pattern)
 _SHORTEST_PAUSE_S, _LONGEST_PAUSE_S = 0.002, 0.1
 
 
@@ -67,6 +68,13 @@ async def until_idle(pids: Callable[[], Iterable[int]]) -> None:
     while (looks := 0 if any(map(_has_busy_thread, pids())) else looks + 1) < _IDLE_LOOKS:
         pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         await asyncio.sleep(_SHORTEST_PAUSE_S if looks else pause_s)
+
+
+def is_passing_through(tid: int) -> bool:
+    """Whether a thread in a system call runs, or waits for its supervisor or a file, and so goes on by itself."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return bool(_PASSING_WAIT.search(read_proc(tid, "wchan"))) or state_of(tid) in "RD"
+    return False
 
 
 def _has_busy_thread(pid: int) -> bool:

@@ -19,6 +19,7 @@ from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import OPEN, OPENAT
 from migrated.probe.fds import open_flags
 from migrated.probe.status import syscalls_of_threads
+from migrated.probe.thread_activity import is_passing_through
 from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
 
 
@@ -65,7 +66,11 @@ class HeldFifo(NamedTuple):
 
 
 def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tuple[int, str], FifoOpening | None]:
-    """The open(2) calls that are blocked on a FIFO, by thread and call; None for those in `known`."""
+    """The open(2) calls that are blocked on a FIFO, by thread and call; None for those in `known`.
+
+    Calls that go on by themselves are left alone.  If a name is looked up while it is being created, the kernel
+    unhashes its dentry, and the new file shows as deleted.  Source: fuse_dentry_revalidate in fs/fuse/dir.c.
+    """
     found: dict[tuple[int, str], FifoOpening | None] = {}
     for pid in pids:
         for tid, call in syscalls_of_threads(pid):
@@ -74,6 +79,8 @@ def fifo_openings(pids: Iterable[int], known: set[tuple[int, str]]) -> dict[tupl
             key = tid, call.text
             if key in known:
                 found[key] = None
+                continue
+            if is_passing_through(tid):
                 continue
             with contextlib.suppress(OSError, ValueError):
                 if (opening := opening_in(pid, call.number, call.arguments[:3], is_waiting=True)) is not None:
