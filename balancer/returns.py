@@ -4,7 +4,8 @@ A process loses time away while it waits for calls that are served at home, and 
 Both are measured, so every kind of call counts, and the loss is remembered for the process's program. A process may
 also just have less to do than before, so the loss is forgotten again if it is no faster after its return.
 
-Processes that were moved by hand, or that have children away, are not judged.
+Processes that were moved by hand, or that have children away, are not judged. Nor is the start of a process: it loads
+its libraries from home then, which says nothing about the rest of its run.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from balancer.processes import TrackedProcess
 REPORT_S = 2.0  # a host's report of a process's CPU time may be this old
 LEAST_WINDOW_S = 3.0
 LONGEST_WINDOW_S = 30.0
+START_CPU_S = 3.0  # a process is starting until it has used this much, or has been away for LONGEST_WINDOW_S
 LEAST_LOSS = 0.25  # seconds lost per second of CPU time; less is within the error of the measurement
 SLOWER = 0.9
 TRIAL_S = 3.0  # time at home after which a returned process's speed is compared
@@ -26,7 +28,7 @@ FORGET_TRIAL_S = 120.0
 class _Sent:
     """A process that is away. `first` began the current window at `since`; `last` was read at `read_at`."""
 
-    __slots__ = ("demand", "first", "last", "node", "program", "read_at", "rss_bytes", "since")
+    __slots__ = ("demand", "first", "home_cpu_s", "last", "left_at", "node", "program", "read_at", "rss_bytes", "since")
 
     def __init__(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
         self.node = node
@@ -36,7 +38,8 @@ class _Sent:
         # On its host the counters of a process start at zero.
         self.first = None if serving_s is None else AwaySample(tracked.pid, node, serving_s=serving_s)
         self.last = self.first
-        self.since = self.read_at = now
+        self.home_cpu_s = tracked.local_cpu_s
+        self.since = self.read_at = self.left_at = now
 
 
 class _Trial:
@@ -97,7 +100,8 @@ class Returns:
         # A pause (asleep, stopped or cut off) is no loss to calls.
         has_paused = last is not None and read_at - last_read_at > REPORT_S and 0 < sample.cpu_s <= last.cpu_s
         has_lost_thread = last is not None and sample.run_delay_s < last.run_delay_s
-        if first is None or has_paused or has_lost_thread or window_s > LONGEST_WINDOW_S:
+        is_starting = sent.home_cpu_s + sample.cpu_s < START_CPU_S and read_at - sent.left_at < LONGEST_WINDOW_S
+        if first is None or is_starting or has_paused or has_lost_thread or window_s > LONGEST_WINDOW_S:
             sent.first, sent.since = sample, read_at
             return None
         if window_s < LEAST_WINDOW_S or last is None or sample.cpu_s <= max(last.cpu_s, first.cpu_s):

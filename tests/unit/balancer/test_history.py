@@ -55,11 +55,11 @@ def after_runs(cpu_s: float) -> BalancerCore:
     return made
 
 
-def with_one_away(**report: float) -> tuple[BalancerCore, StartMove]:
+def with_one_away(born_at: float = 0.0, **report: float) -> tuple[BalancerCore, StartMove]:
     """A node that has sent one of two jobs to node 2 at 10 s."""
     made = core(members=(2,))
-    tick(made, jobs(2, 8.0), 8.0)
-    (ask,) = tick(made, jobs(2, 10.0), 10.0)
+    tick(made, jobs(2, 8.0, born_at), 8.0)
+    (ask,) = tick(made, jobs(2, 10.0, born_at), 10.0)
     assert isinstance(ask, AskLease)
     (move,) = made.handle(LeaseAnswered(ask.ask.ask_id, 2, True, 0.0), 10.0)
     assert isinstance(move, StartMove)
@@ -249,6 +249,18 @@ def away_for(made: BalancerCore, pid: int, share: float, delay: float, serving: 
 def test_a_process_that_runs_slower_away_returns(share: float, delay: float, serving: float, returns: bool) -> None:
     made, move = with_one_away()
     assert away_for(made, move.pid, share, delay, serving, SHIM) == returns
+
+
+@pytest.mark.parametrize(("later_share", "returns"), [(1.0, False), (0.02, True)])
+def test_a_slow_start_is_not_held_against_a_process(later_share: float, returns: bool) -> None:
+    made, move = with_one_away(born_at=7.5)
+    for age_s in range(3, 42, 3):
+        sample = AwaySample(move.pid, 2, 0.1 * min(age_s, 9) + later_share * max(0, age_s - 9), serving_s=0.1)
+        commands = tick(made, (*jobs(1, 10 + age_s, first=30), SHIM), 10 + age_s, sample)
+        if is_ordered := any(isinstance(command, BringHome) for command in commands):
+            break
+    assert is_ordered == returns
+    assert age_s >= 30
 
 
 def test_a_process_that_was_stopped_for_a_while_is_left_away() -> None:
