@@ -78,14 +78,14 @@ class WideBuild(NamedTuple):
 
 
 def build(cluster: Cluster, files: int, seconds: float) -> WideBuild:
-    """Run `make -j$(mosctl nproc)` on node 1 of a cluster whose daemons are up."""
+    """Run `make -j$(nproc)` under `mosrun --wide` on node 1 of a cluster whose daemons are up."""
     nodes, home = list(cluster.nodes.values()), cluster.nodes[1]
     lengths_ms = _write_project(home, files, seconds)
     for node in nodes:
         start_accounting(node)
     home.wait_for(lambda: "catcher" in _helpers_ms(home), "the catcher")
     before, compilers = _helpers_ms(home), []
-    command = ["sh", "-c", "LD_PRELOAD=$PWD/busy.so exec make -s -j$(mosctl nproc)"]
+    command = ["mosrun", "--wide", "sh", "-c", "LD_PRELOAD=$PWD/busy.so exec make -s -j$(nproc)"]
     with home.popen(command, user=ORDINARY_USER, directory=f"{ORDINARY_HOME}/wide") as make:
         # On a wide node it would find a processor at once.  Its children do not inherit this priority.
         home.run(["sh", "-c", f"chrt --reset-on-fork --other --pid 0 {make.pid} && renice -n -20 {make.pid}"])
@@ -141,10 +141,11 @@ def _report(result: WideBuild, cpus: int) -> None:
     print(f"{result.working(cpus):.1f} of {cpus * len(result.ended_on)} processors working")
     print(f"compilers by node: {result.ended_on}; at most {max(sum(one[1:]) for one in result.compilers)} away at once")
     print(f"rests: {result.rests}; objects: {'right' if result.is_right else 'WRONG'}")
-    print("CPU time at home for each job away, in ms:")
+    print("CPU time at home in ms, for each job away (and for each job):")
     for name, used_ms in sorted(result.helpers_ms.items(), key=lambda item: -max(item[1])):
         if away and max(used_ms) / away >= 0.05:
-            print(f"  {name}: {' + '.join(f'{ms / away:.1f}' for ms in sorted(used_ms, reverse=True))}")
+            each = (f"{ms / away:.1f} ({ms / sum(result.ended_on):.1f})" for ms in sorted(used_ms, reverse=True))
+            print(f"  {name}: {' + '.join(each)}")
 
 
 def main() -> int:
