@@ -13,9 +13,9 @@ import ctypes
 import os
 import signal
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 
 from migrated.linux.libc import syscall_holding_gil
+from migrated.linux.procfs import read_proc
 from migrated.ptrace.tracee import WAIT_ALL
 
 _SYS_CLONE3 = 435
@@ -82,7 +82,7 @@ class IdsAway(ReservedPids):
 
 def read_counter() -> tuple[int, int]:
     """The id that the kernel has assigned last, and pid_max."""
-    last, limit = (int(Path("/proc/sys/kernel", name).read_bytes()) for name in ("ns_last_pid", "pid_max"))
+    last, limit = (int(read_proc("sys/kernel", name, 32)) for name in ("ns_last_pid", "pid_max"))
     return last, limit
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from migrated.linux.cached_stat import stat_cached
+from migrated.linux.procfs import read_proc
 from omdiscd.core.admin_process import ProcessIdentity
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
 from omprotocol.job_mark import JOB_VARIABLE
@@ -37,8 +38,7 @@ def no_such_process(pid: int) -> MosixError:
 def read_stat(pid: int) -> ProcessStat:
     """Facts of one process. Raises MosixError `no-such-process`."""
     try:
-        with open(f"/proc/{pid}/stat", "rb") as stat:
-            line = stat.read(4096).decode("utf-8", "replace")
+        line = read_proc(pid, "stat", 4096).decode("utf-8", "replace")
     except OSError:
         raise no_such_process(pid) from None
     opening, closing = line.find("("), line.rfind(")")

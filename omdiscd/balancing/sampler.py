@@ -11,6 +11,7 @@ import os
 from collections.abc import Container
 from dataclasses import dataclass
 
+from migrated.linux.procfs import read_proc
 from omdiscd.balancing.traffic import Traffic, traffic_of, uncounted_s
 
 _IDLE_EVERY = 4
@@ -87,8 +88,7 @@ class Sampler:
 
     def _sample(self, pid: int, before: Seen | None, now: float) -> None:
         try:
-            with open(f"/proc/{pid}/stat", "rb") as file:
-                line = file.read(2048)
+            line = read_proc(pid, "stat", 2048)
             opening, closing = line.index(b"("), line.rindex(b")")
             fields = line[closing + 2 :].split()
             if pid == _KERNEL_PARENT or int(fields[1]) == _KERNEL_PARENT:
@@ -143,8 +143,7 @@ class Sampler:
 def cpu_used_s(pid: int, with_children: bool = False) -> float:
     """CPU time of all threads of a process in its life here, optionally with its reaped children; 0 if it is gone."""
     try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            line = file.read(2048)
+        line = read_proc(pid, "stat", 2048)
         fields = line[line.rindex(b")") + 2 :].split()
         return sum(map(int, fields[11 : 15 if with_children else 13])) / _TICKS
     except (OSError, ValueError, IndexError):
@@ -173,14 +172,13 @@ def age_s(seen: Seen, uptime: float) -> float:
 
 def _run_delay_s(pid: int, threads: int) -> float:
     if threads <= 1:
-        return _delay_in(f"/proc/{pid}/schedstat")
+        return _delay_of(pid)
     names = os.listdir(f"/proc/{pid}/task")[:_MAX_THREADS_READ]
-    return sum(_delay_in(f"/proc/{pid}/task/{name}/schedstat") for name in names)
+    return sum(_delay_of(f"{pid}/task/{name}") for name in names)
 
 
-def _delay_in(path: str) -> float:
+def _delay_of(task: int | str) -> float:
     try:
-        with open(path, "rb") as file:
-            return int(file.read(64).split()[1]) * _NANOSECOND
+        return int(read_proc(task, "schedstat", 64).split()[1]) * _NANOSECOND
     except (OSError, ValueError, IndexError):
         return 0.0

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from balancer.memory import MB
+from migrated.linux.procfs import read_proc
 
 _VARIABLE = re.compile(rb"\0SLURM_(JOB_ID|NTASKS|CPUS_PER_TASK|MEM_PER_NODE|MEM_PER_CPU)=([1-9]\d{0,8})(?=\0)")
 _MOST_BYTES = 1 << 50  # it must fit into messages
@@ -39,8 +40,7 @@ def slurm_task_in(environment: bytes) -> SlurmTask | None:
 def slurm_task_of(pid: int) -> SlurmTask | None:
     """None also if the environment cannot be read."""
     try:
-        with open(f"/proc/{pid}/environ", "rb") as file:
-            return slurm_task_in(file.read())
+        return slurm_task_in(read_proc(pid, "environ"))
     except OSError:
         return None
 

@@ -14,6 +14,8 @@ import contextlib
 import os
 from typing import Final, NamedTuple
 
+from migrated.linux.procfs import read_proc
+
 _SOURCES: Final = ("/zero", "/random", "/urandom")
 _OUTPUT: Final = 1
 _READS: Final = 2
@@ -41,8 +43,7 @@ class Traffic(NamedTuple):
 def traffic_of(pid: int, before: Traffic) -> Traffic:
     """Return `before` plus the I/O since then; unchanged if /proc/PID/io cannot be read."""
     try:
-        with open(f"/proc/{pid}/io", "rb") as file:
-            counters = tuple(map(int, file.read(256).split()[1:8:2]))
+        counters = tuple(map(int, read_proc(pid, "io", 256).split()[1:8:2]))
     except OSError:
         return before
     calls, size_bytes, known, waits_before, _ = before
@@ -69,8 +70,8 @@ def uncounted_s(system_s: float, traffic: Traffic, faults: int, rss_bytes: int) 
 
 
 def _waits(pid: int) -> int | None:
-    with contextlib.suppress(OSError, IndexError), open(f"/proc/{pid}/status", "rb") as file:
-        return int(file.read().partition(b"\nvoluntary_ctxt_switches:")[2].split()[0])
+    with contextlib.suppress(OSError, IndexError):
+        return int(read_proc(pid, "status").partition(b"\nvoluntary_ctxt_switches:")[2].split()[0])
     return None
 
 

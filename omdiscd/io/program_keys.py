@@ -26,8 +26,7 @@ def program_names(pid: int, command: str) -> set[str]:
     paths = []
     with contextlib.suppress(OSError):  # it has ended
         paths.append(os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)"))
-        with open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
-            arguments = os.fsdecode(file.read(_COMMAND_LINE_BYTES)).split("\0")
+        arguments = os.fsdecode(read_proc(pid, "cmdline", _COMMAND_LINE_BYTES)).split("\0")
         # The kernel names a process after its script, cut to 15 bytes; the interpreter may have one option.
         paths += [word for word in arguments[:3] if os.path.basename(word)[:15] == command]
         if profile_of(command).imports_modules and "-m" in arguments[1:3]:
@@ -37,8 +36,8 @@ def program_names(pid: int, command: str) -> set[str]:
 
 def arguments_of(pid: int) -> list[bytes]:
     """The beginning of a process's command line, without the program's name; empty if it has ended."""
-    with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb", buffering=0) as file:
-        return file.read(_COMMAND_LINE_BYTES).split(b"\0")[1:]
+    with contextlib.suppress(OSError):
+        return read_proc(pid, "cmdline", _COMMAND_LINE_BYTES).split(b"\0")[1:]
     return []
 
 
