@@ -76,9 +76,7 @@ def write_table(
 def render(results: Mapping[Row, Result]) -> str:
     """Markdown: the rows that did not pass in every way, those that fail when placed, and the counts."""
     exceptions = (
-        [row.title, row.holds, _ways_not_passed(result), result.reasons]
-        for row, result in results.items()
-        if not result.passed
+        [row.title, _ways_not_passed(result), result.reasons] for row, result in results.items() if not result.passed
     )
     wrong = [[row.title, row.holds, result.placed_reason] for row, result in results.items() if result.placed == "no"]
     return "\n".join(
@@ -86,7 +84,7 @@ def render(results: Mapping[Row, Result]) -> str:
             "\n### All rows\n",
             _markdown([*_COUNTED, *(f"placed: {place}" for place in PLACES)], [_counts(list(results.values()))]),
             '\n### Rows that are not "yes" in every way\n',
-            _markdown(["row", "situation", "result", "reason"], exceptions),
+            _markdown(["row", "result", "reason"], exceptions),
             "\n### Rows that fail when placed\n",
             _markdown(["row", "situation", "difference"], wrong) if wrong else "None.",
             "",

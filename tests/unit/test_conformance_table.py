@@ -30,7 +30,7 @@ def written(directory: Path, verdicts: dict[Row, dict[str, Verdict]]) -> str:
 
 def test_it_lists_the_exceptions_and_counts_the_rest(tmp_path: Path) -> None:
     text = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: LOCAL_GUEST})
-    assert "| files/two | a \\| b | refused in 3, 6 | it is traced |\n" in text
+    assert "| files/two | refused in 3, 6 | it is traced |\n" in text
     assert "files/one" not in text
     assert "\n| 3 | 2 | 1 | 0 | 0 | 0 |\n" in text
     assert text.startswith("before\n")
@@ -41,15 +41,15 @@ def test_it_lists_the_exceptions_and_counts_the_rest(tmp_path: Path) -> None:
 def test_a_run_of_some_rows_keeps_the_results_of_the_others(tmp_path: Path) -> None:
     whole = written(tmp_path, {ONE: PASSED, TWO: REFUSED, THREE: LOCAL_GUEST})
     failed = written(tmp_path, {ONE: PASSED | {"away": Verdict("fail", 'offset\tis "3"\nnot 4')}})
-    assert '| files/one | first | **no** in 2 | offset is "3" not 4 |\n' in failed
+    assert '| files/one | **no** in 2 | offset is "3" not 4 |\n' in failed
     assert written(tmp_path, {}) == failed
     assert written(tmp_path, {ONE: PASSED}) == whole
 
 
 def test_what_was_not_run_does_not_count_as_passed(tmp_path: Path) -> None:
     text = written(tmp_path, {ONE: {"away": Verdict("pass")}})
-    assert "| files/one | first | not run in 1, 3, 4, 5, 6 |" in text
-    assert "| locks/three | third | not run in 1, 2, 3, 4, 5, 6 |" in text
+    assert "| files/one | not run in 1, 3, 4, 5, 6 |" in text
+    assert "| locks/three | not run in 1, 2, 3, 4, 5, 6 |" in text
     assert "\n| 3 | 0 | 0 | 0 | 0 | 0 |\n" in text
 
 
