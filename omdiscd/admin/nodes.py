@@ -37,10 +37,7 @@ _MAX_FACT = 2**63 - 1
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """A node's load, speed, memory and status.
-
-    Load is raw (100 = one process on one standard CPU); memory is in bytes.
-    """
+    """A node's facts. Memory is in bytes. Between nodes, load is not scaled: 100 is one process on a standard CPU."""
 
     load: int
     speed: int
