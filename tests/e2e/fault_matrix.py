@@ -4,7 +4,8 @@ The exit status is 1 if a case has a wrong outcome.  `python -m tests.e2e.fault_
 contain a word.  If the first word is "tree", a parent and its child are moved.
 
 The expected outcomes follow from docs/dev/commit-protocol.md: before COMMIT the process continues at home; after it
-there is one copy or a reported death.  No process stays frozen, nothing runs twice, nothing is left behind.
+there is one copy or a reported death.  A killed daemon and a short outage never kill it.
+No process stays frozen, nothing runs twice, nothing is left behind.
 Recovery is off here; recovery_faults.py has its cases.
 """
 
