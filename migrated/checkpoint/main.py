@@ -13,15 +13,14 @@ import json
 import os
 import signal
 import sys
-from typing import Any, BinaryIO
+from io import BufferedIOBase
+from typing import Any
 
 import msgspec
 
 from migrated.checkpoint.file.frames import read_frames
 from migrated.checkpoint.file.reader import read_beginning, read_checkpoint
 from migrated.checkpoint.restarting.assessment import assess, owner_reason, running_reason
-from migrated.checkpoint.saving.writer import save
-from migrated.wire.requests import AfterSave
 from omprotocol.at_home import require_home
 from omprotocol.errors import MosixError
 
@@ -44,18 +43,25 @@ def main() -> None:
 def _carry_out(words: list[str]) -> dict[str, Any]:
     match words:
         case ["save", pid, path, then]:
+            from migrated.checkpoint.saving.writer import save  # only here, since a restart waits for the imports
+            from migrated.wire.requests import AfterSave
+
             return save(int(pid), path, msgspec.convert(then, AfterSave), lambda step: _print(progress=step))
         case ["inspect"]:
-            return _inspect(sys.stdin.buffer)
+            return _inspect(_standard_input())
         case ["order"]:
-            _, job = read_beginning(read_frames(sys.stdin.buffer))
+            _, job = read_beginning(read_frames(_standard_input()))
             if why := running_reason(job):
                 raise MosixError("running", why)
             return {"ids": job.ids, "clocks_ns": job.clocks_ns, "command": job.command}
     raise MosixError("usage", "this program is for migrate and mosrun")
 
 
-def _inspect(source: BinaryIO) -> dict[str, Any]:
+def _standard_input() -> BufferedIOBase:
+    return open(0, "rb", closefd=False)
+
+
+def _inspect(source: BufferedIOBase) -> dict[str, Any]:
     checkpoint = read_checkpoint(source)
     job, assessment = checkpoint.job, assess(checkpoint)
     return {

@@ -8,8 +8,9 @@ from __future__ import annotations
 import os
 import struct
 import zlib
-from collections.abc import Callable, Iterator
-from typing import BinaryIO, Final, Literal, NamedTuple
+from collections.abc import Callable, Generator
+from io import BufferedIOBase
+from typing import Final, Literal, NamedTuple
 
 from omprotocol.errors import MosixError
 
@@ -23,30 +24,37 @@ PAGES_BYTES: Final = 512 << 10
 """The most memory that this release puts into one frame.  It fits the processor's cache."""
 _HEAD: Final = struct.Struct("<4sII")
 _KNOWN: Final = frozenset({FATE, JOB, PAGES, DATA, FILES})
+PayloadPart = bytes | bytearray | memoryview
 
 
 class CheckpointFrame(NamedTuple):
     """One frame.  `offset`: that of its payload in the file."""
 
     tag: bytes
-    payload: bytes
+    payload: bytearray
     offset: int
     head: bytes
+    number: int
 
     @property
     def length(self) -> int:
         """That of the whole payload."""
         return int(_HEAD.unpack(self.head)[1])
 
+    def check(self) -> None:
+        """Raise MosixError if the CRC is wrong.  Other threads run meanwhile."""
+        if self.head != head_of(self.number, self.tag, self.payload):
+            raise damaged(f"frame {self.number} has a wrong checksum")
+
 
 class FrameWriter:
     """Writes the first line, and then frames."""
 
-    def __init__(self, write: Callable[[bytes | memoryview], object]) -> None:
+    def __init__(self, write: Callable[[PayloadPart], object]) -> None:
         self._write, self._count = write, 0
         write(FIRST_LINE)
 
-    def add(self, tag: bytes, *parts: bytes | memoryview) -> None:
+    def add(self, tag: bytes, *parts: PayloadPart) -> None:
         """Write one frame, whose payload is `parts`.  Raises OSError, MosixError."""
         if sum(map(len, parts)) > FRAME_BYTES_MAX:
             raise MosixError("too-large", f"its description is larger than {FRAME_BYTES_MAX >> 20} MiB")
@@ -63,7 +71,7 @@ class FrameWriter:
         self._count += 1
 
 
-def head_of(number: int, tag: bytes, *parts: bytes | memoryview) -> bytes:
+def head_of(number: int, tag: bytes, *parts: PayloadPart) -> bytes:
     """The bytes that precede the payload `parts` in the frame with this number, counted from 0."""
     crc = zlib.crc32(tag, number & 0xFFFF_FFFF)
     for part in parts:
@@ -71,7 +79,9 @@ def head_of(number: int, tag: bytes, *parts: bytes | memoryview) -> bytes:
     return _HEAD.pack(tag, sum(map(len, parts)), crc)
 
 
-def read_frames(source: BinaryIO, pages: Literal["check", "trust", "skip"] = "check") -> Iterator[CheckpointFrame]:
+def read_frames(
+    source: BufferedIOBase, pages: Literal["check", "trust", "skip"] = "check"
+) -> Generator[CheckpointFrame, None, None]:
     """Read from the first line to END, and yield the frames in between that this release knows.
 
     `pages`: what to do with the memory in PAGES frames, whose CRC is most of the cost.  "skip" reads only their PLACE.
@@ -86,16 +96,17 @@ def read_frames(source: BinaryIO, pages: Literal["check", "trust", "skip"] = "ch
         if length > FRAME_BYTES_MAX:
             raise damaged(f"frame {number} is too long")
         wanted = min(length, PLACE.size) if tag == PAGES and pages == "skip" else length
-        if len(payload := source.read(wanted)) < wanted:
+        if source.readinto(payload := bytearray(wanted)) < wanted:
             break
         if wanted < length:
             source.seek(length - wanted, os.SEEK_CUR)
-        if (tag != PAGES or pages == "check") and head != head_of(number, tag, payload):
-            raise damaged(f"frame {number} has a wrong checksum")
+        frame = CheckpointFrame(tag, payload, offset + _HEAD.size, head, number)
+        if tag != PAGES or pages == "check":
+            frame.check()
         if tag == END:
             return
         if tag in _KNOWN:
-            yield CheckpointFrame(tag, payload, offset + _HEAD.size, head)
+            yield frame
         elif not tag.islower():
             raise _too_new()
         number, offset = number + 1, offset + _HEAD.size + length

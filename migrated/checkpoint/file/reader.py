@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import BinaryIO, Final, TypeVar
+from io import BufferedIOBase
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -21,24 +24,42 @@ _FILES: Final[msgspec.msgpack.Decoder[list[SavedFile]]] = msgspec.msgpack.Decode
 
 @dataclass
 class CheckpointFile:
-    """A file that has been checked from end to end, except perhaps for its memory, which `pages` checks.
+    """A file that has been checked from end to end, except perhaps for its memory, which `pass_pages` checks.
 
     `pieces`: for each copy, the offset in it, the offset in `source` and the length of each of its DATA frames.
     """
 
-    source: BinaryIO
+    source: BufferedIOBase
     fate: JobFate
     job: SavedJob
     files: list[SavedFile]
     pieces: dict[int, list[tuple[int, int, int]]]
     memory_bytes: int
 
-    def pages(self) -> Iterator[tuple[int, int, bytes]]:
-        """Read the file again, and yield PID, address and contents of each run of pages."""
+    def pass_pages(self, take: Callable[[int, int, memoryview], object], threads: int = 1) -> None:
+        """Read the file again, and call `take` with PID, address and contents of each run of pages, once it is checked.
+
+        The calls come from `threads` new threads, in any order.  The first error ends them all, and is raised.
+        """
         self.source.seek(0)
-        for frame in read_frames(self.source):
-            if frame.tag == frames.PAGES:
-                yield *_place_of(frame), frame.payload[PLACE.size :]
+        rest, turn = read_frames(self.source, "trust"), threading.Lock()
+
+        def next_pages() -> CheckpointFrame | None:
+            with turn:
+                return next((frame for frame in rest if frame.tag == frames.PAGES), None)
+
+        def work() -> None:
+            try:
+                while frame := next_pages():
+                    frame.check()
+                    take(*_place_of(frame), memoryview(frame.payload)[PLACE.size :])
+            finally:
+                with turn:
+                    rest.close()
+
+        with ThreadPoolExecutor(threads) as pool:
+            for worker in [pool.submit(work) for _ in range(threads)]:
+                worker.result()
 
     def unpack(self, copy: int, size: int, fd: int) -> None:
         """Replace the contents of the file `fd` by those of a copy."""
@@ -50,7 +71,7 @@ class CheckpointFile:
                 target.write(os.pread(self.source.fileno(), length, offset))
 
 
-def read_checkpoint(source: BinaryIO, *, checks_pages: bool = True) -> CheckpointFile:
+def read_checkpoint(source: BufferedIOBase, *, checks_pages: bool = True) -> CheckpointFile:
     """Read the whole file.  Keeps the descriptions in memory, but no pages and no copies."""
     source.seek(0)
     rest = read_frames(source, "check" if checks_pages else "skip")
@@ -81,9 +102,9 @@ def read_beginning(rest: Iterator[CheckpointFrame]) -> tuple[JobFate, SavedJob]:
     fate, job = next(rest, None), next(rest, None)
     if fate is None or job is None or (fate.tag, job.tag) != (frames.FATE, frames.JOB):
         raise damaged("a frame is out of place")
-    if fate.payload not in set(JobFate):
+    if bytes(fate.payload) not in set(JobFate):
         raise damaged("the job's fate is unknown")
-    return JobFate(fate.payload), decode_job(job)
+    return JobFate(bytes(fate.payload)), decode_job(job)
 
 
 def decode_job(frame: CheckpointFrame) -> SavedJob:
@@ -112,6 +133,6 @@ def _place_of(frame: CheckpointFrame) -> tuple[int, int]:
 
 def _decoded(frame: CheckpointFrame, decoder: msgspec.msgpack.Decoder[_Record]) -> _Record:
     try:
-        return decode(frame.payload, decoder)
+        return decode(bytes(frame.payload), decoder)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
         raise damaged(str(error)) from None

@@ -16,7 +16,8 @@ import signal
 import socket
 import time
 from functools import partial
-from typing import Any, BinaryIO, Final
+from io import BufferedIOBase
+from typing import Any, Final
 
 from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint, set_fate
 from migrated.checkpoint.file.records import JobFate
@@ -84,7 +85,9 @@ def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
             os.wait()
 
 
-def _restart(source: BinaryIO, streams: list[int], command: _Command, *, is_forced: bool, has_new_input: bool) -> int:
+def _restart(
+    source: BufferedIOBase, streams: list[int], command: _Command, *, is_forced: bool, has_new_input: bool
+) -> int:
     command.tell(progress={"phase": "check"})
     checkpoint = read_checkpoint(source, checks_pages=False)
     assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input)

@@ -10,13 +10,14 @@ import errno
 import fcntl
 import os
 import signal
+import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
+from migrated.checkpoint.file.frames import damaged
 from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import SavedJob
 from migrated.core.file_locks import FileLock
@@ -31,6 +32,7 @@ from migrated.inplace.restore_tree import TreeRestore
 from migrated.inplace.shared_descriptions import first_holders
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials
+from migrated.memory.process_vm import ProcessMemory
 from migrated.ptrace.capabilities import credentials_of
 from migrated.ptrace.fd_state import read_limits
 from migrated.ptrace.process_state import BodyState
@@ -45,6 +47,8 @@ _AS_WE_ARE: Final = Credentials(0, 0)
 _NO_DIRECTORY: Final = Path(os.devnull, "none")
 """No socket of a checkpoint has a name to bind."""
 _FORKS: Final = 20
+_THREADS_MAX: Final = 4
+"""For the memory.  They read the file in turns, which is about a quarter of their work."""
 _OF_THE_JOB: Final = os.O_CLOEXEC | os.O_NONBLOCK
 
 
@@ -102,14 +106,22 @@ def restore_job(
 
 
 def _write_pages(checkpoint: CheckpointFile, restore: TreeRestore, on_pages: Callable[[int], None]) -> None:
-    """A thread reads and checks the next frame meanwhile.  The job has all its ids by now, so it cannot take one."""
-    pages, written_bytes = checkpoint.pages(), 0
-    with ThreadPoolExecutor(1) as reader:
-        coming = reader.submit(next, pages, None)
-        while (run := coming.result()) is not None:
-            coming = reader.submit(next, pages, None)
-            restore.write_pages(*run)
-            on_pages(written_bytes := written_bytes + len(run[2]))
+    """The job has all its ids by now, so the threads cannot take one."""
+    deputies, written_bytes, counting = restore.deputies, 0, threading.Lock()
+    with contextlib.ExitStack() as opened:
+        memories = {pid: opened.enter_context(ProcessMemory(pid)) for pid in deputies}
+
+        def write(pid: int, address: int, data: memoryview) -> None:
+            nonlocal written_bytes
+            end = address + len(data)
+            if pid not in deputies or any(address < high and low < end for low, high in deputies[pid].own_ranges):
+                raise damaged(f"the pages at {address:#x} are not those of process {pid}")
+            # `write` first reads at the first run.  In new memory that would cost the job a huge page.
+            memories[pid].write([(deputies[pid].code, 0), (address, len(data))], data)
+            with counting:
+                on_pages(written_bytes := written_bytes + len(data))
+
+        checkpoint.pass_pages(write, min(_THREADS_MAX, len(os.sched_getaffinity(0))))
 
 
 def _adopt(job: SavedJob) -> None:

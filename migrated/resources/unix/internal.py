@@ -13,6 +13,7 @@ import socket
 from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
@@ -26,9 +27,11 @@ from migrated.relay.descriptor_channel import rights
 from migrated.relay.home_end import socket_of
 from migrated.relay.socket_ends import enlarge_send_buffer
 from migrated.resources.unix.details import connection_name
-from migrated.resources.unix.in_flight import PassingQueue
 from migrated.resources.unix.messages import InternalSocket
 from migrated.resources.unix.unreachable_names import UnreachableNames
+
+if TYPE_CHECKING:  # it imports both sides of a move, which the restart of a checkpoint would wait for
+    from migrated.resources.unix.in_flight import PassingQueue
 
 _ENDS_RECEIVING, _ENDS_SENDING = 1, 2
 _ENDED = _ENDS_RECEIVING | _ENDS_SENDING

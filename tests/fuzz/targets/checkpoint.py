@@ -23,11 +23,12 @@ def run(data: bytes) -> bool:
         for frame in data.split(SEPARATOR):
             out.add(frame[:4].ljust(4), frame[4:])
         source.truncate()
+    sizes: list[int] = []
     try:
         checkpoint = read_checkpoint(source, checks_pages=False)
-        restored_bytes = sum(len(data) for _, _, data in checkpoint.pages())
+        checkpoint.pass_pages(lambda _pid, _address, pages: sizes.append(len(pages)))
     except MosixError:
         return False
-    assert restored_bytes == checkpoint.memory_bytes == read_checkpoint(source).memory_bytes
+    assert sum(sizes) == checkpoint.memory_bytes == read_checkpoint(source).memory_bytes
     assert checkpoint.job.pid in checkpoint.job.ids
     return True

@@ -26,7 +26,7 @@ def refusal(data: bytes) -> str:
     with pytest.raises(MosixError) as caught:
         read_checkpoint(io.BytesIO(data))
     with pytest.raises(MosixError):  # as a restart reads it
-        list(read_checkpoint(io.BytesIO(data), checks_pages=False).pages())
+        read_checkpoint(io.BytesIO(data), checks_pages=False).pass_pages(lambda *_: None, threads=2)
     return caught.value.code
 
 
