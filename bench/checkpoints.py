@@ -1,11 +1,13 @@
 """What a checkpoint costs, beside `criu dump` and `criu restore` of the same job.
 
-    python -m bench.checkpoints [--rounds N] [--sizes MIB,...] [--directory DIRECTORY]
+    python -m bench.checkpoints [--rounds N] [--sizes MIB,...] [--directory DIRECTORY] [--alone]
 
 The job fills its memory with random bytes, and then keeps 4 MiB of it hot.  The times are those of the whole commands,
 until the job has ended, or runs again.  A checkpoint is durable then, and CRIU's images are not, so they are also timed
 with a sync.  Both restarts read from the page cache.  "stop" is the longest gap in the job's own clock readings during
-a save after which it runs on.  The rounds are interleaved, and the table shows medians.  Needs root and two idle cores.
+a save after which it runs on.  "memory" is the largest resident size of the shim, the writer or the keeper, during
+that save and the restart from it.  The rounds are interleaved, and the table shows medians.  Needs root, two idle
+cores, and twice the job's size on the disk.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 
 from bench.spread_jobs import PYTHON
 from migrated.criu.locate import find_criu
@@ -27,7 +30,7 @@ from omlab.node import Node
 from omlab.node_root import ORDINARY_USER
 from omlab.process import NULL, NodeProcess
 
-_TIMEOUT_S = 900.0
+_TIMEOUT_S, _SAMPLE_S = 900.0, 0.2
 _JOB = """
 import os, sys, time
 piece = os.urandom(1 << 20)
@@ -100,7 +103,32 @@ def _with_checkpoint(place: _Place) -> _Figures:
     return {"save": save_s, "restart": restart_s, "size": (place.path / "saved").stat().st_size}
 
 
+def _helper_peaks_kib(node: Node) -> Iterator[int]:
+    """Until the end of its restore the job has the name of its parent, the keeper, and is left out."""
+    for pid in node.processes():
+        with contextlib.suppress(OSError, KeyError):  # it has ended
+            own = _status(node, pid)
+            is_writer = b"checkpoint.main" in node.path_of(f"/proc/{pid}/cmdline").read_bytes()
+            is_keeper = own["Name"] == "om-restart" and _status(node, int(own["PPid"]))["Name"] != "om-restart"
+            if is_writer or is_keeper or own["Name"] == "om-home":
+                yield int(own["VmHWM"].split()[0])
+
+
+def _status(node: Node, pid: int) -> dict[str, str]:
+    lines = node.path_of(f"/proc/{pid}/status").read_text().splitlines()
+    return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}
+
+
 def _running_on(place: _Place) -> _Figures:
+    peak_kib = 0
+    with ThreadPoolExecutor(1) as pool:
+        figures = pool.submit(_save_and_force, place)
+        while wait([figures], _SAMPLE_S).not_done:
+            peak_kib = max([peak_kib, *_helper_peaks_kib(place.node)])
+    return figures.result() | {"memory": peak_kib * 1024}
+
+
+def _save_and_force(place: _Place) -> _Figures:
     periodic_s = place.time_s("migrate", _job_pid(place), "checkpoint", "saved", user=ORDINARY_USER)
     (place.path / "end").touch()
     place.job.wait()
@@ -115,13 +143,17 @@ def _print(size_mib: int, medians: _Figures) -> None:
         ("save, and CRIU's with a sync", "save", "criu durable"),
         ("restart", "restart", "criu restart"),
         ("size", "size", "criu size"),
+        ("save of a job that runs on", "periodic", ""),
+        ("its stop", "stop", ""),
+        ("memory", "memory", ""),
     ):
-        shown = [
-            f"{medians[one] / 1e6:.0f} MB" if what == "size" else f"{medians[one]:.2f} s" for one in (ours, theirs)
-        ]
-        print(f"| {size_mib} MiB | {what} | {' | '.join(shown)} | {medians[ours] / medians[theirs]:.2f} |")
-    print(f"| {size_mib} MiB | save of a job that runs on | {medians['periodic']:.2f} s | | |")
-    print(f"| {size_mib} MiB | its stop | {medians['stop']:.2f} s | | |", flush=True)
+        beside = f"{_shown(theirs, medians)} | {medians[ours] / medians[theirs]:.2f}" if theirs in medians else "|"
+        if theirs in medians or theirs != "criu durable":
+            print(f"| {size_mib} MiB | {what} | {_shown(ours, medians)} | {beside} |", flush=True)
+
+
+def _shown(name: str, medians: _Figures) -> str:
+    return f"{medians[name] / 1e6:.0f} MB" if name.endswith(("size", "memory")) else f"{medians[name]:.2f} s"
 
 
 def main() -> None:
@@ -132,6 +164,7 @@ def main() -> None:
     parser.add_argument(
         "--directory", default="/opt", help="for the files; not below /tmp, /var or /home (default: /opt)"
     )
+    parser.add_argument("--alone", action="store_true", help="without CRIU, to see how the cost grows with the size")
     options = parser.parse_args()
     if options.rounds < 1 or min(options.sizes) < 4:
         parser.error("--rounds must be at least 1, and --sizes at least 4")
@@ -140,7 +173,7 @@ def main() -> None:
     print("| memory | | checkpoint | CRIU | ratio |\n|---|---|---|---|---|")
     with tempfile.TemporaryDirectory(dir=options.directory) as top, Cluster(1) as cluster:
         os.chmod(top, 0o755)
-        node, ways = cluster.nodes[1], [_with_criu, _with_checkpoint, _running_on]
+        node, ways = cluster.nodes[1], [*([] if options.alone else [_with_criu]), _with_checkpoint, _running_on]
         for size_mib in options.sizes:
             figures: dict[str, list[float]] = defaultdict(list)
             for number in range(options.rounds):
