@@ -16,6 +16,7 @@ from moscmd.checkpoint_program import save
 from moscmd.placement_watch import warn
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
+from omprotocol.known_programs import BATCH_JOB_VARIABLES
 from omprotocol.printable_text import printable
 
 _RETRY_S = 5.0
@@ -29,6 +30,7 @@ def start_saver(pid: int, command: str, path: str, every_s: int) -> None:
     except ProcessLookupError:
         return
     note = {"pid": pid, "command": printable(command)[:_COMMAND_MAX], "path": os.path.realpath(path)}
+    note["is_batch_job"] = any(name in os.environ for name in BATCH_JOB_VARIABLES)
     if middle := os.fork():
         os.close(job)
         with contextlib.suppress(ChildProcessError):  # SIGCHLD is ignored: the kernel has reaped it

@@ -139,6 +139,8 @@ SPAWNED_WORKER: Final = re.compile(
 """Is found in an argument of the workers and helpers that Python's `multiprocessing` and loky spawn."""
 JOBSERVER_VARIABLES: Final = (b"MAKEFLAGS=", b"CARGO_MAKEFLAGS=")
 """The entries of an environment that may name make's jobserver."""
+BATCH_JOB_VARIABLES: Final = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
+"""Variables that a batch system sets in its jobs."""
 
 LOCKED_WITHOUT_PID: Final = (".gcda", ".gcno")
 """Suffixes of files whose users never ask which process holds a record lock: gcov's counts and notes."""

@@ -30,6 +30,7 @@ log = logging.getLogger(__name__)
 SAVING_S = scaled(300.0)
 _POLL_S, _MARGIN_S, _DAEMON_S = 0.1, scaled(10.0), scaled(60.0)
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_LEFT = "The shutdown has saved it. The boot restarts no batch job; mosrun --restart does."
 _WITH_LOG = 'umask 077; exec 0>/dev/null >>"$0.out" 2>&1; "$@"; echo "mosrun: has ended with status $?."'
 """As after nohup, a read of the standard input fails, and is not mistaken for its end."""
 
@@ -53,7 +54,10 @@ def save_jobs(paths: Paths, patience_s: float) -> int:
 
 
 def restart_jobs(paths: Paths) -> int:
-    """Begin one restart of each job that `save_jobs` has ended.  Returns the exit status: 1 if one was not begun."""
+    """Begin one restart of each job that `save_jobs` has ended.  Returns the exit status: 1 if one was not begun.
+
+    A batch job is left to its batch system, which runs it again if it should, and counts its processors.
+    """
     listed, status = JobList(paths.state_dir), EXIT_OK
     if not (jobs := [job for job in listed.read() if job.is_due]):
         return EXIT_OK
@@ -62,7 +66,13 @@ def restart_jobs(paths: Paths) -> int:
         return EXIT_FAILED
     wait_for_hidden_ends(paths.run_dir)
     for job in jobs:
+        if listed.find(job.uid, job.path) != job:  # its user has restarted it meanwhile
+            continue
         try:
+            if job.is_batch_job:
+                listed.store(replace(job, is_due=False, problem=_LEFT))
+                log.info("boot.batch_job_left", extra=_facts(job))
+                continue
             command = _restart_command(job)
             listed.store(replace(job, is_due=False, problem=f"{job.path}.out tells of its restart at the boot."))
             _start_detached(command)

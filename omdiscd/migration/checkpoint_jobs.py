@@ -33,6 +33,7 @@ class SaverNote(msgspec.Struct, kw_only=True, frozen=True):
     saved_s: float = 0.0
     problem: Annotated[str, msgspec.Meta(max_length=1024)] = ""
     refusals: int = 0
+    is_batch_job: bool = False
 
 
 class ListedJob(SaverNote, kw_only=True, frozen=True):

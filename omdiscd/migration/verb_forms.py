@@ -144,6 +144,7 @@ FORMS = {
             "saved_s": VerbArgument(float, "as in `checkpoint.list`"),
             "problem": VerbArgument(str, "likewise"),
             "refusals": VerbArgument(int, "how often it could not end the job for a shutdown"),
+            "is_batch_job": VerbArgument(bool, "a batch system has started it, so the boot does not restart it"),
         },
     ),
     "checkpoint.forget": VerbForm(
