@@ -24,6 +24,7 @@ from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of, sync_path
 from migrated.checkpoint.file.frames import PLACE, FrameWriter, read_frames
 from migrated.checkpoint.file.reader import read_beginning, set_fate
 from migrated.checkpoint.file.records import FILES_MAX, JobFate, SavedFile, SavedJob
+from migrated.checkpoint.saving.early_sync import EarlySync
 from migrated.checkpoint.saving.handshake import DONE, STORED
 from migrated.checkpoint.saving.scratch import ScratchPages
 from migrated.core.deleted_suffix import DELETED
@@ -140,7 +141,8 @@ class _Draft:
         except OSError:
             fd, self._is_named = os.open(self._temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600), True
         self.file = open(fd, "wb")  # noqa: SIM115
-        self.frames = FrameWriter(self.file.write)
+        self._out = EarlySync(self.file)
+        self.frames = FrameWriter(self._out.write)
         self._progress, self._shown_s = progress, 0.0
 
     def add_job(self, rest: Iterator[frames.CheckpointFrame]) -> SavedJob:
@@ -157,15 +159,14 @@ class _Draft:
             self._shown_s = time.monotonic()
 
     def publish(self, files: list[SavedFile]) -> None:
-        """The job's output reaches the disk first: after a power cut it must not be older than the checkpoint."""
+        """The job's output reaches the disk before the name: after a power cut it must not be the older one."""
         self.frames.add(frames.FILES, encode(files))
         self.frames.add(frames.END)
-        self.file.flush()
         for one in files:
             with contextlib.suppress(FileNotFoundError):  # the job has run on
                 if one.is_output:
                     sync_path(one.path)
-        os.fsync(self.file.fileno())
+        self._out.finish()
         if not self._is_named:
             own = os.open("/proc/self/fd", os.O_PATH)
             try:
@@ -181,6 +182,7 @@ class _Draft:
     def close(self) -> None:
         if self._is_named:
             os.unlink(self._temporary)
+        self._out.close()
         with contextlib.suppress(OSError):  # what is still buffered belongs to a draft that has failed
             self.file.close()
 
