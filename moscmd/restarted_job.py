@@ -120,7 +120,7 @@ def _lock(fd: int) -> None:
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise MosixError("running", "the job of an earlier restart is still there") from None
+        raise MosixError("running", "the job of an earlier restart is still there, or a save is not over") from None
 
 
 def _pid_of(pidfd: int) -> int:

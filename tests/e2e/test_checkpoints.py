@@ -32,6 +32,9 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER, UID, REFUSED = "om", 1000, 125
 JOB = [PYTHON, "/tmp/saved_job.py"]
 ALL_LINES = "".join(f"{number}\n" for number in range(60))
+TRACER = (
+    "import ctypes, sys; print(ctypes.CDLL(None).ptrace(0x4206, int(sys.argv[1]), 0, 0), flush=True); sys.stdin.read()"
+)
 _numbers = itertools.count()
 
 
@@ -104,6 +107,20 @@ class Desk:
 
     def output(self) -> str:
         return (self.path / "out").read_text()
+
+
+@contextlib.contextmanager
+def holding(node: Node, step: str) -> Iterator[Path]:
+    """Hold every shim at a fault point.  Yields the file that gets the PID of one that has reached it."""
+    points = node.path_of("/run/openmosix/fault-points")
+    points.mkdir(exist_ok=True)
+    hold, reached = points / step, points / f"{step}.reached"
+    hold.touch()
+    try:
+        yield reached
+    finally:
+        hold.unlink()
+        reached.unlink(missing_ok=True)
 
 
 @pytest.fixture
@@ -271,18 +288,11 @@ def test_a_restart_on_a_terminal_shows_its_progress_and_passes_on_ctrl_c(desk: D
 
 def test_memory_that_changes_during_a_periodic_save_is_stored_as_it_was_last(desk: Desk) -> None:
     job = desk.start(*JOB, "large")
-    points = desk.node.path_of("/run/openmosix/fault-points")
-    points.mkdir(exist_ok=True)
-    hold, reached = points / "home-saved-early", points / "home-saved-early.reached"
-    hold.touch()
-    try:
+    with holding(desk.node, "home-saved-early") as reached:
         command = desk.start("migrate", str(job.pid), "checkpoint", "saved", until="")
         desk.node.wait_for(reached.exists, "the end of the rounds")
         desk.allow(20)
         assert read_line(job) == "waiting 40"
-    finally:
-        hold.unlink()
-        reached.unlink(missing_ok=True)
     assert command.wait() == 0, command.communicate()
     desk.allow(40)
     assert job.wait() == 7
@@ -306,13 +316,10 @@ def test_a_failed_save_harms_neither_the_job_nor_the_previous_file(desk: Desk) -
     before = desk.contents()
     full = desk.run("prlimit", "--fsize=100000", "migrate", str(job.pid), "chkexit", "saved", status=255)
     assert "was not saved, and runs on: File too large" in full.stderr
-    points = desk.node.path_of("/run/openmosix/fault-points")
-    points.mkdir(exist_ok=True)
-    hold, reached = points / "home-saving", points / "home-saving.reached"
+    control = desk.node.path_of(f"/run/openmosix/away/{job.pid}/control")
     for victim in ("shim", "command"):
-        desk.node.wait_for(lambda: not list(points.parent.glob(f"away/{job.pid}/control")), "the end of the shim")
-        hold.touch()
-        try:
+        desk.node.wait_for(lambda: not control.exists(), "the end of the shim")
+        with holding(desk.node, "home-saving") as reached:
             command = desk.start("migrate", str(job.pid), "chkexit", "saved", until="")
             desk.node.wait_for(reached.exists, "the frozen job")
             if victim == "shim":
@@ -320,9 +327,6 @@ def test_a_failed_save_harms_neither_the_job_nor_the_previous_file(desk: Desk) -
             else:
                 command.kill()
                 command.wait()
-        finally:
-            hold.unlink()
-            reached.unlink(missing_ok=True)
         assert command.wait() != 0
         desk.node.wait_for(lambda: desk.processes() == [job.pid], "the end of the writer")
         assert desk.contents() == before
@@ -393,6 +397,43 @@ def test_a_job_goes_on_after_a_shutdown(desk: Desk, is_repeated: bool) -> None:
     node.wait_for(lambda: "has ended with status 7" in log.read_text(), "its end")
     assert (desk.output(), (desk.path / "reopened").read_text()) == (ALL_LINES, "line\n" * 60)
     node.wait_for(lambda: not desk.listed(), "its removal from the list")
+
+
+def test_a_batch_job_is_saved_at_a_shutdown_and_left_to_its_queue(desk: Desk) -> None:
+    job = desk.start("env", "SLURM_JOB_ID=1", "mosrun", "--checkpoint", "saved", *JOB)
+    desk.saver()
+    desk.node.run(["omdiscd", "--save-jobs"])
+    assert job.wait() == -signal.SIGKILL
+    said = desk.node.run(["omdiscd", "--restart-jobs"]).stderr
+    assert ("boot.batch_job_left" in said, "boot.restarting" in said) == (True, False)
+    assert "restarts no batch job" in desk.listed()["problem"]
+
+    desk.allow(20)
+    both = [desk.start("mosrun", "--restart", "saved", until="") for _ in range(2)]
+    (loser,) = desk.node.wait_for(lambda: [one for one in both if one.poll() is not None], "a refusal")
+    assert (loser.wait(), b"still there" in loser.communicate()[1]) == (REFUSED, True)
+    desk.allow(40)
+    assert (sorted(one.wait() for one in both), desk.output()) == ([7, REFUSED], ALL_LINES)
+
+
+def test_a_job_whose_end_cannot_be_hidden_runs_on_and_its_user_is_told(desk: Desk, held: contextlib.ExitStack) -> None:
+    job = desk.start("sh", "-c", f"mosrun --checkpoint saved {' '.join(JOB)}; exit $?")
+    desk.saver()
+    pid = desk.listed()["pid"]
+    with holding(desk.node, "home-saved") as reached:
+        shutdown = held.enter_context(desk.node.popen(["omdiscd", "--save-jobs"], stdin=NULL, stderr=PIPE))
+        desk.node.wait_for(reached.exists, "the stored checkpoint")
+        assert "a save is not over" in desk.restart("--force", status=REFUSED).stderr
+        tracer = held.enter_context(desk.node.popen([PYTHON, "-c", TRACER, str(pid)], stdin=PIPE, stdout=PIPE))
+        assert read_line(tracer) == "0"
+    why = "its end cannot be hidden from its parent"
+    assert (why in shutdown.communicate()[1].decode(), shutdown.wait()) == (True, 1)
+    assert why in desk.listed()["problem"]
+    tracer.communicate()
+    desk.allow(20, 40)
+    assert why in job.communicate()[1].decode()
+    assert (job.wait(), desk.output()) == (7, ALL_LINES)
+    assert "--force" in desk.restart(status=REFUSED).stderr
 
 
 def test_a_job_that_a_shutdown_cannot_end_is_listed_but_not_restarted(desk: Desk) -> None:

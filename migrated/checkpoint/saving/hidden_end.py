@@ -20,11 +20,13 @@ from migrated.linux.poll import readable
 from migrated.linux.process_title import set_title
 from migrated.probe.status import parent_of
 from migrated.ptrace.tracee import ptrace_request
+from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _GRACE_S: Final = scaled(5.0)
 """How long the parent may outlive the last save before it is told."""
 _SEIZE: Final = 0x4206
+_HIDDEN: Final = b"hidden"
 
 
 @contextlib.contextmanager
@@ -52,9 +54,18 @@ def is_shutting_down(run_dir: Path) -> bool:
 
 
 def hide_end(pid: int, run_dir: Path) -> None:
-    """Call it for a frozen process that is about to be killed.  Blocks until it is traced, or that has failed."""
+    """Call it for a frozen process that is about to be killed.  Blocks until it is traced.
+
+    Raises MosixError, with a clause about "it".  The process must not be killed then.
+    """
     command = [sys.executable, "-I", "-m", __name__, str(pid), str(run_dir)]
-    subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
+    try:
+        said = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False).stdout
+    except OSError as error:
+        said = str(error).encode()
+    if said != _HIDDEN:
+        why = said.decode(errors="replace") or "the helper for that has failed"
+        raise MosixError("not-saved", f"its end cannot be hidden from its parent ({why})", 255)
 
 
 def _lock_file(run_dir: Path) -> BinaryIO:
@@ -62,18 +73,26 @@ def _lock_file(run_dir: Path) -> BinaryIO:
 
 
 def _trace(pid: int, run_dir: Path) -> None:
-    if (parent_pid := parent_of(pid)) == 1 or os.fork():
+    if (parent_pid := parent_of(pid)) == 1:
+        os.write(1, _HIDDEN)
+        return
+    if os.fork():
         return
     set_title("end", f"for PID {pid}")
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    parent = os.pidfd_open(parent_pid)
-    ptrace_request(_SEIZE, pid)
-    null = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(null, 1)  # this lets `hide_end` return
+    parents, null = [], os.open(os.devnull, os.O_WRONLY)
+    with contextlib.suppress(ProcessLookupError):  # the shutdown has just ended it
+        parents = [os.pidfd_open(parent_pid)] if parent_pid else []  # 0: it is outside this PID namespace
     with _lock_file(run_dir) as lock:
+        ptrace_request(_SEIZE, pid)
+        os.write(1, _HIDDEN)
+        os.dup2(null, 1)  # this lets `hide_end` return
         fcntl.flock(lock, fcntl.LOCK_SH)
-        readable([parent], _GRACE_S)
+        readable(parents, _GRACE_S)
 
 
 if __name__ == "__main__":
-    _trace(int(sys.argv[1]), Path(sys.argv[2]))
+    try:
+        _trace(int(sys.argv[1]), Path(sys.argv[2]))
+    except (OSError, MosixError) as failure:
+        os.write(1, str(failure).encode())

@@ -7,6 +7,7 @@ of this process lets the job run on.
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import itertools
 import os
 import socket
@@ -77,12 +78,14 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
             files += filter(None, (add() for add in mapped))
             scratch.add_to(draft.frames)
             progress({"phase": "sync"})
+            if then == "exit":  # a restart before the fate is set would leave the file marked as exact
+                fcntl.flock(draft.file, fcntl.LOCK_EX)
             draft.publish(files)
         if then != "run":
             with _as_failure(f"Process {pid} is saved in {path}, but may have run on"):
                 ours.sendall(STORED)
                 if stream.read(1) != DONE:
-                    raise MosixError("shim-lost", "its shim has not answered")
+                    raise MosixError("shim-lost", str(answer.exception() or "its shim has not answered").rstrip("."))
                 stopped_ns = time.time_ns() - job.time_ns
         if then == "exit":
             with _as_failure(f"Process {pid} is saved in {path} and has ended, but its restart will need --force"):

@@ -107,6 +107,7 @@ async def _attempt(
         held.callback(captured.close)
         await home.at("home-saving")
         await asyncio.to_thread(_send, captured, request, line, pages)
+        await home.at("home-saved")
         if request.then == "exit" and is_shutting_down(home.run_dir):
             await asyncio.to_thread(hide_end, home.pid, home.run_dir)
         for pid in tree.pids if request.then in _SIGNALS else ():
