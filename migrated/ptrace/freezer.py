@@ -135,13 +135,16 @@ class Freezer:
         if self.path_exists():
             self._set_frozen(False)
 
-    def release(self) -> None:
-        """Thaw, move every process back to its previous cgroup and remove this one. Harmless if it is gone."""
+    def release(self, timeout_s: float = _RMDIR_TIMEOUT_S) -> None:
+        """Thaw, move every process back to its previous cgroup and remove this one. Harmless if it is gone.
+
+        Waits for processes that are exiting, and raises OSError after `timeout_s`.
+        """
         if not self.path_exists():
             return
         self.thaw()
         homes = dict(zip(self.pids, self._previous_cgroups, strict=True))
-        deadline = time.monotonic() + _RMDIR_TIMEOUT_S
+        deadline = time.monotonic() + timeout_s
         while True:
             for pid in self._members():
                 home = Path(homes.get(pid, self._previous_cgroups[0]))

@@ -61,12 +61,13 @@ class _Use(NamedTuple):
 def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str, Any]:
     """Replace `path` by a checkpoint of the tree of `pid`, and return the facts for `migrate`.  Raises MosixError."""
     path, began = os.path.realpath(path), time.monotonic()
+    unsaved = f"Process {pid} was not saved, and runs on"
     ours, theirs = socket.socketpair()
     with ours, ours.makefile("rb") as stream, contextlib.ExitStack() as held:
-        with _as_failure(f"Process {pid} was not saved, and runs on"):
+        with _as_failure(unsaved):
             draft = held.enter_context(contextlib.closing(_Draft(path, progress)))
         answer = _ask(pid, theirs, then, progress)
-        with _as_failure(f"Process {pid} was not saved, and runs on", answer):
+        with _as_failure(unsaved, answer):
             scratch = held.enter_context(contextlib.closing(ScratchPages(os.path.dirname(path))))
             if then == "run":
                 scratch.receive(stream, draft.show_bytes)
@@ -85,7 +86,8 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
             with _as_failure(f"Process {pid} is saved in {path}, but may have run on"):
                 ours.sendall(STORED)
                 if stream.read(1) != DONE:
-                    raise MosixError("shim-lost", str(answer.exception() or "its shim has not answered").rstrip("."))
+                    why = str(answer.exception() or "its shim has not answered")
+                    raise MosixError("shim-lost", why.removeprefix(f"{unsaved}: ").rstrip("."))
                 stopped_ns = time.time_ns() - job.time_ns
         if then == "exit":
             with _as_failure(f"Process {pid} is saved in {path} and has ended, but its restart will need --force"):

@@ -37,6 +37,8 @@ _ATTEMPTS, _PAUSE_S = 10, 0.05
 _STALL_S: Final = scaled(120.0)
 _STORING_S: Final = scaled(3600.0)
 """How long the writer may take to read the job's files, and to make the checkpoint durable."""
+_DYING_S: Final = scaled(600.0)
+"""A killed job leaves its freezer only when it has freed its memory."""
 _SO_SNDBUFFORCE, _BUFFER_BYTES = 32, 8 << 20
 """On a busy node each turn between the shim and the writer costs a wait for the processor."""
 _SIGNALS: Final = {"stop": signal.SIGSTOP, "exit": signal.SIGKILL}
@@ -114,7 +116,7 @@ async def _attempt(
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, _SIGNALS[request.then])
         if request.then == "exit":
-            freezer.thaw()  # or the end of the context would wait for dying threads, to resume their calls
+            freezer.release(_DYING_S)  # or the end of the context would wait for dying threads, to resume their calls
     with contextlib.suppress(BrokenPipeError):  # the writer of a job that runs on does not wait for it
         line.sendall(DONE)
     return MoveReport(home.pid, home.spec.node, home.spec.node)
