@@ -1,7 +1,7 @@
 """Routes each FUSE request on /mfs to the node that has the file.
 
 The router owns the connections (branches).  It answers requests for /mfs itself and forwards those below /mfs/N to node
-N.
+N.  A guest changes only this node's files: see jail/cluster_changes.py.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import asyncio
 import errno
 import itertools
 import logging
+import socket
 import ssl
 from collections.abc import Mapping
 from pathlib import Path
@@ -20,12 +21,21 @@ from migrated.clusterfs.magic_links import NAMES, resolve_link
 from migrated.clusterfs.node_connection import Branch
 from migrated.clusterfs.root_directory import RootDirectory, inner_root, link
 from migrated.core.fuse_root import INNER_ROOT
+from migrated.jail.cluster_changes import ask_for_recall, connect_to_shim
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
 from migrated.mfs.client.device import FuseDevice
 from migrated.mfs.protocol.fuse_constants import ROOT_ID, UNANSWERED, InitFlag, Opcode
 from migrated.mfs.protocol.fuse_init import InitChoice, agree, parse_init
 from migrated.mfs.protocol.fuse_structs import HEADER, Header, WireError
-from migrated.mfs.protocol.fuse_wire import HEADER_BYTES, error_reply, forgets, name_at, reply, request
+from migrated.mfs.protocol.fuse_wire import (
+    HEADER_BYTES,
+    changes_something,
+    error_reply,
+    forgets,
+    name_at,
+    reply,
+    request,
+)
 from migrated.mfs.server.dispatch import FLAGS
 
 log = logging.getLogger(__name__)
@@ -79,9 +89,10 @@ class Router:
             if (branch := self._branches.get(branch_of(header.nodeid))) is not None:
                 if header.opcode == Opcode.GETXATTR and branch.answers(data):
                     return True
-                if crosses_branches(header.opcode, header.nodeid, memoryview(data)[HEADER_BYTES:]):
+                body = memoryview(data)[HEADER_BYTES:]
+                if crosses_branches(header.opcode, header.nodeid, body):
                     raise OSError(errno.EXDEV, "these are files of two nodes")
-                return branch.forward(data)
+                return self._holds_for_recall(header, body, branch.node) or branch.forward(data)
             answer = self._answer(header, data)
         except WireError:
             answer = error_reply(header.unique, errno.EINVAL)
@@ -90,6 +101,17 @@ class Router:
         if answer is not None and header.opcode not in UNANSWERED:
             self._device.send(answer)
         return True
+
+    def _holds_for_recall(self, header: Header, body: memoryview, node: int) -> bool:
+        if node == self._own or header.opcode == Opcode.IOCTL or not changes_something(header.opcode, body):
+            return False
+        if (shim := connect_to_shim(self._run_dir, header.pid)) is not None:
+            assert self._tasks is not None
+            self._tasks.create_task(self._recall(shim, header, node), name=f"recall of {header.pid}")
+        return shim is not None
+
+    async def _recall(self, shim: socket.socket, header: Header, node: int) -> None:
+        self._device.send(error_reply(header.unique, await ask_for_recall(shim, header.pid, node)))
 
     def _answer(self, header: Header, data: bytes) -> bytes | None:
         """Handle a request that has no live branch.  Returns the complete reply, or None if none is due now."""

@@ -24,6 +24,7 @@ from migrated.guest.covers.examined_lookups import examine, is_examined, is_ques
 from migrated.guest.covers.kernel_mounts import KernelMounts, show_real_ancestors
 from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.state import GuestState
+from migrated.jail.cluster_changes import ClusterChanges
 from migrated.jail.interface import TreeJail
 from migrated.jail.served_paths import ancestors_of, with_ancestor
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
@@ -44,6 +45,7 @@ class GuestCalls:
         self.recalls = guest.recalls
         self._hpc = RecallMount(partial(self.recalls.enter_mount, cause=Cause.HPC_TREE))
         self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
+        self._mfs_changes = ClusterChanges(partial(self.recalls.enter_mount, cause=Cause.SYSTEM_CALL))
         self._kernel = KernelMounts(self._enter_kernel_mount)
         self._lookups: set[asyncio.Task[None]] = set()
 
@@ -54,11 +56,13 @@ class GuestCalls:
 
     async def cover_home_mounts(self) -> None:
         """Have the guest recalled when it enters the hpc tree, or a path that the jail lacks.  Raises OSError."""
-        jail, path = self._guest.jail, Paths(run_dir=Path(self._guest.spec.run_dir)).hpc_dir
+        jail, run_dir = self._guest.jail, Path(self._guest.spec.run_dir)
         if jail.spec.root == "mfs":
             await self._kernel.cover(jail.init_pid, has_proc=True)
-            await self._hpc.cover(jail.init_pid, path)
-            if jail.spec.mfs is None and jail.spec.mfs_at_home:
+            await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
+            if jail.spec.mfs is not None:
+                await self._mfs_changes.listen(run_dir, jail.init_pid, jail.spec.mfs)
+            elif jail.spec.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(jail.spec.mfs_at_home))
 
     async def cover_proc(self) -> None:
@@ -116,6 +120,7 @@ class GuestCalls:
         self.recalls.end()
         self._hpc.close()
         self._mfs.close()
+        self._mfs_changes.close()
         self._kernel.close()
 
     def _enter_kernel_mount(self, tid: int, end: Callable[[int], None], path: str) -> None:

@@ -35,7 +35,9 @@ _CHANGING_A_FILE = frozenset({76, 90, 92, 94, 132, 188, 189, 197, 198, 235, 260,
 WITH_A_PATH = _READING_A_PATH | _CHANGING_A_NAME | _CHANGING_A_FILE | {59, 254, 322}
 """Also execve, inotify_add_watch and execveat.  In a RecallMount, freezing makes them fail with EINTR
 (guest/recalls.py)."""
-_IN_A_MOUNT = WITH_A_PATH | {17, 40, 275, 295, 327}
+_CHANGING_AN_OPEN_FILE = frozenset({18, 77, 91, 93, 190, 199, 296, 326, 328})
+"""pwrite64, ftruncate, fchmod, fchown, fsetxattr, fremovexattr, pwritev, copy_file_range, pwritev2: /mfs holds them."""
+_IN_A_MOUNT = WITH_A_PATH | _CHANGING_AN_OPEN_FILE | {17, 40, 275, 295, 327}
 """Also pread64, sendfile, splice, preadv and preadv2, since a read there waits for home."""
 INTERRUPTED_BY_STOPS = frozenset({65, 128, 208, 220, 232, 281, 285, 333, 441}) | _TIMED_ON_SOCKETS | _IN_A_MOUNT
 """semop, rt_sigtimedwait, io_getevents, semtimedop, epoll_wait, epoll_pwait, fallocate (on a tmpfs), io_pgetevents,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 from functools import partial
@@ -90,6 +91,72 @@ def test_here_and_home_follow_a_process(everywhere: Cluster) -> None:
             assert ask(process, "read /mfs/home/tmp/which") == "node 1"
             assert says(everywhere.nodes[here], "readlink /mfs/home") == str(here)
             assert ask(process, "read /mfs/3/tmp/which") == "node 3"
+
+
+WHERE = "os.readlink('/mfs/here')"
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "os.mkdir('/mfs/home/tmp/made-away')",
+        "os.pwrite(fd, b'once', 0)",
+        slow("os.write(fd, b'once')"),
+        slow("os.ftruncate(fd, 4)"),
+        slow("os.fchmod(fd, 0o600)"),
+        slow("os.utime(fd)"),
+        slow("os.copy_file_range(os.open('/mfs/3/tmp/which', os.O_RDONLY), fd, 4)"),
+        slow("os.unlink(path)"),
+    ],
+)
+def test_a_process_comes_home_before_it_changes_another_nodes_file(everywhere: Cluster, change: str) -> None:
+    home = everywhere.nodes[1]
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        ask(process, "(fd := os.open(path := '/mfs/3/tmp/changed', os.O_RDWR | os.O_CREAT | os.O_TRUNC))")
+        migrate(home, process, 2, "om")
+        assert ask(process, "open(path).read(), os.close(os.open('/mfs/here/tmp/own', os.O_CREAT))") == "('', None)"
+        assert ask(process, WHERE) == "2"
+        assert ask(process, change) in ("None", "4")
+        assert ask(process, WHERE) == "1"
+        assert " for writing" in home.run(["mosctl", "explain", str(process.pid)]).stdout
+
+
+def test_a_killed_job_changes_nothing_through_mfs_after_an_outage(everywhere: Cluster) -> None:
+    home, host = everywhere.nodes[1], everywhere.nodes[2]
+    result, order = home.path_of("/tmp/result-of-rerun"), host.path_of("/tmp/go-on")
+    script = (
+        "exec 3>> /mfs/home/tmp/result-of-rerun 4< /mfs/2/tmp/go-on; echo ready; read go; echo waiting;"
+        "until read go <&4; do :; done; echo late >&3; : > /mfs/2/tmp/went-on; read go"
+    )
+    order.write_text("")
+    with start(home, "/bin/sh", "-c", script, user="om") as process:
+        migrate(home, process, 2, "om")
+        assert ask(process, "go") == "waiting"
+        (body,) = (pid for pid in host.processes() if b"go-on" in command_of(host, pid))
+        host.link("down")
+        try:
+            process.kill()
+            process.wait(60)
+            result.write_text("rerun\n")
+            order.write_text("go\n")
+            host.wait_for(lambda: has_begun_to_write(host, body), "its write")
+        finally:
+            host.link("up")
+    host.wait_for(lambda: body not in host.processes(), "the end of the body")
+    host.wait_for(partial(shows_all, host), "the files of all nodes")  # behind all that the connection had queued
+    assert result.read_text() == "rerun\n"
+
+
+def command_of(node: Node, pid: int) -> bytes:
+    with contextlib.suppress(OSError):  # it has ended
+        return node.path_of(f"/proc/{pid}/cmdline").read_bytes()
+    return b""
+
+
+def has_begun_to_write(host: Node, pid: int) -> bool:
+    """On a slow machine, the lease may lapse first."""
+    is_in_write = host.path_of(f"/proc/{pid}/syscall").read_text().startswith("1 ")
+    return is_in_write or host.path_of("/tmp/went-on").exists() or "guest.held" in host.log()
 
 
 def test_a_node_that_serves_no_files_is_left_alone(everywhere: Cluster) -> None:

@@ -56,6 +56,13 @@ def test_a_job_placed_after_a_restart_of_the_host_s_daemon_gets_no_dead_mount(la
     assert placed_shell_says(lab, "cat /mfs/1/tmp/which") == "node 1"
 
 
+def test_a_placed_job_changes_the_files_of_its_host_there_and_all_others_at_home(lab: PlacedLab) -> None:
+    until_jail_has_mount(lab)
+    script = f"echo a > /mfs/here/tmp/own; cat /mfs/1/tmp/which {WHICH}; echo b > /mfs/home/tmp/other; cat {WHICH}"
+    assert placed_shell_says(lab, script) == "node 1\nnode 2\nnode 1"
+    assert (lab.host.path_of("/tmp/own").read_text(), lab.home.path_of("/tmp/other").read_text()) == ("a\n", "b\n")
+
+
 def test_a_job_that_uses_mfs_comes_home_from_a_host_without_it(lab: PlacedLab) -> None:
     restart_host(lab, "enabled = false\n")
     assert placed_shell_says(lab, f"cat {WHICH}") == "node 1"

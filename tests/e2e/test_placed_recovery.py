@@ -276,7 +276,7 @@ def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab
 
 
 def test_a_long_job_gets_a_new_point_where_it_is(run_label: str) -> None:
-    script = f"echo 1 >> log; echo 1 >> /mfs/home/tmp/elsewhere; {SLEEP}; echo 2 >> log"
+    script = f"echo 1 >> log; echo 1 >> /mfs/here/tmp/elsewhere; {SLEEP}; echo 2 >> log"
     with (
         placed_lab(f"{run_label}-placed-long", "point_interval_s = 5\n") as lab,
         placed(lab, f"exec 7> lock; flock -n 7; {SLEEP}") as holder,
@@ -290,4 +290,4 @@ def test_a_long_job_gets_a_new_point_where_it_is(run_label: str) -> None:
         job.until_recovered()
         assert job.finish() == (0, b"")
         assert job.files() == {"log": "1\n2\n"}
-        assert lab.home.path_of("/tmp/elsewhere").read_text() == "1\n"
+        assert lab.host.path_of("/tmp/elsewhere").read_text() == "1\n"

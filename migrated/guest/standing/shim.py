@@ -29,6 +29,7 @@ from migrated.guest.root import GuestRoot
 from migrated.guest.standing.admitted_account import AdmittedAccount
 from migrated.guest.standing.job import JobSite, StandingJob
 from migrated.guest.standing.temporaries import JailTemporaries
+from migrated.jail.cluster_changes import ClusterChanges
 from migrated.jail.guest_records import GuestSpec
 from migrated.jail.served_paths import with_ancestor
 from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
@@ -78,6 +79,7 @@ class StandingShim:
         self._jobs: dict[StandingJob, asyncio.Task[None]] = {}
         self._hpc = RecallMount(partial(self._enter_mount, Cause.HPC_TREE))
         self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
+        self._mfs_changes = ClusterChanges(partial(self._enter_mount, Cause.SYSTEM_CALL))
         self._kernel = KernelMounts(partial(self._enter_mount, Cause.SYSTEM_CALL))
         self._mfs_device: int | None = None
         self._mfs_settings = recorded_settings(Path(spec.run_dir))
@@ -129,7 +131,9 @@ class StandingShim:
             await self._hpc.cover(jail.init_pid, Paths(run_dir=run_dir).hpc_dir)
             await self._kernel.cover(jail.init_pid, has_proc=False)
             jail.proc_covers = proc_covers()
-            if spec.mfs is None and order.mfs_at_home:
+            if spec.mfs is not None:
+                await self._mfs_changes.listen(run_dir, jail.init_pid, spec.mfs)
+            elif order.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
             self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))
             kinds = await asyncio.to_thread(lambda: [(resource, resource.placed(site)) for resource in RESOURCES])
@@ -251,6 +255,7 @@ class StandingShim:
         self._kernel.close()
         if self._jail is not None:
             self._jail.kill()
+        self._mfs_changes.close()
         if self._shared is not None:
             self._shared.close()
         if self._temporaries is not None:
