@@ -20,8 +20,9 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import decide, is_intercepted
 from migrated.core.syscall_table import LOCAL_OPTION, STATS_OPTION
-from migrated.guest.covers.examined_lookups import examine, is_examined, is_question
+from migrated.guest.covers.examined_lookups import HomeNeed, OwnStat, examine, is_examined, is_question
 from migrated.guest.covers.kernel_mounts import KernelMounts, show_real_ancestors
+from migrated.guest.covers.process_stat import ProcessStat
 from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.cluster_changes import ClusterChanges
@@ -47,6 +48,8 @@ class GuestCalls:
         self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
         self._mfs_changes = ClusterChanges(partial(self.recalls.enter_mount, cause=Cause.SYSTEM_CALL))
         self._kernel = KernelMounts(self._enter_kernel_mount)
+        self._stats: dict[int, ProcessStat] = {}
+        self._covering = asyncio.Lock()
         self._lookups: set[asyncio.Task[None]] = set()
 
     def listen(self, listener: int, _: TreeJail) -> None:
@@ -122,6 +125,8 @@ class GuestCalls:
         self._mfs.close()
         self._mfs_changes.close()
         self._kernel.close()
+        for one in self._stats.values():
+            one.close()
 
     def _enter_kernel_mount(self, tid: int, end: Callable[[int], None], path: str) -> None:
         self.recalls.enter_mount(tid, end, with_ancestor(path, self._guest.jail.spec), Cause.SYSTEM_CALL)
@@ -138,7 +143,9 @@ class GuestCalls:
 
     async def _examine_lookup(self, call: InterceptedCall) -> None:
         is_local = self._guest.spec.root == "local"
-        need = await asyncio.to_thread(examine, call, is_local=is_local)
+        need = await asyncio.to_thread(examine, call, self._guest.jail.spec.start_ticks, is_local=is_local)
+        if isinstance(need, OwnStat):
+            need = await self._cover_stat(need)
         if self._listener < 0:
             return  # the jail has ended
         rule = self._guest.call_table(call.number)[1]
@@ -150,6 +157,23 @@ class GuestCalls:
             self._dispatch(call)
         else:
             answer(self._listener, call, None)
+
+    async def _cover_stat(self, process: OwnStat) -> HomeNeed | None:
+        async with self._covering:
+            if process.own_pid not in self._stats and self._listener >= 0:
+                start_ticks = self._guest.jail.spec.start_ticks[process.own_pid]
+                cover = ProcessStat(self._enter_kernel_mount, process.pid, start_ticks, self._correct_stat)
+                self._stats[process.own_pid] = cover
+                try:
+                    await cover.cover_for(process.own_pid)
+                except OSError:
+                    self._stats.pop(process.own_pid).close()
+                    return HomeNeed(f"use /proc/{process.own_pid}/stat")
+        return None
+
+    def _correct_stat(self, pid: int, fields: list[bytes]) -> None:
+        for kind in self._guest.kinds:
+            kind.correct_stat(pid, fields)
 
     def _dispatch(self, call: InterceptedCall) -> None:
         tracing = self._guest.tracing

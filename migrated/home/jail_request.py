@@ -49,6 +49,7 @@ def _jail_facts(home: HomeState) -> JailFacts:
         "groups": list(facts.groups),
         "hostname": os.uname().nodename,
         "parents_names": read_names(facts.ppid, facts.uid),
+        "start_ticks": {facts.pid: facts.start_ticks, **home.originals.descendants.start_ticks},
         "personality": personality_of(facts.pid),
         "foreground_pgid": facts.foreground_pgid if facts.foreground_pgid in groups else 0,
         "mfs_at_home": recorded_mount_point(home.run_dir),

@@ -59,7 +59,8 @@ class InitProcess:
     def build(self, order: BuildOrder, fuse_fd: int | None, tty_fd: int | None) -> None:
         """Send the order, once.  From then on the caller must end and reap the process.  Raises OSError."""
         fds = {name: fd for name, fd in (("fuse", fuse_fd), ("tty", tty_fd)) if fd is not None}
-        spec = msgspec.structs.replace(order.spec, groups=[])  # init needs none, and there may be too many for a packet
+        # Init needs neither, and there may be too many for a packet.
+        spec = msgspec.structs.replace(order.spec, groups=[], start_ticks={})
         message = {"order": msgspec.to_builtins(msgspec.structs.replace(order, spec=spec)), "fds": [*fds]}
         seqpacket.send(self.sock, message, [*fds.values()])
         self._has_order = True

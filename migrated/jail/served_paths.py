@@ -99,4 +99,4 @@ def is_covered_later(path: str, tree: Container[int]) -> bool:
     found = _OF_A_PROCESS.match(path)
     if found is None or path.endswith(DELETED):  # that process has ended
         return False
-    return int(found[1]) not in tree or path[found.end() + 1 :] in PROCESS_FILES
+    return int(found[1]) not in tree or path[found.end() + 1 :] in (*PROCESS_FILES, "stat")

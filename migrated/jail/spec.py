@@ -36,6 +36,7 @@ class JailSpec(msgspec.Struct, kw_only=True):
     gid: int = 0
     groups: list[int] = []
     parents_names: dict[str, bytes] = {}  # see parent_cmdline.py
+    start_ticks: dict[int, int] = {}  # of the processes that home has, by PID; earlier releases send none
     hostname: str = ""
     domainname: str = ""
     root: Literal["mfs", "local", "bind"] = "mfs"

@@ -111,6 +111,7 @@ class JailFacts(TypedDict, total=False):
     groups: list[int]
     hostname: str
     parents_names: dict[str, bytes]
+    start_ticks: dict[int, int]
     personality: int
     ctty: bool
     foreground: bool

@@ -263,13 +263,28 @@ def test_sysctls_and_cgroups_are_read_from_home(home, shell):
     assert ask(shell, WHERE) == "away"
 
 
+def test_a_process_away_reads_its_start_time_and_cpu_time_as_at_home(home):
+    fields = "open('/proc/%s/stat').read().split()"
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        ask(process, "any(iter(lambda: os.times().user > 0.3, None))")
+        started = ask(process, f"{fields % 'self'}[21]")
+        for name in ("self", process.pid):
+            migrate(home, process, 2)
+            assert ask(process, f"{fields % name}[21]") == started
+            assert ask(process, f"{fields % name}[2]") == "R"
+            assert ask(process, f"abs(int({fields % name}[13]) / 100 - os.times().user) < 0.1") == "True"
+            assert ask(process, IS_IN_JAIL) == "True"
+            ask(process, "(file := open('/proc/self/stat'))")
+            migrate(home, process, "home")
+            assert ask(process, IS_IN_JAIL) == "False"
+            with pytest.raises(MosixError, match="/stat"):
+                migrate(home, process, 2)
+            assert ask(process, "(file.read().split()[21], file.close())[0]") == started
+
+
 def test_a_process_finds_the_start_time_of_its_child_unchanged(home):
     start_of = "open(f'/proc/{%s}/stat').read().split()[21]"
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
-        migrate(home, process, 2)
-        assert ask(process, start_of % "os.getpid()").strip("'").isdigit()
-        assert ask(process, IS_IN_JAIL) == "True"
-        migrate(home, process, "home")
         ask(process, "(child := os.posix_spawn('/usr/bin/sleep', ['sleep', '600'], {}))")
         before = ask(process, start_of % "child")
         migrate(home, process, 2)

@@ -6,7 +6,8 @@ open file of sysfs.  On the way, the files in which /proc would describe the jai
 has no covers, and needs home for /proc/net too.
 
 A move also changes the start time of a process and the inode numbers of its sockets.  Programs that look after
-processes by their PIDs keep those numbers to know them again, so they need home before they read one.
+processes by their PIDs keep those numbers to know them again, so they need home before they read one.  Only the
+start time that a process has at home can be shown to it here: see process_stat.py.
 
 The hooks in a C library (resources/identity/) ask only after a result that leaves a doubt: see QUESTION_FLAGS.  Of a
 program that makes its system calls itself, as one of Go does, each lookup is examined: see `syscall_table.LOOKUPS`.
@@ -19,6 +20,7 @@ import errno
 import os
 import re
 import stat
+from collections.abc import Container
 from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
@@ -34,12 +36,11 @@ from migrated.linux.procfs import has_other_user_namespace, read_path_argument
 from migrated.linux.seccomp_notify import NEWFSTATAT, InterceptedCall
 from migrated.linux.syscalls import open_on_mount
 from migrated.probe.maps import own_id, read_status
-from migrated.probe.status import children_or_empty
 
 _NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
 _PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
 _NETWORK: Final = re.compile(r"/proc(/\d+(/task/\d+)?)?/net")
-_WITH_NUMBERS: Final = re.compile(rb"/proc/(\d+)/(stat|fd)/?")
+_WITH_NUMBERS: Final = re.compile(rb"/proc/(\d+|self(?=/stat))/(stat|fd)/?")
 _ALIASES: Final = f"/{KERNEL_DIRECTORY}/"
 _AT_SYMLINK_NOFOLLOW: Final = 0x100
 _AT_FLAGS: Final = {"newfstatat": 3, "statx": 2, "faccessat2": 3}
@@ -51,6 +52,13 @@ class HomeNeed(NamedTuple):
 
     action: str
     missing: str = ""
+
+
+class OwnStat(NamedTuple):
+    """A process opens its own /proc/PID/stat, which is to be covered first.  Its PIDs here and in the jail."""
+
+    pid: int
+    own_pid: int
 
 
 class _Lookup(NamedTuple):
@@ -73,12 +81,13 @@ def is_examined(call: InterceptedCall) -> bool:
     return is_question(call) or (call.number in LOOKUPS and any(call.address >> 32 in part for part in OWN_CODE))
 
 
-def examine(call: InterceptedCall, *, is_local: bool) -> HomeNeed | None:
-    """Why the call needs home; None if it may run here.  May block."""
+def examine(call: InterceptedCall, originals: Container[int], *, is_local: bool) -> HomeNeed | OwnStat | None:
+    """What the call needs; None if it may run here.  `originals`: the guest's PIDs that home has.  May block."""
     try:
         if is_local and has_other_user_namespace(call.tid):
             return None  # a sandbox, which has other processes than home's
-        return _examine(_decode(call), is_local=is_local)
+        lookup = _decode(call)
+        return _need_of_numbers(lookup, originals) or _examine(lookup, is_local=is_local)
     except (OSError, OverflowError, KeyError, ProcessGone):
         return None  # the kernel reports the error
 
@@ -100,8 +109,6 @@ def _decode(call: InterceptedCall) -> _Lookup:
 def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:
     if not lookup.path:
         return None
-    if lookup.verb == "open" and _reads_changing_numbers(lookup):
-        return HomeNeed(f"use {lookup.path.decode()}")
     root, only_path = f"/proc/{lookup.tid}/root", os.O_PATH | os.O_CLOEXEC
     served = 0 if is_local else stat_cached(root).st_dev
     with contextlib.ExitStack() as opened:
@@ -118,19 +125,23 @@ def _examine(lookup: _Lookup, *, is_local: bool) -> HomeNeed | None:
         return _walk(lookup, start, served, opened)
 
 
-def _reads_changing_numbers(lookup: _Lookup) -> bool:
-    """A process without children may read its own start time, as the workers of pools do with their memory use."""
-    if not (found := _WITH_NUMBERS.fullmatch(lookup.path)):
-        return False
+def _need_of_numbers(lookup: _Lookup, originals: Container[int]) -> HomeNeed | OwnStat | None:
+    """For the open of a file with numbers that a move changes."""
+    if lookup.verb != "open" or not (found := _WITH_NUMBERS.fullmatch(lookup.path)):
+        return None
+    status = read_status(lookup.tid)
+    own = own_id(status, "NStgid")
+    if found[2] == b"stat" and found[1] in (b"self", b"%d" % own) and own in originals:
+        return OwnStat(int(status["Tgid"]), own)
+    if found[1] == b"self":
+        return None  # a child that was forked away, and does not know itself by its PID
     proc = f"/proc/{lookup.tid}/root/proc"
     try:
         if stat_cached(f"{proc}/{int(found[1])}").st_dev != stat_cached(proc).st_dev:
-            return False  # an ancestor, for which home answers
+            return None  # an ancestor, for which home answers
     except FileNotFoundError:
-        return False  # home may lack it too
-    status = read_status(lookup.tid)
-    is_own_start = found[2] == b"stat" and int(found[1]) == own_id(status, "NStgid")
-    return not is_own_start or bool(children_or_empty(int(status["Tgid"])))
+        return None  # home may lack it too
+    return HomeNeed(f"use {lookup.path.decode()}")
 
 
 def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack) -> HomeNeed | None:

@@ -49,6 +49,8 @@ _HELD: Final = frozenset(getattr(Opcode, name) for name in f"OPEN OPENDIR READLI
 class RecallMount:
     """One such mount.  Needs a running loop."""
 
+    ROOT_MODE = stat.S_IFDIR | 0o755
+
     def __init__(self, on_enter: Enter) -> None:
         self._on_enter = on_enter
         self._device: io.FileIO | None = None
@@ -75,7 +77,7 @@ class RecallMount:
         self._device = io.FileIO(open_device(), "r+")
         self._loop = asyncio.get_running_loop()
         between = {path / parent for name in served for parent in Path(name).parents} - {path}
-        self._nodes = [(one, stat.S_IFDIR | 0o755) for one in (path, *between)] + list((extra or {}).items())
+        self._nodes = [(one, self.ROOT_MODE) for one in (path, *between)] + list((extra or {}).items())
         device = io.FileIO(os.dup(self._device.fileno()))  # ours may be closed before the function has run
 
         def mount() -> None:
@@ -87,7 +89,15 @@ class RecallMount:
                         opened.callback(os.close, trees[one])
                     self._nodes.append((one, kind))
                 flags = fs_syscalls.MS_NOSUID | fs_syscalls.MS_NODEV | fs_syscalls.MS_NOEXEC
-                mount_fuse(device.fileno(), path, fsname="home", subtype="hpc", flags=flags, default_permissions=False)
+                mount_fuse(
+                    device.fileno(),
+                    path,
+                    fsname="home",
+                    subtype="hpc",
+                    flags=flags,
+                    default_permissions=False,
+                    root_mode=stat.S_IFMT(self.ROOT_MODE),
+                )
                 device.close()
                 self._loop.call_soon_threadsafe(self._begin)
                 for one, tree in trees.items():

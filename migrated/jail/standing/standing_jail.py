@@ -186,6 +186,7 @@ class StandingJail:
             ppid=start.ppid,
             pgid=start.pgid,
             sid=start.sid,
+            start_ticks={start.pid: start.start_ticks},
             groups=list(start.owner.groups),
             ctty=terminal is not None and start.tty_device != 0,
             foreground=start.foreground_pgid == start.pgid,

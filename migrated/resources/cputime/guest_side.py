@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from migrated.probe.timed_waits import innermost_tid
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.cputime.account import write_account
-from migrated.resources.cputime.counters import accounts_for, heads, tree_usage
+from migrated.resources.cputime.counters import accounts_for, add_account, heads, tree_usage
 from migrated.resources.cputime.messages import TotalTime, UsedTime
 from migrated.resources.cputime.times import Account, Times
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
@@ -27,6 +27,9 @@ class GuestCpuTime(GuestSide):
         for pid, tracees in held.items():
             if (number := innermost_tid(f"/proc/{pid}")) in self._accounts and tracees[0].is_64_bit:
                 write_account(tracees[0], number, self._accounts[number], may_hook=not arrival.is_confined)
+
+    def correct_stat(self, pid: int, fields: list[bytes]) -> None:
+        add_account(pid, fields)
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:

@@ -277,6 +277,7 @@ static int has_opened_jail(long fd, const char *path, long flags) {
     if (!(hints & (IN_PROC_OR_PTS | PROCESS_FILE)) && !(flags & O_DIRECTORY && table.count)) return 0;
     if (promptly(FSTAT, fd, (long)&status, 0) || status.device == table.served || status.device & 0xfff00) return 0;
     if (status.block_bytes != PROC_BLOCK_BYTES) return 0;
+    if (is_name(path, "/proc/self/stat")) return 1;
     return status.inode == 1 || (hints & PROCESS_FILE && !status.bytes) || (hints & NUMBERED && hints & HAS_NUMBERS);
 }
 

@@ -219,6 +219,9 @@ class GuestSide:
         """Return True if this kind will answer the intercepted call.  If no kind does, the kernel runs the call."""
         return False
 
+    def correct_stat(self, pid: int, fields: list[bytes]) -> None:
+        """In a thread: correct the fields after the name that a process of this machine reads in its /proc/PID/stat."""
+
     def updates(self) -> Iterable[Message]:
         """Messages, such as changed file offsets, to send home before the next one that a program there can observe."""
         return ()

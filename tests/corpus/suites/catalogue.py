@@ -141,13 +141,7 @@ SUITES = (
         _module("psutil.tests.test_process", f"TestProcess and ({' or '.join(_PSUTIL)})"),
         _module("psutil.tests.test_connections", "TestUnconnectedSockets or TestConnectedSocket"),
         packages=("procps",),
-        excused={
-            "*::test_cpu_times_2": "The CPU times in /proc cover only the current node.",
-            **dict.fromkeys(
-                ("*::test_parents_and_children", "*::test_nice"),
-                "A move changes the start time that a process without children has read.",
-            ),
-        },
+        excused={"*::test_cpu_times_2": "After a return, /proc lacks the time used away: no call sets its counters."},
     ),
     _python(
         "python3-tornado",

@@ -1,0 +1,62 @@
+"""Covers a guest's /proc/PID/stat, in which the host's kernel has another start time than home's, and fewer CPU ticks.
+
+Programs know a process again by its PID and start time.  Few read the file, so it is covered when its process first
+opens it (examined_lookups.py).  The kernel removes the mount when the process is reaped.  Source: proc_pid_stat(5).
+"""
+
+from __future__ import annotations
+
+import errno
+import io
+import stat
+from collections.abc import Callable
+from pathlib import Path
+
+from migrated.guest.covers.home_paths import Answer, HomePaths
+from migrated.guest.covers.recall_mount import Enter, in_jail
+from migrated.mfs.protocol.fuse_structs import Header
+
+_STATE, _START_TICKS, _IS_WAITING = 0, 19, 32
+"""Indexes among the fields after the name."""
+
+
+class ProcessStat(HomePaths):
+    """The file of the process `pid` of this machine.  `correct` may change the fields after the name, in a thread."""
+
+    ROOT_MODE = stat.S_IFREG | 0o444
+
+    def __init__(
+        self, on_enter: Enter, pid: int, start_ticks: int, correct: Callable[[int, list[bytes]], None]
+    ) -> None:
+        super().__init__(on_enter)
+        self._pid, self._start_ticks, self._correct = pid, start_ticks, correct
+        self._real: io.FileIO | io.BytesIO = io.BytesIO()
+
+    async def cover_for(self, own_pid: int) -> None:
+        """Mount it in the process's jail, where that has the PID `own_pid`.  Raises OSError."""
+        mount = self.prepare(path := Path(f"/proc/{own_pid}/stat"))
+
+        def open_and_mount() -> None:
+            self._real = io.FileIO(path)
+            mount()
+
+        await in_jail(self._pid, open_and_mount)
+
+    def close(self) -> None:
+        """Stop serving it.  Idempotent."""
+        super().close()
+        self._real.close()
+
+    def _fetch(self, head: Header, path: Path, answer: Answer) -> None:
+        try:
+            self._real.seek(0)
+            name, _, rest = self._real.read().rpartition(b") ")
+        except (OSError, ValueError):  # the process has been reaped, or the jail has ended
+            self._fail(head.unique, errno.ESRCH)
+            return
+        fields = rest.split()
+        fields[_START_TICKS] = b"%d" % self._start_ticks
+        if head.pid == self._pid:  # it waits only for this answer
+            fields[_STATE], fields[_IS_WAITING] = b"R", b"0"
+        self._correct(self._pid, fields)
+        answer(self.ROOT_MODE, b"%s) %s\n" % (name, b" ".join(fields)))
