@@ -22,7 +22,7 @@ from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
 from migrated.deputy.outbox import OUTBOX_OFFSET, take_unsent
 from migrated.images.processes import signal_number
 from migrated.probe.fds import descriptor_limit
-from migrated.probe.maps import argument_range, read_mappings, read_stat, read_status, read_timers, without
+from migrated.probe.maps import argument_range, read_layout, read_mappings, read_stat, read_status, read_timers, without
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.seize import release_all, seize_tree
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
@@ -97,6 +97,16 @@ class Deputy(msgspec.Struct, frozen=True):
     def from_json(cls, record: dict[str, Any]) -> Deputy:
         """Rebuild the record from the result of `to_json`. Raises msgspec.ValidationError."""
         return msgspec.convert(record, cls)
+
+
+def check_is_deputy(deputy: Deputy) -> None:
+    """Raise ProcessGone unless the process, which ptrace has stopped, still has the deputy's page of code.
+
+    Its user can rewrite that page, and so have it execute a set-user-ID program, whose state we must not touch.
+    """
+    page = (one for one in read_layout(deputy.pid) if one.start <= deputy.code < one.end)
+    if not any("x" in one.flags and one.name in ("", "[heap]") for one in page):
+        raise ProcessGone(deputy.pid)
 
 
 Fault = Callable[[str], None]

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
-from migrated.deputy.create import START_TICKS, Deputy
+from migrated.deputy.create import START_TICKS, Deputy, check_is_deputy
 from migrated.probe.maps import read_stat
 from migrated.ptrace.tracee import WAIT_ALL, Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
@@ -57,6 +57,7 @@ def run_in_deputy(pid: int, deputy: Deputy, action: Callable[[Tracee], _Result])
     tracee = Tracee(pid)
     try:
         tracee.stop()
+        check_is_deputy(deputy)
         tracee.prepare(deputy.site)
         try:
             return action(tracee)

@@ -15,7 +15,7 @@ from migrated.catch.description import ProgramStart
 from migrated.core.stop_state import is_superseded
 from migrated.core.x86 import WORD, Call
 from migrated.deputy.channel import unread_signals
-from migrated.deputy.create import Deputy
+from migrated.deputy.create import Deputy, check_is_deputy
 from migrated.deputy.inject_fd import inject_descriptor_at
 from migrated.images.processes import signal_number
 from migrated.ptrace.tracee import Tracee
@@ -36,6 +36,7 @@ def restart_program(
     tracee = Tracee(deputy.pid, die_with_us=True)
     try:
         tracee.stop()
+        check_is_deputy(deputy)
         tracee.prepare(deputy.site)
         unread = [signal_number(info) for info in unread_signals(deputy.pid, deputy)]
         for fd, numbers in replacements.items():

@@ -41,7 +41,7 @@ from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 _USER_TOP: Final = TASK_TOP - PAGE_BYTES
 _CLONE_VM: Final = 0x100
 _AT_EMPTY_PATH: Final = 0x1000
-_PR_SET_NAME, _PR_GET_NAME = 15, 16
+_PR_GET_DUMPABLE, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_GET_NAME = 3, 4, 15, 16
 _READ_EXECUTE, _READ_WRITE = 5, 3
 _PRIVATE_ANONYMOUS, _MAP_FIXED, _MAP_GROWSDOWN, _MAP_NORESERVE = 0x22, 0x10, 0x100, 0x4000
 _ARGUMENTS: Final = struct.Struct("=2Q")
@@ -72,6 +72,7 @@ def _descriptors_kept(main: Tracee) -> Iterator[None]:
 
 def _execute(process: Tracee, deputy: Deputy, program: int) -> None:
     before, label = credentials_of(process.tid, 0), security_label(process.tid)
+    is_dumpable = process.call(Call.PRCTL, _PR_GET_DUMPABLE) == 1
     process.call(Call.SET_ROBUST_LIST, 0, 24)  # or the kernel follows these stale addresses
     process.call(Call.SET_TID_ADDRESS, 0)
     arguments, null, name = deputy.stack, deputy.stack + 8, deputy.stack + _ARGUMENTS.size
@@ -88,6 +89,8 @@ def _execute(process: Tracee, deputy: Deputy, program: int) -> None:
                 raise
             refusal = error
         _restore_rights(process, before, label)
+        if not is_dumpable:  # or its user could take the descriptors that it has kept
+            process.call(Call.PRCTL, _PR_SET_DUMPABLE, 0)
         if refusal is None:
             _map_own_pages(process, deputy)
             process.write(deputy.code, code)

@@ -60,16 +60,22 @@ class DeputyMemory:
         for pid in areas.keys() & deputies.keys():
             with contextlib.suppress(MosixError, OSError):  # the return itself reports what is wrong with the deputy
                 deputy = self._deputies[pid] = deputies[pid]
-                if some := run_in_deputy(pid, deputy, partial(_map_areas, deputy=deputy, areas=areas[pid])):
-                    self.areas[pid] = union(ranges_of(some))
-                    self._allow(pid, self.areas[pid])
+                if some := run_in_deputy(pid, deputy, partial(self._map_and_allow, areas=areas[pid])):
                     mapped[pid] = some
         return mapped
 
+    def _map_and_allow(self, main: Tracee, areas: Sequence[Area]) -> list[Area]:
+        """The memory is opened while the deputy is stopped, and so is known to be a deputy's."""
+        if some := _map_areas(main, self._deputies[main.tid], areas):
+            self.areas[main.tid] = union(ranges_of(some))
+            self._allow(main.tid, self.areas[main.tid], is_held=False)
+        return some
+
     def allow_all(self, deputies: Mapping[int, Deputy]) -> None:
-        """Prepare for the last pass, which may write to all but the deputies' own pages.  Raises OSError."""
+        """Prepare for the last pass, which may write to all but the held deputies' own pages.  Raises OSError."""
         for pid, deputy in deputies.items():
-            self._allow(pid, without([(0, TASK_TOP)], union((start, end - start) for start, end in deputy.own_ranges)))
+            own = union((start, end - start) for start, end in deputy.own_ranges)
+            self._allow(pid, without([(0, TASK_TOP)], own), is_held=True)
 
     def take_written(self) -> dict[int, list[Run]]:
         """By PID, the pages written since the last call."""
@@ -98,11 +104,11 @@ class DeputyMemory:
         for batch in batches(run for run in runs if run[1] < _DISCARD_BYTES):
             self._opened[main.tid].write(batch, zeros[: size_of(batch)])
 
-    def _allow(self, pid: int, runs: list[Run]) -> None:
+    def _allow(self, pid: int, runs: list[Run], *, is_held: bool) -> None:
         self._allowed[pid] = runs
         if (earlier := self._opened.pop(pid, None)) is not None:
             earlier.close()  # the deputy may have called execve(2) since
-        self._opened[pid] = ProcessMemory(pid)
+        self._opened[pid] = ProcessMemory(pid, may_exec=not is_held)
 
 
 def _map_areas(main: Tracee, deputy: Deputy, areas: Sequence[Area]) -> list[Area]:

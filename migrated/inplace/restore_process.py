@@ -28,7 +28,7 @@ from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
 from migrated.deputy.blob import CODE
 from migrated.deputy.channel import unread_signals
 from migrated.deputy.cmdline import show_own_arguments
-from migrated.deputy.create import Deputy, become_deputy
+from migrated.deputy.create import Deputy, become_deputy, check_is_deputy
 from migrated.deputy.file_locks import read_file_locks
 from migrated.deputy.inject_fd import inject_descriptor, inject_descriptor_at
 from migrated.deputy.lock_competitors import competitors_stopped
@@ -226,7 +226,11 @@ class InPlaceRestore:
         if self._room is None:
             raise InPlaceRestoreFailed(self.pid, "it was not planned")
         with self._as_restore_failure():
-            self._tracees = seize_all(self.pid)
+            with contextlib.ExitStack() as untouched:
+                untouched.callback(release_all, tracees := seize_all(self.pid))
+                check_is_deputy(self._deputy)
+                untouched.pop_all()
+            self._tracees = tracees
             for tracee in self._tracees:
                 tracee.die_with_us()
                 self._prepare(tracee)

@@ -24,12 +24,13 @@ class ProcessMemory:
     """The memory of a process, as a context manager.  All methods block and raise OSError.
 
     `keeps_sharing`: read only through /proc/PID/mem, since process_vm_readv(2) gives the process its own copy of each
-    page that it shares since a fork.
+    page that it shares since a fork.  `may_exec`: write only through it, since it stays with the present program.
+    process_vm_writev(2) would write into the next one, which may be set-user-ID.
     """
 
-    def __init__(self, pid: int, *, keeps_sharing: bool = False) -> None:
+    def __init__(self, pid: int, *, keeps_sharing: bool = False, may_exec: bool = False) -> None:
         self._pid = pid
-        self._keeps_sharing = keeps_sharing
+        self._keeps_sharing, self._may_exec = keeps_sharing, may_exec
         self._fd = os.open(f"/proc/{pid}/mem", os.O_RDWR | os.O_CLOEXEC)
 
     def __enter__(self) -> Self:
@@ -48,7 +49,7 @@ class ProcessMemory:
 
     def write(self, runs: Sequence[Run], data: memoryview) -> None:
         """Write `data` to the runs.  It must be a writable buffer, because ctypes takes its address."""
-        self._copy(runs, data, libc.process_vm_writev, os.pwritev)
+        self._copy(runs, data, None if self._may_exec else libc.process_vm_writev, os.pwritev)
 
     def _copy(
         self,

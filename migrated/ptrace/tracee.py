@@ -37,9 +37,12 @@ _CONT, _SINGLESTEP, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 7, 9, 12, 13, 17, 24
 _SETOPTIONS, _GETEVENTMSG, _GETREGSET, _SETREGSET = 0x4200, 0x4201, 0x4204, 0x4205
 _SEIZE, _INTERRUPT, _PEEKSIGINFO, _GETSIGMASK, _SETSIGMASK = 0x4206, 0x4207, 0x4209, 0x420A, 0x420B
 _GET_SYSCALL_INFO, _GET_RSEQ_CONFIGURATION, _GET_USER_DISPATCH = 0x420E, 0x420F, 0x4211
-_SYSCALL_INFO = struct.Struct("=B3xI16xI")  # struct ptrace_syscall_info: kind of stop, architecture, number
+_SYSCALL_INFO = struct.Struct("=B3xI16xI4x6Q")  # struct ptrace_syscall_info: stop, architecture, number, arguments
 _AT_ENTRY, _X86_64, _I386, _X32 = 1, 0xC000003E, 0x40000003, 0x40000000
 _EXECS = {(_X86_64, 59), (_X86_64, 322), (_X86_64, _X32 | 520), (_X86_64, _X32 | 545), (_I386, 11), (_I386, 358)}
+_CLONES = {(_X86_64, abi | number) for abi in (0, _X32) for number in (56, 57, 58, 435)} | {
+    (_I386, number) for number in (2, 120, 190, 435)
+}
 _O_TRACESYSGOOD, _O_TRACECLONE, _O_EXITKILL = 1, 8, 0x100000
 _EVENT_CLONE, _EVENT_STOP = 3, 128
 _SYSEMU = 31
@@ -516,17 +519,19 @@ class Tracee:
         registers.rdi, registers.rsi, registers.rdx, registers.r10, registers.r8, registers.r9 = values
         self.set_registers(registers)
         self._step(delivered)
-        self._forbid_other_exec(number)
+        self._forbid_other_exec_or_clone(number, values)
 
-    def _forbid_other_exec(self, injected: Call) -> None:
-        """Kill a thread that enters execve(2) in place of the injected call, as its user can arrange by changing code.
+    def _forbid_other_exec_or_clone(self, injected: Call, values: list[int]) -> None:
+        """Kill a thread that enters an execve(2) or clone(2) other than the injected call.  Its user can change code.
 
         It would get the privileges of a set-user-ID file, and then registers and memory of the user's choice from us.
+        So would a new thread, which takes over the PID with its execve.
         """
         info = ctypes.create_string_buffer(_SYSCALL_INFO.size)
         _ptrace(_GET_SYSCALL_INFO, self.tid, _SYSCALL_INFO.size, ctypes.addressof(info))
-        stop, *entered = _SYSCALL_INFO.unpack(info.raw)
-        if stop == _AT_ENTRY and tuple(entered) in _EXECS - {(_X86_64, injected)}:
+        stop, architecture, number, *arguments = _SYSCALL_INFO.unpack(info.raw)
+        is_injected = (architecture, number, arguments) == (_X86_64, injected, values)
+        if stop == _AT_ENTRY and not is_injected and (architecture, number) in _EXECS | _CLONES:
             os.kill(self.tid, signal.SIGKILL)
             raise ProcessGone(self.tid)
 

@@ -3,29 +3,28 @@
 from __future__ import annotations
 
 import errno
-import os
+import mmap
 
+from migrated.core.x86 import Call
 from migrated.probe.maps import read_mappings
 from migrated.ptrace.tracee import Tracee
 
 
 def write_memory(tracee: Tracee, address: int, data: bytes) -> None:
-    """Write `data`, which lies in one mapping, to `address`.  Raises OSError where nothing is mapped, ProcessGone."""
+    """Write `data`, which lies in one mapping, to `address` in a prepared thread.
+
+    Raises ProcessGone, and OSError where nothing is mapped, or something that the process has no right to change.
+    """
     try:
         tracee.write(address, data)
     except OSError as error:
-        # /proc/PID/mem cannot write to a shared mapping that is read-only for the process.
-        if error.errno != errno.EIO or not _put_shared(tracee.tid, address, data):
+        shared = (one for one in read_mappings(tracee.tid) if one.is_shared and one.start <= address < one.end)
+        if error.errno != errno.EIO or (mapping := next(shared, None)) is None:
             raise
-
-
-def _put_shared(pid: int, address: int, data: bytes) -> bool:
-    """Write to the object behind a shared mapping through /proc/PID/map_files; return whether that succeeded."""
-    for mapping in read_mappings(pid):
-        if mapping.is_shared and mapping.start <= address and address + len(data) <= mapping.end:
-            memory = os.open(f"/proc/{pid}/map_files/{mapping.start:x}-{mapping.end:x}", os.O_RDWR | os.O_CLOEXEC)
-            try:
-                return os.pwrite(memory, data, mapping.offset + address - mapping.start) == len(data)
-            finally:
-                os.close(memory)
-    return False
+        # /proc/PID/mem cannot write to read-only shared memory.  Root could, but the user chooses what is mapped there.
+        whole = mapping.start, mapping.end - mapping.start
+        tracee.call(Call.MPROTECT, *whole, mmap.PROT_READ | mmap.PROT_WRITE)
+        try:
+            tracee.write(address, data)
+        finally:
+            tracee.call(Call.MPROTECT, *whole, mapping.protection)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import mmap
 import os
 import shutil
 import signal
@@ -12,19 +13,24 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from migrated.core.errors import InPlaceRestoreFailed, ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy.create import make_deputies
 from migrated.deputy.fanotify import OPEN_EXEC_PERM, FanotifyGroup
+from migrated.deputy.remote_calls import run_in_deputy
 from migrated.inplace.restore_process import InPlaceRestore
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.probe.maps import read_status
+from migrated.ptrace.scratch import call_with_path
+from migrated.ptrace.tracee import Tracee
+from migrated.ptrace.write_memory import write_memory
 from tests.support.interpreter import PYTHON
 
 pytestmark = pytest.mark.root
 
-MKDIR = 83
+FORK, MKDIR = 57, 83
 ORIGINAL = """
 import ctypes, fcntl, os, signal, sys, threading
 program, *uids = sys.argv[1:]
@@ -141,13 +147,46 @@ def test_code_that_the_user_has_put_into_the_deputy_never_runs_with_privileges()
         assert not only_root_can_make.exists()
 
 
-@pytest.mark.parametrize(("number", "instruction"), [(Call.EXECVE, "0f05"), (11, "cd80")], ids=["x86-64", "i386"])
-def test_a_deputy_that_turns_an_injected_call_into_an_exec_is_killed(number: int, instruction: str) -> None:
+@pytest.mark.parametrize(
+    ("number", "instruction"), [(Call.EXECVE, "0f05"), (11, "cd80"), (FORK, "0f05")], ids=["x86-64", "i386", "fork"]
+)
+def test_a_deputy_that_turns_an_injected_call_into_an_exec_or_a_fork_is_killed(number: int, instruction: str) -> None:
     with job_away() as job:
         job.program.chmod(0o4755)
         code = diverted(Call.OPEN, number, job.program, instruction)
         with pytest.raises(ProcessGone), job.restoring(code):
             pass
+
+
+def test_a_process_that_lacks_the_deputys_page_is_left_alone() -> None:
+    with job_away() as job:
+        other = replace(job.deputy, code=job.deputy.stack)
+        with pytest.raises(ProcessGone):
+            run_in_deputy(job.pid, other, lambda _: pytest.fail("it was prepared"))
+        job.come_home()
+
+
+def test_the_exec_does_not_make_it_dumpable() -> None:
+    with job_away() as job, job.restoring():
+        assert os.stat(f"/proc/{job.pid}/mem").st_uid == 0
+
+
+def test_read_only_shared_memory_is_written_only_if_the_process_could_write_it() -> None:
+    def written(main: Tracee, flags: int, fd: int) -> bytes:
+        address = main.call(Call.MMAP, 0, mmap.PAGESIZE, mmap.PROT_READ, mmap.MAP_SHARED | flags, fd, 0)
+        write_memory(main, address, b"new")
+        return main.read(address, 3)
+
+    def write_both(main: Tracee) -> None:
+        assert written(main, mmap.MAP_ANONYMOUS, -1) == b"new"
+        with pytest.raises(OSError, match="Permission denied"):
+            written(main, 0, call_with_path(main, job.deputy.stack, Call.OPEN, str(file), os.O_RDONLY))
+
+    with job_away() as job:
+        (file := job.program.with_name("of-root")).write_text("old")
+        file.chmod(0o644)
+        run_in_deputy(job.pid, job.deputy, write_both)
+        assert file.read_text() == "old"
 
 
 def test_it_stays_a_deputy_if_the_kernel_refuses_the_program() -> None:
