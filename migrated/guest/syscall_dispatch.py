@@ -22,12 +22,13 @@ from migrated.core.syscall_rules import decide, is_intercepted
 from migrated.core.syscall_table import LOCAL_OPTION, STATS_OPTION
 from migrated.guest.covers.examined_lookups import HomeNeed, OwnStat, examine, is_examined, is_question
 from migrated.guest.covers.kernel_mounts import KernelMounts, show_real_ancestors
-from migrated.guest.covers.process_stat import ProcessStat
+from migrated.guest.covers.process_stat import StatCover
 from migrated.guest.covers.recall_mount import RecallMount
 from migrated.guest.state import GuestState
 from migrated.jail.cluster_changes import ClusterChanges
 from migrated.jail.interface import TreeJail
 from migrated.jail.served_paths import ancestors_of, with_ancestor
+from migrated.linux.procfs import stat_path
 from migrated.linux.seccomp_notify import InterceptedCall, answer, next_call
 from migrated.processors.on_host import PTRACE
 from omprotocol.paths import Paths
@@ -48,7 +49,7 @@ class GuestCalls:
         self._mfs = RecallMount(partial(self.recalls.enter_mount, cause=Cause.CLUSTER_FILES))
         self._mfs_changes = ClusterChanges(partial(self.recalls.enter_mount, cause=Cause.SYSTEM_CALL))
         self._kernel = KernelMounts(self._enter_kernel_mount)
-        self._stats: dict[int, ProcessStat] = {}
+        self._stats: dict[int, StatCover] = {}
         self._covering = asyncio.Lock()
         self._lookups: set[asyncio.Task[None]] = set()
 
@@ -162,16 +163,16 @@ class GuestCalls:
         async with self._covering:
             if process.own_pid not in self._stats and self._listener >= 0:
                 start_ticks = self._guest.jail.spec.start_ticks[process.own_pid]
-                cover = ProcessStat(self._enter_kernel_mount, process.pid, start_ticks, self._correct_stat)
+                cover = StatCover(self._enter_kernel_mount, process.pid, start_ticks, self._correct_stat)
                 self._stats[process.own_pid] = cover
                 try:
                     await cover.cover_for(process.own_pid)
                 except OSError:
                     self._stats.pop(process.own_pid).close()
-                    return HomeNeed(f"use /proc/{process.own_pid}/stat")
+                    return HomeNeed(f"use {stat_path(process.own_pid)}")
         return None
 
-    def _correct_stat(self, pid: int, fields: list[bytes]) -> None:
+    def _correct_stat(self, pid: int, fields: list[str]) -> None:
         for kind in self._guest.kinds:
             kind.correct_stat(pid, fields)
 

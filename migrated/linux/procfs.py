@@ -84,11 +84,21 @@ def has_other_user_namespace(task: TaskPath) -> bool:
 
 def read_stat_line(task: TaskPath) -> tuple[bytes, list[str]]:
     """The command name, and the fields after it: index 0 is the state, field 3 of proc_pid_stat(5)."""
-    head, _, rest = read_proc(task, "stat", _STAT_BYTES).rpartition(b")")
-    fields = rest.decode().split()
+    name, fields = split_stat_line(read_proc(task, "stat", _STAT_BYTES))
     if task in GROUP_STOPPED and fields[0] == "t":
         fields[0] = "T"
-    return head.partition(b"(")[2], fields
+    return name, fields
+
+
+def split_stat_line(line: bytes) -> tuple[bytes, list[str]]:
+    """Like `read_stat_line`, for the contents of the file."""
+    head, _, rest = line.rpartition(b")")
+    return head.partition(b"(")[2], rest.decode().split()
+
+
+def stat_path(task: TaskPath) -> str:
+    """The path of that file."""
+    return f"/proc/{task}/stat"
 
 
 def status_fields(task: TaskPath) -> dict[str, str]:

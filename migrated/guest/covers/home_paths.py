@@ -22,7 +22,7 @@ from migrated.probe.status import read_profile
 
 _WRITING: Final = os.O_ACCMODE | os.O_TRUNC
 _REMEMBERED_MAX: Final = 256
-Answer = Callable[[int, bytes], None]
+FileAnswer = Callable[[int, bytes], None]
 
 
 @dataclass(frozen=True)
@@ -34,7 +34,7 @@ class PathQuestion:
 
     path: str
     is_read: bool
-    answer: Answer
+    answer: FileAnswer
     fail: Callable[[int], None]
 
     def __call__(self, error: int) -> None:
@@ -96,7 +96,7 @@ class HomePaths(RecallMount):
     def _hold(self, head: fuse_structs.Header, path: Path) -> None:
         super()._hold(head, Path(_at_home(path)))
 
-    def _fetch(self, head: fuse_structs.Header, path: Path, answer: Answer) -> None:
+    def _fetch(self, head: fuse_structs.Header, path: Path, answer: FileAnswer) -> None:
         """A thread of a program that only polls the files of its cgroup gets each from home once."""
         key = head.pid, path
 
@@ -113,7 +113,7 @@ class HomePaths(RecallMount):
         else:
             answer(0, known)
 
-    def _ask(self, head: fuse_structs.Header, path: Path, answer: Answer, *, is_read: bool) -> None:
+    def _ask(self, head: fuse_structs.Header, path: Path, answer: FileAnswer, *, is_read: bool) -> None:
         question = PathQuestion(_at_home(path), is_read, answer, partial(self._fail, head.unique))
         is_of_host = question.path.startswith("/proc/sys/") and not needs_home(question.path)
         if not (is_of_host and question.answer_here(head.pid)):

@@ -12,29 +12,28 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from migrated.guest.covers.home_paths import Answer, HomePaths
+from migrated.guest.covers.home_paths import FileAnswer, HomePaths
 from migrated.guest.covers.recall_mount import Enter, in_jail
+from migrated.linux.procfs import split_stat_line, stat_path
 from migrated.mfs.protocol.fuse_structs import Header
 
 _STATE, _START_TICKS, _IS_WAITING = 0, 19, 32
 """Indexes among the fields after the name."""
 
 
-class ProcessStat(HomePaths):
+class StatCover(HomePaths):
     """The file of the process `pid` of this machine.  `correct` may change the fields after the name, in a thread."""
 
     ROOT_MODE = stat.S_IFREG | 0o444
 
-    def __init__(
-        self, on_enter: Enter, pid: int, start_ticks: int, correct: Callable[[int, list[bytes]], None]
-    ) -> None:
+    def __init__(self, on_enter: Enter, pid: int, start_ticks: int, correct: Callable[[int, list[str]], None]) -> None:
         super().__init__(on_enter)
         self._pid, self._start_ticks, self._correct = pid, start_ticks, correct
         self._real: io.FileIO | io.BytesIO = io.BytesIO()
 
     async def cover_for(self, own_pid: int) -> None:
         """Mount it in the process's jail, where that has the PID `own_pid`.  Raises OSError."""
-        mount = self.prepare(path := Path(f"/proc/{own_pid}/stat"))
+        mount = self.prepare(path := Path(stat_path(own_pid)))
 
         def open_and_mount() -> None:
             self._real = io.FileIO(path)
@@ -47,16 +46,15 @@ class ProcessStat(HomePaths):
         super().close()
         self._real.close()
 
-    def _fetch(self, head: Header, path: Path, answer: Answer) -> None:
+    def _fetch(self, head: Header, path: Path, answer: FileAnswer) -> None:
         try:
             self._real.seek(0)
-            name, _, rest = self._real.read().rpartition(b") ")
+            name, fields = split_stat_line(self._real.read())
         except (OSError, ValueError):  # the process has been reaped, or the jail has ended
             self._fail(head.unique, errno.ESRCH)
             return
-        fields = rest.split()
-        fields[_START_TICKS] = b"%d" % self._start_ticks
+        fields[_START_TICKS] = str(self._start_ticks)
         if head.pid == self._pid:  # it waits only for this answer
-            fields[_STATE], fields[_IS_WAITING] = b"R", b"0"
+            fields[_STATE], fields[_IS_WAITING] = "R", "0"
         self._correct(self._pid, fields)
-        answer(self.ROOT_MODE, b"%s) %s\n" % (name, b" ".join(fields)))
+        answer(self.ROOT_MODE, b"%s (%s) %s\n" % (path.parent.name.encode(), name, " ".join(fields).encode()))

@@ -59,14 +59,14 @@ def accounts_for(head: int, used: Mapping[int, CpuUsage]) -> dict[int, Account]:
     return accounts
 
 
-def add_account(pid: int, fields: list[bytes]) -> None:
+def add_account(pid: int, fields: list[str]) -> None:
     """Add a process's account to the `fields` of its /proc/PID/stat, as its hooks do for times(2)."""
     with contextlib.suppress(*_GONE):
         number, children = _tree_pids(pid).get(pid, (0, set()))
         account = (read_account(pid, number) or Account()).settled(children)
         for part, more in ((_OWN, account.own), (_CHILDREN, account.children)):
             pairs = zip(fields[part], (more.user_ns, more.system_ns), strict=True)
-            fields[part] = [b"%d" % (int(ticks) + more_ns // _TICK_NS) for ticks, more_ns in pairs]
+            fields[part] = [str(int(ticks) + more_ns // _TICK_NS) for ticks, more_ns in pairs]
 
 
 def heads(pids: Collection[int]) -> list[int]:

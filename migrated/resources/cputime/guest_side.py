@@ -28,7 +28,7 @@ class GuestCpuTime(GuestSide):
             if (number := innermost_tid(f"/proc/{pid}")) in self._accounts and tracees[0].is_64_bit:
                 write_account(tracees[0], number, self._accounts[number], may_hook=not arrival.is_confined)
 
-    def correct_stat(self, pid: int, fields: list[bytes]) -> None:
+    def correct_stat(self, pid: int, fields: list[str]) -> None:
         add_account(pid, fields)
 
     @contextlib.asynccontextmanager

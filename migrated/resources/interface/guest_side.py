@@ -219,7 +219,7 @@ class GuestSide:
         """Return True if this kind will answer the intercepted call.  If no kind does, the kernel runs the call."""
         return False
 
-    def correct_stat(self, pid: int, fields: list[bytes]) -> None:
+    def correct_stat(self, pid: int, fields: list[str]) -> None:
         """In a thread: correct the fields after the name that a process of this machine reads in its /proc/PID/stat."""
 
     def updates(self) -> Iterable[Message]:
