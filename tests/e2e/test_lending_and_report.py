@@ -71,7 +71,6 @@ def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> Non
         assert (user["user"], user["moves"], user["failures"]) == ("om", 3, {"blocked": 1})
 
 
-@pytest.mark.slow
 def test_guests_take_no_more_than_the_owner_allows(pair: tuple[Node, Node]) -> None:
     home, lent = pair
 

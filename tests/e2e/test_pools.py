@@ -23,7 +23,7 @@ def where(home: Node, pid: int | str) -> int:
         ("fork", [(0, 2), (1, 3), (0, 3), (1, 0), (1, 2)]),
         slow("spawn", [(0, 2), (0, 0)]),
         slow("forkserver", [(0, 2)]),
-        slow("futures", [(0, 2)]),
+        ("futures", [(0, 2)]),
         ("queues", [(0, 2), (1, 2), (0, 3), (1, 0)]),
     ],
 )

@@ -420,7 +420,7 @@ def test_a_job_that_inherits_a_program_for_writing_starts_at_home(home: Node) ->
     assert home.run(["sh", "-c", script], user=USER).stdout.split() == ["away", "home"]
 
 
-@pytest.mark.parametrize("way", [slow("moved"), slow("placed")])
+@pytest.mark.parametrize("way", ["moved", slow("placed")])
 def test_ids_from_the_host_stay_free_while_the_counter_at_home_passes_them(home: Node, way: str) -> None:
     prefix, counter = ["mosrun", "-2"] * (way == "placed"), "/proc/sys/kernel/ns_last_pid"
     with start(home, *prefix, PYTHON, "-ISc", THREAD_AND_CHILD, user=USER) as job:
@@ -452,7 +452,6 @@ def test_a_job_gets_no_id_that_home_has_given_away_since_it_left(home: Node, way
         assert latest not in taken
 
 
-@pytest.mark.slow
 def test_a_recall_waits_for_an_id_that_is_taken_nevertheless(home: Node) -> None:
     with start(home, "mosrun", "-2", PYTHON, "-ISc", THREAD_AND_CHILD, user=USER) as job:
         child, logged = int(ask(job, "").split()[0]), len(home.log())

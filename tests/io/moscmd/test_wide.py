@@ -65,6 +65,24 @@ def test_openmp_counts_its_node(wide, tmp_path):
     assert wide("gcc -fopenmp omp.c && ./a.out") == [HOME]
 
 
+@pytest.mark.parametrize(
+    ("command", "shown", "expected"),
+    [
+        ("cargo; CARGO_BUILD_JOBS=4 cargo", "$CARGO_BUILD_JOBS", [JOBS, 4]),
+        ("mkdir .cargo; echo 'build.jobs = 5' >.cargo/config.toml; cargo", "${CARGO_BUILD_JOBS-unset}", ["unset"]),
+        ("parallel", '$(echo "$PARALLEL_CPUINFO" | grep -c ^processor)', [CPUS]),
+        ("snakemake all -c all", "$@", ["--max-threads", HOME, "all", "-c", CPUS]),
+        ("snakemake -c 1; snakemake -call --profile p", "$@", ["-c", 1, "-call", "--profile", "p"]),
+    ],
+)
+def test_what_a_wrapper_passes_to_its_tool(wide, tmp_path, command, shown, expected):
+    """A script shows it.  The slow tests show that the real tools obey."""
+    for name in ("cargo", "parallel", "snakemake"):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho {shown}\n")
+        (tmp_path / name).chmod(0o755)
+    assert wide(command, PATH=f"{tmp_path}:/usr/bin:/bin") == expected
+
+
 def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
     (tmp_path / "nproc").symlink_to(shutil.which("nproc"))
     once = wide_variables(USABLE, {"PATH": str(tmp_path), "PYTHONPATH": "mine"})
