@@ -13,8 +13,9 @@ from tests.support.c_libraries import LIBRARY, LOADER, fetched
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-LIBRARIES = ["debian-trixie", *map(slow, ("debian-bookworm", "debian-sid", "conda-2.34", "conda-2.39"))]
-"""The last is built with frame pointers."""
+FRAMED = "conda-2.39=hc4b9eeb_3"
+"""This build has frame pointers, and the latest one of its version has none."""
+LIBRARIES = ["debian-trixie", *map(slow, ("debian-bookworm", "debian-sid", "conda-2.34", "conda-2.39", FRAMED))]
 WRAPPED = [PROGRAMS / "cancellable.c", "-static", "-Wl,--wrap=open,--wrap=read,--wrap=connect,--wrap=sendmsg"]
 FRAME_POINTERS = "-O2 -fno-omit-frame-pointer -mno-omit-leaf-frame-pointer -fcf-protection"
 
@@ -43,6 +44,12 @@ def check_signals(home: Node, program: str) -> None:
 @pytest.mark.parametrize("library", LIBRARIES)
 def test_signals_interrupt_only_calls_that_block(home: Node, library: str) -> None:
     check_signals(home, built(home, "interrupted", *with_library(home, library)))
+
+
+@pytest.mark.slow
+def test_one_library_has_frame_pointers() -> None:
+    """Without them, glibc has this instruction in under 200 places."""
+    assert (fetched(FRAMED) / LIBRARY).read_bytes().count(bytes.fromhex("4889e5")) > 2000  # mov rbp, rsp
 
 
 @pytest.mark.parametrize("options", [FRAME_POINTERS, slow("-O2"), slow("-O3 -fstack-protector-strong")])

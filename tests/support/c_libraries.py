@@ -18,7 +18,7 @@ _SOURCE = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http:/
 
 
 def fetched(name: str) -> Path:
-    """A directory with LOADER and LIBRARY.  `name`: debian-SUITE, or conda-VERSION for a sysroot of conda-forge."""
+    """A directory with LOADER and LIBRARY.  `name`: debian-SUITE, or conda-VERSION[=BUILD] for a sysroot."""
     if not (kept := _KEPT / name).exists():
         origin, _, version = name.partition("-")
         _KEPT.mkdir(parents=True, exist_ok=True)
@@ -55,5 +55,7 @@ def _from_conda(version: str, work: Path) -> Path:
     if shutil.which("micromamba") is None:
         pytest.skip("needs micromamba")
     places = ["--root-prefix", work / "cache", "--prefix", work / "files", "--override-channels", "-c", "conda-forge"]
-    subprocess.run(["micromamba", "create", "-qy", "--no-deps", *places, f"sysroot_linux-64={version}"], check=True)
+    command = ["micromamba", "create", "-qy", "--no-deps", *places, f"sysroot_linux-64={version}"]
+    # A sysroot asks for a machine whose own glibc is as new.
+    subprocess.run(command, env=os.environ | {"CONDA_OVERRIDE_GLIBC": version.partition("=")[0]}, check=True)
     return work / "files"
