@@ -11,6 +11,7 @@ packages=$(missing_packages "
 /usr/bin/qemu-img=qemu-utils
 /usr/bin/mmdebstrap=mmdebstrap
 /usr/sbin/mke2fs:/sbin/mke2fs=e2fsprogs
+/usr/bin/btrfs:/bin/btrfs=btrfs-progs
 /usr/bin/ssh=openssh-client
 ")
 # shellcheck disable=SC2086

@@ -20,8 +20,8 @@ def parser() -> argparse.ArgumentParser:
     verbs.add_parser("down", help="switch the pair off and forget its disks")
     verbs.add_parser("refresh", help="install the checkout's Python code and units, restart the daemons")
     for verb in ("root", "user"):
-        run = verbs.add_parser(verb, help=f"run a bash script as {'om' if verb == 'user' else verb}")
-        run.add_argument("node", type=int, choices=(1, 2))
+        run = verbs.add_parser(verb, help=f"run a bash script as {'the owner' if verb == 'user' else verb}")
+        run.add_argument("node", type=int, choices=(1, 2, 3))
         run.add_argument("script")
     return parser
 
@@ -53,7 +53,7 @@ def main() -> int:
             pair.refresh()
         else:
             machine = list(pair)[int(options.node) - 1]
-            result = machine.run(options.script, user="om" if options.verb == "user" else "root")
+            result = machine.run(options.script, user=machine.owner if options.verb == "user" else "root")
             print(result.output)
             return result.status
     return 0

@@ -2,10 +2,10 @@
 # Run in a chroot of a new image: network, users and ssh. /media is the directory with the harness's ssh key.
 set -eu
 
-# One image serves both machines: the PCI slot of the cluster's card gives it its name, and so its address.
+# One image serves all machines: the PCI slot of the cluster's card gives it its name, and so its address.
 # The gateway does not exist; omdiscd takes the interface of the default route. ens9 carries the harness's ssh.
 cat >/etc/network/interfaces.d/cluster <<END
-allow-hotplug ens9 ens11 ens12
+allow-hotplug ens9 ens11 ens12 ens13
 iface ens9 inet static
     address 10.0.2.15/24
 iface ens11 inet static
@@ -14,9 +14,12 @@ iface ens11 inet static
 iface ens12 inet static
     address 10.77.0.2/24
     gateway 10.77.0.254
+iface ens13 inet static
+    address 10.77.0.3/24
+    gateway 10.77.0.254
 END
-printf '127.0.0.1 localhost\n10.77.0.1 node1\n10.77.0.2 node2\n' >/etc/hosts
-printf '/dev/vda / ext4 defaults 0 0\ncheckout /mnt 9p ro,trans=virtio,msize=512000,nofail 0 0\n' >/etc/fstab
+printf '127.0.0.1 localhost\n10.77.0.1 node1\n10.77.0.2 node2\n10.77.0.3 node3\n' >/etc/hosts
+printf '/dev/vda / auto defaults 0 0\ncheckout /mnt 9p ro,trans=virtio,msize=512000,nofail 0 0\n' >/etc/fstab
 rm -f /etc/hostname /etc/resolv.conf
 : >/etc/resolv.conf
 : >/etc/machine-id

@@ -17,13 +17,17 @@ def tree(release: int) -> Path:
     )
 
 
+def mount_point() -> Path:
+    """An empty directory, for mounts in a private namespace."""
+    (CACHE / "mountpoint").mkdir(exist_ok=True)
+    return CACHE / "mountpoint"
+
+
 def in_chroot(mount: list[str], script: str, media: Path) -> None:
     """Run `script` in the file system that the arguments `mount` name, with `media` as its /media.
 
     Mounts and processes are in namespaces that end with the script, however it ends.
     """
-    root = CACHE / "mountpoint"
-    root.mkdir(exist_ok=True)
     enter = f"""
         mount {shlex.join(mount)} "$1"
         mount --bind "$2" "$1/media"
@@ -33,4 +37,4 @@ def in_chroot(mount: list[str], script: str, media: Path) -> None:
         chroot "$1" env HOME=/root PATH=/usr/sbin:/usr/bin LC_ALL=C.UTF-8 sh -ec "$3"
         umount --lazy "$1"
     """
-    call("unshare", "--mount", "--pid", "--kill-child", "sh", "-ec", enter, "sh", root, media, script)
+    call("unshare", "--mount", "--pid", "--kill-child", "sh", "-ec", enter, "sh", mount_point(), media, script)

@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Literal
 
 from tests.vm.cache import CACHE, HERE, by_last_use, cached, call, digest, locked, prune
-from tests.vm.debian import in_chroot, tree
+from tests.vm.debian import in_chroot, mount_point, tree
 from tests.vm.packages import package, previous_package
 
 Installed = Literal["checkout", "previous", "nothing"]
+RootDisk = Literal["ext4", "btrfs"]
 Settings = Mapping[str, Mapping[str, object]]
 
 SCALE = int(os.environ.get("OPENMOSIX_VM_SCALE", "5"))
@@ -28,6 +29,16 @@ SETTINGS: dict[Installed, Settings] = {
     },
     "nothing": {},
 }
+# As Debian's installer does, this puts the files into a subvolume.
+_MAKE_BTRFS = """
+    truncate -s 6G "$2"
+    mkfs.btrfs -q "$2"
+    mount -o loop "$2" "$3"
+    btrfs subvolume create "$3/@rootfs"
+    btrfs subvolume set-default "$3/@rootfs"
+    cp -a "$1/." "$3/@rootfs"
+    umount "$3"
+"""
 
 
 def toml(settings: Settings) -> str:
@@ -47,10 +58,28 @@ def ssh_key() -> Path:
     return cached("ssh", build) / "id"
 
 
-def image(release: int, installed: Installed, *, reuse: bool = False) -> Path:
+def boot_files(release: int, root: RootDisk) -> Path:
+    """A directory with the kernel, and an initramfs that can mount this root."""
+    source = tree(release)
+    script = f"""
+        cd /media
+        cp -r /boot/vmlinuz-* /etc/initramfs-tools .
+        echo {root} >>initramfs-tools/modules
+        TMPDIR=/media mkinitramfs -d /media/initramfs-tools -o initrd.img-{root} $(ls /lib/modules)
+    """
+
+    def build(path: Path) -> None:
+        path.mkdir()
+        in_chroot(["-o", "bind,ro", str(source)], script, path)
+
+    return source / "boot" if root == "ext4" else cached(f"boot-{release}-{digest(source.name, script)}", build)
+
+
+def image(release: int, installed: Installed, root: RootDisk = "ext4", *, reuse: bool = False) -> Path:
     """The image to boot. With `reuse`, the last one of a checkout will do, whatever its code."""
     if installed == "nothing":
-        return _bare(release)
+        return _bare(release, root)
+    assert root == "ext4", "only a bare image can have another root"
     if installed == "previous":
         # That package has no bytecode, and an emulated machine does not compile it within the time-outs.
         compile_all = "python3 -m compileall -q /usr/lib/openmosix/venv/lib"
@@ -60,15 +89,19 @@ def image(release: int, installed: Installed, *, reuse: bool = False) -> Path:
     return _with_package(release, installed, package(release))
 
 
-def _bare(release: int) -> Path:
+def _bare(release: int, root: RootDisk = "ext4") -> Path:
     source, key, script = tree(release), ssh_key(), (HERE / "configure.sh").read_text()
 
     def build(path: Path) -> None:
-        call("mke2fs", "-q", "-t", "ext4", "-d", source, path, "6G")
+        if root == "ext4":
+            call("mke2fs", "-q", "-t", "ext4", "-d", source, path, "6G")
+        else:
+            call("unshare", "--mount", "sh", "-ec", _MAKE_BTRFS, "sh", source, path, mount_point())
         in_chroot(["-o", "loop", str(path)], script, key.parent)
 
-    built = cached(f"image-{release}-bare-{digest(source.name, key.read_bytes(), script)}", build)
-    prune(f"image-{release}-bare-*", keep=2)
+    kind = f"image-{release}-{'bare' if root == 'ext4' else root}"
+    built = cached(f"{kind}-{digest(source.name, key.read_bytes(), script)}", build)
+    prune(f"{kind}-*", keep=2)
     return built
 
 

@@ -1,4 +1,4 @@
-"""One virtual machine, as its administrator and its user `om` reach it."""
+"""One virtual machine, as its administrator and its owner reach it."""
 
 import logging
 import shlex
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.vm import qemu
 from tests.vm.cache import HarnessError
-from tests.vm.images import CONFIG, SETTINGS, Installed, Settings, toml
+from tests.vm.images import CONFIG, SETTINGS, Installed, RootDisk, Settings, toml
 from tests.vm.job import Job
 from tests.vm.login import Login
 from tests.vm.waiting import PATIENCE_S, wait_for
@@ -31,6 +31,9 @@ class Spec:
     installed: Installed = "checkout"
     cmdline: str = ""
     """Further arguments for the kernel."""
+    root: RootDisk = "ext4"
+    owner: str = "om"
+    """The name of its ordinary user, who has uid 1000."""
 
 
 @dataclass(frozen=True)
@@ -47,23 +50,26 @@ class Result:
 
 
 class Machine:
-    def __init__(self, number: int, spec: Spec, files: Path, ssh_port: int) -> None:
-        self.number, self.spec = number, spec
+    def __init__(self, number: int, spec: Spec, files: Path, ssh_port: int, nodes: int) -> None:
+        self.number, self.spec, self.owner = number, spec, spec.owner
         self.name, self.address = f"node{number}", f"10.77.0.{number}"
-        self._files, self._ssh_port = files, ssh_port
+        self._files, self._ssh_port, self._nodes = files, ssh_port, nodes
         self._logins: dict[str, Login] = {}
         self._jobs: list[Job] = []
         self._configured = False
 
-    def run(self, script: str, *, user: str = "root", timeout: float = PATIENCE_S, terminal: bool = False) -> Result:
-        """Run a bash script in the user's login. What it leaves in the background must redirect its output."""
-        command = self._login(user).command(script, terminal=terminal)
+    def run(self, script: str, *, user: str = "root", timeout: float = PATIENCE_S, typed: str = "") -> Result:
+        """Run a bash script in the user's login. What it leaves in the background must redirect its output.
+
+        With `typed` it has a terminal, and that input.
+        """
+        command = self._login(user).command(script, terminal=bool(typed))
         log.info("%s@%s: %s", user, self.name, textwrap.shorten(script.removeprefix("set -e"), 100))
         with tempfile.TemporaryFile("w+", errors="replace") as output:
             try:
-                status = subprocess.call(
-                    command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, timeout=timeout
-                )
+                status = subprocess.run(
+                    command, input=typed.encode(), stdout=output, stderr=output, timeout=timeout, check=False
+                ).returncode
             except subprocess.TimeoutExpired:
                 output.seek(0)
                 raise HarnessError(f"{self.name}: no end after {timeout:.0f} s of\n{script}\n{output.read()}") from None
@@ -74,12 +80,13 @@ class Machine:
         """The output of a script that root runs with `set -e`, and that must succeed."""
         return self.run(f"set -e\n{script}", timeout=timeout).check()
 
-    def user(self, script: str, *, timeout: float = PATIENCE_S, terminal: bool = False) -> str:
-        """The same for the ordinary user `om`."""
-        return self.run(f"set -e\n{script}", user="om", timeout=timeout, terminal=terminal).check()
+    def user(self, script: str, *, timeout: float = PATIENCE_S) -> str:
+        """The same for its owner."""
+        return self.run(f"set -e\n{script}", user=self.owner, timeout=timeout).check()
 
-    def start(self, command: str, *, user: str = "om") -> Job:
-        """Start one command as a background job of the user's shell. It is killed after the scenario."""
+    def start(self, command: str, *, user: str = "") -> Job:
+        """Start one command as a background job of the user's or owner's shell. It is killed after the scenario."""
+        user = user or self.owner
         self._jobs.append(Job(self, self._login(user), user, command))
         return self._jobs[-1]
 
@@ -89,9 +96,14 @@ class Machine:
             command = self._login("root").command(f"cat >{shlex.quote(destination)}")
             subprocess.run(command, stdin=content, timeout=PATIENCE_S, check=True)
 
-    def log_out(self, user: str = "om") -> None:
-        """Close the user's login. The next command opens a new one."""
-        self._login(user).close()
+    def log_out(self) -> None:
+        """Close the owner's login. The next command opens a new one."""
+        self._login(self.owner).close()
+
+    def name_owner(self) -> None:
+        """Rename the image's user `om`."""
+        if self.owner != "om":
+            self.root(f"usermod -l {self.owner} -md /home/{self.owner} om; groupmod -n {self.owner} om")
 
     def _login(self, user: str) -> Login:
         if user not in self._logins:
@@ -107,11 +119,11 @@ class Machine:
         self.wait_until_ready()
 
     def wait_until_ready(self) -> None:
-        """Wait until the daemon serves /mfs and has heard of the other node."""
+        """Wait until the daemon serves /mfs and has heard of the other nodes."""
         self.root(
-            """
+            f"""
             if systemctl is-failed omdiscd; then exit 1; fi
-            until [ -d /mfs/1/etc -a -d /mfs/2/etc ]; do sleep 2; done
+            for node in $(seq {self._nodes}); do until [ -d /mfs/$node/etc ]; do sleep 2; done; done
             """,
             timeout=2 * PATIENCE_S,
         )

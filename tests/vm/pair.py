@@ -1,4 +1,4 @@
-"""Two machines and the cable between them. A checkout has at most one pair running.
+"""Two machines, or in the office three, and the cables between them. A checkout has at most one pair running.
 
 The machines reach each other and nothing else, so packages are built in a chroot. Their settings switch the balancer
 off, and allow for emulation with `[timeouts] scale`. Release 0.1.0 has no such setting, so the pair `previous` needs
@@ -20,12 +20,11 @@ import pytest
 
 from tests.vm import qemu
 from tests.vm.cache import CACHE, CHECKOUT, HarnessError, digest, remove
-from tests.vm.debian import tree
-from tests.vm.images import image
+from tests.vm.images import boot_files, image
 from tests.vm.machine import PROGRAMS, Machine, Spec
 from tests.vm.waiting import wait_for
 
-PAIRS = {
+PAIRS: dict[str, tuple[Spec, ...]] = {
     "12+12": (Spec(12), Spec(12)),
     "12+13": (Spec(12), Spec(13)),
     # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout. Node 2 also lacks IPv6, which saves a boot.
@@ -36,6 +35,11 @@ PAIRS = {
     "intel+amd": (Spec(cpu="Haswell-noTSX"), Spec(cpu="EPYC-Milan")),
     "previous": (Spec(installed="previous"), Spec(installed="previous")),
     "bare": (Spec(12, installed="nothing"), Spec(13, installed="nothing")),
+    "office": (
+        Spec(12, installed="nothing", owner="alice"),
+        Spec(13, installed="nothing", owner="bob", root="btrfs"),
+        Spec(13, installed="nothing", owner="carol", cmdline="sysctl.user.max_user_namespaces=0"),
+    ),
 }
 
 _FILES = CACHE / f"run-{digest(str(CHECKOUT))}"
@@ -55,15 +59,15 @@ class Pair:
     def __init__(self, name: str, ssh_ports: list[int], owner: int) -> None:
         self.name, self.owner = name, owner
         self._machines = [
-            Machine(number, spec, _SHORT / f"node{number}", port)
-            for number, spec, port in zip((1, 2), PAIRS[name], ssh_ports, strict=True)
+            Machine(number, spec, _SHORT / f"node{number}", port, len(ssh_ports))
+            for number, (spec, port) in enumerate(zip(PAIRS[name], ssh_ports, strict=True), 1)
         ]
 
     def __iter__(self) -> Iterator[Machine]:
         return iter(self._machines)
 
     def each(self, action: Callable[[Machine], object]) -> None:
-        """Do something on both machines at the same time."""
+        """Do something on all machines at the same time."""
         with ThreadPoolExecutor() as threads:
             list(threads.map(action, self))
 
@@ -110,7 +114,7 @@ def running() -> Pair | None:
 
 def build(name: str, *, reuse: bool = False) -> list[Path]:
     """The images of a pair, built unless the cache has them."""
-    return [image(spec.release, spec.installed, reuse=reuse) for spec in PAIRS[name]]
+    return [image(spec.release, spec.installed, spec.root, reuse=reuse) for spec in PAIRS[name]]
 
 
 @contextlib.contextmanager
@@ -128,26 +132,28 @@ def booted(name: str, *, reuse: bool = False) -> Iterator[Pair]:
         _SHORT.symlink_to(_FILES)
         stack.callback(_SHORT.unlink)
 
-        ports = [qemu.free_port(), qemu.free_port()]
+        ports = [qemu.free_port() for _ in images]
         description = stack.enter_context(_DESCRIPTION.open("w"))
         json.dump({"name": name, "ssh_ports": ports, "owner": os.getpid()}, description)
         description.flush()
         fcntl.flock(description, fcntl.LOCK_EX)
 
         pair = Pair(name, ports, os.getpid())
-        for machine, disk, cable, port in zip(pair, images, socket.socketpair(), ports, strict=True):
+        # The first machine has a cable to each of the others.
+        cables = [[stack.enter_context(end).fileno() for end in socket.socketpair()] for _ in images[1:]]
+        ends = [[near for near, _ in cables], *([far] for _, far in cables)]
+        for machine, disk, own_ends, port in zip(pair, images, ends, ports, strict=True):
             spec, files = machine.spec, _SHORT / machine.name
-            with cable:
-                process = qemu.start(
-                    machine.number,
-                    files=files,
-                    image=disk,
-                    boot=tree(spec.release) / "boot",
-                    cpu=spec.cpu,
-                    cmdline=spec.cmdline,
-                    cable=cable,
-                    ssh_port=port,
-                )
+            process = qemu.start(
+                machine.number,
+                files=files,
+                image=disk,
+                boot=boot_files(spec.release, spec.root),
+                cpu=spec.cpu,
+                cmdline=spec.cmdline,
+                cables=own_ends,
+                ssh_port=port,
+            )
             stack.callback(process.wait)
             stack.callback(process.kill)
             qmp = Path(f"{files}.qmp")
@@ -157,6 +163,7 @@ def booted(name: str, *, reuse: bool = False) -> Iterator[Pair]:
         stack.callback(pair.disconnect)
         try:
             pair.each(Machine.wait_until_booted)
+            pair.each(Machine.name_owner)
             if reuse and PAIRS[name][0].installed == "checkout":
                 pair.refresh()
             elif PAIRS[name][0].installed != "nothing":

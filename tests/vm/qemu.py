@@ -21,9 +21,12 @@ def free_port() -> int:
 
 
 def start(
-    number: int, *, files: Path, image: Path, boot: Path, cpu: str, cmdline: str, cable: socket.socket, ssh_port: int
+    number: int, *, files: Path, image: Path, boot: Path, cpu: str, cmdline: str, cables: list[int], ssh_port: int
 ) -> subprocess.Popen[bytes]:
-    """Boot machine `number` from an overlay of `image` and the kernel in `boot`. Its files begin with `files`."""
+    """Boot machine `number` from an overlay of `image` and the kernel in `boot`. Its files begin with `files`.
+
+    `cables`: the sockets that lead to its neighbours. A hub joins them with its card.
+    """
     (kernel,), (initrd,) = boot.glob("vmlinuz-*"), boot.glob("initrd.img-*")
     call("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", image, f"{files}.qcow2")
     command = [
@@ -36,15 +39,17 @@ def start(
         *("-serial", f"file:{files}.console", "-qmp", f"unix:{files}.qmp,server=on,wait=off"),
         *("-drive", f"file={files}.qcow2,if=virtio,cache=unsafe", "-device", "virtio-rng-pci"),
         *("-virtfs", f"local,path={CHECKOUT},mount_tag=checkout,security_model=none,readonly=on,multidevs=remap"),
-        # The cable leads to the other machine and nowhere else. The slots give the cards the names of configure.sh.
-        *("-netdev", f"socket,id=cable,fd={cable.fileno()}"),
+        # The cables lead to the other machines and nowhere else. The slots give the cards the names of configure.sh.
+        *("-netdev", "hubport,id=cable,hubid=0"),
         *("-device", f"virtio-net-pci,netdev=cable,mac=52:54:00:77:00:0{number},addr={10 + number:#x},romfile="),
         *("-netdev", f"user,id=ssh,restrict=on,ipv6=off,hostfwd=tcp:127.0.0.1:{ssh_port}-:22"),
         *("-device", "virtio-net-pci,netdev=ssh,addr=9,romfile="),
     ]
+    for fd in cables:
+        command += ["-netdev", f"socket,id=end{fd},fd={fd}", "-netdev", f"hubport,id=port{fd},hubid=0,netdev=end{fd}"]
     with open(f"{files}.qemu", "w") as log:
         return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[cable.fileno()], start_new_session=True
+            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=cables, start_new_session=True
         )
 
 

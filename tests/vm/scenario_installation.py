@@ -17,11 +17,11 @@ def readme_block(containing: str) -> str:
     return block.strip()
 
 
-def install(machine: Machine) -> None:
-    """Node 1 by `make install`, node 2 from the package. `make` has run in a chroot, which can reach the mirrors."""
-    settings = shlex.quote(toml({"timeouts": {"scale": SCALE}}))
+def install(machine: Machine, *, from_package: bool, **sections: dict[str, object]) -> None:
+    """From the package, or by `make install`. `make` has run in a chroot, which can reach the mirrors."""
+    settings = shlex.quote(toml({"timeouts": {"scale": SCALE}, **sections}))
     machine.root(f"mkdir dist /etc/openmosix; printf %s {settings} >{CONFIG}")
-    if machine.number == 1:
+    if not from_package:
         machine.put(installed_files(machine.spec.release), "dist/installed.tar")
         steps = readme_block("make install").replace("make install", "tar -C / -xf dist/installed.tar")
     else:
@@ -33,7 +33,7 @@ def install(machine: Machine) -> None:
 @on("bare")
 def test_the_readme_makes_a_cluster(pair: Pair) -> None:
     one, two = pair
-    pair.each(install)
+    pair.each(lambda machine: install(machine, from_package=machine is two))
     one.root(f"echo {two.address} other >>/etc/hosts")
     one.root(readme_block("cluster.key"))
     pair.wait_until_ready()
