@@ -1,5 +1,6 @@
 """What `make deb` and `make install` produce for each release, built in a chroot of that release."""
 
+import os
 import platform
 import shutil
 from collections.abc import Callable
@@ -37,13 +38,15 @@ def installed_files(release: int) -> Path:
 def _from_checkout(release: int, kind: str, suffix: str, script: str) -> Path:
     listed = call("git", "-C", CHECKOUT, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
     names = sorted({name for name in listed if not name.startswith(_NOT_PACKAGED) and (CHECKOUT / name).is_file()})
-    files = {name: ((CHECKOUT / name).read_bytes(), (CHECKOUT / name).stat().st_mode) for name in names}
+    files = {name: ((CHECKOUT / name).read_bytes(), (CHECKOUT / name).stat()) for name in names}
 
     def export(source: Path) -> None:
-        for name, (content, mode) in files.items():
+        for name, (content, status) in files.items():
             (source / name).parent.mkdir(parents=True, exist_ok=True)
             (source / name).write_bytes(content)
-            (source / name).chmod(mode)
+            (source / name).chmod(status.st_mode)
+            # Without .git these times give the version, which must not depend on when a package is built.
+            os.utime(source / name, ns=(status.st_atime_ns, status.st_mtime_ns))
 
     version = digest(*names, *(content for content, _ in files.values()))
     built = cached(
