@@ -5,6 +5,7 @@ The settings are the defaults, except that the time-outs are stretched and the t
 
 import contextlib
 import json
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -15,6 +16,7 @@ from tests.vm.machine import PROGRAMS, WORKER, Machine
 from tests.vm.pair import Pair, on
 from tests.vm.scenario_builds import BUILD, WRITE_PROJECT
 from tests.vm.scenario_installation import install
+from tests.vm.scenario_recovery import recovered
 from tests.vm.waiting import PATIENCE_S, wait_for
 
 pytestmark = on("office")
@@ -43,11 +45,6 @@ def data(machine: Machine, command: str) -> Any:
     return json.loads(machine.run(f"mosctl --json {command}").output)["data"]
 
 
-def total(home: Machine, count: str) -> int:
-    """Of the owner's jobs."""
-    return sum(user[count] for user in data(home, "report")["users"] if user["user"] == home.owner)
-
-
 def test_the_doctor_says_what_a_machine_cannot_do(office: Pair) -> None:
     def examine(machine: Machine) -> None:
         findings = data(machine, f"doctor {machine.number % 3 + 1}")["findings"]
@@ -67,13 +64,12 @@ def test_each_owners_build_spreads(office: Pair, node: int) -> None:
     home = list(office)[node - 1]
     home.user(WRITE_PROJECT + "rm part??.c part[7-9].c")
     alone = home.user(BUILD.format(make="nomig make"), timeout=3 * PATIENCE_S)
-    before = total(home, "placed")
 
     def spreads() -> bool:
         """The first one may have ended before a host has its jail."""
         assert home.user(BUILD.format(make="mostime 2>~/report make"), timeout=5 * PATIENCE_S) == alone
-        print(home.user("cat report"))
-        return total(home, "placed") > before
+        print(report := home.user("cat report"))
+        return bool(re.search(r"cc: \d+ runs, \d+ away", report))
 
     assert any(spreads() for _ in range(3))
     home.user("rm -r report project")
@@ -132,7 +128,7 @@ def at_the_screen(machine: Machine, session_class: str, session_type: str) -> It
 
 
 def test_only_an_owner_at_the_keyboard_sends_a_guest_home(office: Pair) -> None:
-    _, home, host = office
+    home, _, host = office
 
     def hint(session: str, name: str, *values: str) -> None:
         host.root("\n".join(f"busctl call {LOGIND} {session} {LOGIND}.Session Set{name}Hint b {one}" for one in values))
@@ -180,7 +176,7 @@ def test_jobs_that_have_overwritten_files_on_btrfs_and_under_a_quota_outlive_the
         python3 {PROGRAMS}/set_quota.py /srv/limited 1000 2000
         """
     )
-    before, jobs = total(home, "recovered"), {}
+    before, jobs = recovered(home), {}
     for directory in (f"/home/{home.owner}", "/srv/limited"):
         home.user(f"echo 0 >{directory}/state")
         jobs[directory] = job = home.start(f"env -C {directory} nomig python3 {PROGRAMS}/overwrites.py")
@@ -190,7 +186,7 @@ def test_jobs_that_have_overwritten_files_on_btrfs_and_under_a_quota_outlive_the
     wait_for("their writes", lambda: home.user("cat state /srv/limited/state") == "1\n1")
     print(home.user("mps --recovery"))
     host.reset()
-    wait_for("their recovery", lambda: total(home, "recovered") == before + 2, 2 * PATIENCE_S, pause=5)
+    wait_for("their recovery", lambda: recovered(home) == before + 2, 2 * PATIENCE_S, pause=5)
     for directory, job in jobs.items():
         home.user(f"touch {directory}/end")
         assert (job.wait(), home.user(f"cd {directory}; cat state; rm go end state")) == (7, "1")
