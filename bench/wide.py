@@ -78,14 +78,17 @@ class WideBuild(NamedTuple):
 
 
 def build(cluster: Cluster, files: int, seconds: float) -> WideBuild:
-    """Run `make -j$(nproc)` under `mosrun --wide` on node 1 of a cluster whose daemons are up."""
+    """Run `make -j$(mosctl nproc)` on node 1 of a cluster whose daemons are up.
+
+    Under `mosrun --wide`, nproc(1) gives that number too, but only to a process that may use all of home's processors.
+    """
     nodes, home = list(cluster.nodes.values()), cluster.nodes[1]
     lengths_ms = _write_project(home, files, seconds)
     for node in nodes:
         start_accounting(node)
     home.wait_for(lambda: "catcher" in _helpers_ms(home), "the catcher")
     before, compilers = _helpers_ms(home), []
-    command = ["mosrun", "--wide", "sh", "-c", "LD_PRELOAD=$PWD/busy.so exec make -s -j$(nproc)"]
+    command = ["sh", "-c", "LD_PRELOAD=$PWD/busy.so exec make -s -j$(mosctl nproc)"]
     with home.popen(command, user=ORDINARY_USER, directory=f"{ORDINARY_HOME}/wide") as make:
         # On a wide node it would find a processor at once.  Its children do not inherit this priority.
         home.run(["sh", "-c", f"chrt --reset-on-fork --other --pid 0 {make.pid} && renice -n -20 {make.pid}"])
