@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import os
 import struct
-import zlib
 from collections.abc import Callable, Generator
 from io import BufferedIOBase
 from typing import Final, Literal, NamedTuple
+
+from zlib_ng.zlib_ng import crc32  # the same values as zlib's, several times as fast
 
 from omprotocol.errors import MosixError
 
@@ -73,9 +74,9 @@ class FrameWriter:
 
 def head_of(number: int, tag: bytes, *parts: PayloadPart) -> bytes:
     """The bytes that precede the payload `parts` in the frame with this number, counted from 0."""
-    crc = zlib.crc32(tag, number & 0xFFFF_FFFF)
+    crc = crc32(tag, number & 0xFFFF_FFFF)
     for part in parts:
-        crc = zlib.crc32(part, crc)
+        crc = crc32(part, crc)
     return _HEAD.pack(tag, sum(map(len, parts)), crc)
 
 
