@@ -12,6 +12,7 @@ from collections.abc import Container
 from dataclasses import dataclass
 
 from migrated.linux.procfs import read_proc
+from migrated.probe.status import read_schedstat
 from omdiscd.balancing.traffic import Traffic, traffic_of, uncounted_s
 
 _IDLE_EVERY = 4
@@ -179,6 +180,6 @@ def _run_delay_s(pid: int, threads: int) -> float:
 
 def _delay_of(task: int | str) -> float:
     try:
-        return int(read_proc(task, "schedstat", 64).split()[1]) * _NANOSECOND
+        return read_schedstat(task)[1] * _NANOSECOND
     except (OSError, ValueError, IndexError):
         return 0.0
