@@ -6,6 +6,7 @@ import contextlib
 import logging
 import socket
 
+from migrated.core.reasons.staying import Why
 from migrated.guest.dump import GuestDump, SaveSink
 from migrated.guest.migrate_back import GuestCapture
 from migrated.guest.migrate_on import sink_for
@@ -13,6 +14,7 @@ from migrated.guest.precopy import GuestPrecopy
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.attachments import Attachments
+from migrated.probe.status import ProcessVanished
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.wire.framing import in_parts
@@ -64,6 +66,7 @@ class GuestDepartures:
         """Dump the tree to the next host.  It stays frozen until home sends Finish or Resume."""
         guest = self._guest
         try:
+            await guest.at("guest-sending-on")
             answer = await self.dump(sink_for(order, guest, self.rounds.precopy), leave_running=False)
         except Exception as error:
             await self._report_failure(error, f"Process {guest.spec.pid} could not be sent on")
@@ -174,6 +177,8 @@ class GuestDepartures:
     async def _report_failure(self, error: Exception, what: str) -> None:
         """Tell home why the move has failed."""
         pid = self._guest.spec.pid
+        if isinstance(error, ProcessLookupError | ProcessVanished):  # it ran until the freeze
+            error = Stays(Why.ENDING())
         if isinstance(error, Stays):
             what = f"Process #{pid} is unmovable"
         else:
