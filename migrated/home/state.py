@@ -49,7 +49,7 @@ from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.fence import SOLE_JOB
-from migrated.probe.status import ProcessVanished, descendants, parent_of
+from migrated.probe.status import ProcessVanished, parent_of
 from migrated.probe.tree import Survey
 from migrated.processors.at_home import HomeTracing
 from migrated.registry.table import RESOURCES
@@ -277,8 +277,7 @@ class HomeState:
         if self.session is None or self.session.has_file_server:
             return []
         guests = read_guests(self.run_dir)
-        bodies = [guest.host_pid for guest in guests if guest.migration_id == self.session.migration_id]
-        return [pid for body in bodies for pid in (body, *descendants(body))]
+        return [pid for guest in guests if guest.migration_id == self.session.migration_id for pid in guest.pids()]
 
     def own_pids(self) -> set[int]:
         local = {session.migration_id for session in self.sessions if session.is_local and session.is_open}

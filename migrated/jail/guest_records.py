@@ -15,8 +15,9 @@ import msgspec
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import Hints
 from migrated.core.lease import GRACE_S, LEASE_S
+from migrated.linux import guest_cgroup
 from migrated.linux.records import UnreadableRecord, read_record
-from migrated.probe.status import ProcessVanished, read_facts
+from migrated.probe.status import ProcessVanished, descendants, read_facts
 from omprotocol.certificates import Identity
 
 GUEST_FILE_VERSION = 1
@@ -54,6 +55,13 @@ class GuestRecord(msgspec.Struct, frozen=True):
     came_from: int = 0
     hints: Hints = Hints()
     home_id: str = ""
+
+    def pids(self) -> list[int]:
+        """Its processes by their PIDs here, orphans included.  The root may have ended."""
+        try:
+            return [pid for pid in descendants(self.shim_pid) if guest_cgroup.is_member(pid, self.migration_id)]
+        except ProcessVanished:
+            return []
 
 
 class _GuestFile(msgspec.Struct):

@@ -14,6 +14,7 @@ import time
 
 from migrated.linux.cgroup_limits import PREFIX as _JAIL_PREFIX
 from migrated.linux.cgroups import find_groups, groups_of, remove_group, remove_unmanaged, subgroups
+from migrated.linux.procfs import cgroup_paths
 from omprotocol.errors import EXIT_TIMEOUT, MosixError
 
 _PREFIX = "openmosix-guest-"
@@ -113,6 +114,14 @@ def end(mid: str, timeout_s: float) -> bool:
     gone = [remove_group(path, timeout_s) for path in paths]
     remove_unmanaged()
     return all(gone)
+
+
+def is_member(pid: int, mid: str) -> bool:
+    """Whether the process belongs to the guest `mid`.  False if it has ended."""
+    try:
+        return any(os.path.basename(path) == _PREFIX + mid for path in cgroup_paths(pid).values())
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def _parents() -> list[str]:

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import shlex
 import shutil
 import signal
@@ -20,7 +21,7 @@ from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
 from tests.support.clusters import stay
-from tests.support.fault_lab import barring
+from tests.support.fault_lab import barring, held
 from tests.support.placed_lab import processes_named
 from tests.support.tiers import slow
 
@@ -336,6 +337,36 @@ def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: st
         assert ask(job, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
         assert ask(job, call.replace("SEMAPHORES", semaphores)) in ("0", "(0, 0)")
         assert ask(job, "os.readlink('/proc/self/ns/pid')") == namespace
+
+
+def test_the_orphans_of_a_local_guest_are_restored_in_place(home: Node) -> None:
+    orphan = f"(until [ -e /tmp/ended ]; do sleep 0.05; done; {WHERE}) & echo started"
+    with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
+        migrate(home, shell, 2)
+        assert ask(shell, orphan) == "started"
+        migrate(home, shell, "home")
+        assert ask(shell, IS_FILTERED) == "2"
+        assert ask(shell, "echo ends; exit 3") == "ends"
+        assert shell.wait(30) == 3
+        home.run(["touch", "/tmp/ended"])
+        assert read_line(shell) == "home", home.log()
+
+
+def test_a_job_that_ends_while_it_moves_on_is_no_fault(home: Node) -> None:
+    """It is a local guest, since there is no third node."""
+    with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
+        migrate(home, shell, 2)
+        assert ask(shell, "sleep 999 & echo started") == "started"
+        migrate(home, shell, "home")
+        assert ask(shell, "kill $!; wait; echo alone") == "alone"
+        (record,) = home.path_of("/run/openmosix/guests").glob("*/guest.json")
+        body = json.loads(record.read_text())["host_pid"]
+        with held(home, "guest-sending-on") as arrives:
+            mover = home.popen(["migrate", str(shell.pid), "2"])
+            arrives()
+            home.run(["kill", str(body)])
+            home.wait_for(lambda: not home.path_of(f"/proc/{body}").exists(), "the end of the body")
+        assert (shell.wait(30), mover.wait(30) != 0) == (-signal.SIGTERM, True)
 
 
 def in_flight(path: str) -> str:
