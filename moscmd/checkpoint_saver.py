@@ -13,6 +13,7 @@ import time
 from typing import Any
 
 from moscmd.checkpoint_program import save
+from moscmd.command import say_json
 from moscmd.placement_watch import warn
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
@@ -23,7 +24,7 @@ _RETRY_S = 5.0
 _COMMAND_MAX, _PROBLEM_MAX = 256, 1024
 
 
-def start_saver(pid: int, command: str, path: str, every_s: int) -> None:
+def start_saver(pid: int, command: str, path: str, every_s: int, *, as_json: bool) -> None:
     """The saver is not a child of the job, keeps only standard error open, and exits with the job."""
     try:
         job = os.pidfd_open(pid)
@@ -46,7 +47,7 @@ def start_saver(pid: int, command: str, path: str, every_s: int) -> None:
         os.closerange(3, job)
         os.closerange(max(3, job + 1), os.sysconf("SC_OPEN_MAX"))
         if not os.fork():
-            _Saver(job, note | {"every_s": every_s}).run()
+            _Saver(job, note | {"every_s": every_s}, as_json=as_json).run()
     finally:
         os._exit(0)
 
@@ -58,9 +59,9 @@ def forget(path: str) -> None:
 
 
 class _Saver:
-    def __init__(self, job: int, note: dict[str, Any]) -> None:
+    def __init__(self, job: int, note: dict[str, Any], *, as_json: bool) -> None:
         self._job, self._note = job, note | {"refusals": 0}
-        self._is_listed = False
+        self._as_json, self._is_listed = as_json, False
         self._told: dict[str, set[str]] = {}
         with contextlib.suppress(OSError):
             self._note["saved_s"] = os.stat(note["path"]).st_mtime
@@ -100,12 +101,15 @@ class _Saver:
 
     def _save(self) -> None:
         try:
-            notices = set(save(self._note["pid"], self._note["path"], "run")["notices"])
-            self._note |= {"saved_s": time.time(), "problem": ""}
+            result = save(self._note["pid"], self._note["path"], "run")
         except MosixError as error:
-            notices = {f"no new checkpoint. {error.message}"}
             self._note["problem"] = _short(error.message)
-        self._warn("save", notices)
+            self._warn("save", {f"no new checkpoint. {error.message}"})
+            return
+        self._note |= {"saved_s": time.time(), "problem": ""}
+        if self._as_json:
+            say_json("checkpoint", result)
+        self._warn("save", set() if self._as_json else set(result["notices"]))
 
     def _tell_daemon(self) -> None:
         try:
@@ -118,7 +122,10 @@ class _Saver:
     def _warn(self, topic: str, notices: set[str]) -> None:
         """Does not repeat what it has said last."""
         for notice in () if self._has_ended() else sorted(notices - self._told.get(topic, set())):
-            warn(notice)
+            if self._as_json:
+                say_json("warning", {"message": notice})
+            else:
+                warn(notice)
         self._told[topic] = notices
 
     def _has_ended(self) -> bool:

@@ -7,6 +7,7 @@ handling of a closed output pipe. Needs no third-party library, so that commands
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import os
 import sys
@@ -81,7 +82,17 @@ def run(prog: str, body: Body, arguments: Sequence[str] | None = None) -> int:
 
 def print_json(kind: str, data: Any) -> None:
     """Print the one object of a --json answer: {"version": 1, "kind": …, "data": …}."""
-    sys.stdout.write(json.dumps({"version": JSON_VERSION, "kind": kind, "data": data}) + "\n")
+    sys.stdout.write(_json_line(kind, data))
+
+
+def say_json(kind: str, data: Any) -> None:
+    """Like `print_json`, but to standard error, if that is open.  For a command whose output is that of a job."""
+    with contextlib.suppress(OSError):
+        os.write(2, _json_line(kind, data).encode())
+
+
+def _json_line(kind: str, data: Any) -> str:
+    return json.dumps({"version": JSON_VERSION, "kind": kind, "data": data}) + "\n"
 
 
 def _guarded(prog: str, body: Body, arguments: Sequence[str]) -> int:

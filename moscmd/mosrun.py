@@ -69,9 +69,9 @@ def parser() -> CommandParser:
     )
     arg_parser.usage = (
         "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
-        "[--no-recovery|--inexact-recovery] [--portable] [--wide] [--checkpoint FILE [--every SECONDS]] "
+        "[--no-recovery|--inexact-recovery] [--portable] [--wide] [--checkpoint FILE [--every SECONDS] [--json]] "
         "PROGRAM [ARG ...]\n"
-        "       mosrun --restart FILE [--force] [--new-input] [--every SECONDS]\n"
+        "       mosrun --restart FILE [--force] [--new-input] [--every SECONDS] [--json]\n"
         "       mosrun --inspect FILE [--json]\n"
         "       mosrun --list [--json]"
     )
@@ -128,7 +128,7 @@ def parser() -> CommandParser:
         "--inspect", metavar="FILE", help="show what a checkpoint holds, and whether it can be restarted"
     )
     saving.add_argument("--list", action="store_true", help="list your jobs of --checkpoint, also interrupted ones")
-    saving.add_argument("--json", action="store_true", help="with --inspect or --list: print one JSON object")
+    saving.add_argument("--json", action="store_true", help="answer in JSON; on standard error for saves and restarts")
     return arg_parser
 
 
@@ -144,7 +144,7 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if options.checkpoint is not None:
         from moscmd.mosrun_checkpoints import save_own_program
 
-        save_own_program(options.program[0], options.checkpoint, options.every_s)
+        save_own_program(options.program[0], options.checkpoint, options.every_s, as_json=options.as_json)
     if options.is_mpi:
         os.environ.update(MPI_ENVIRONMENT | os.environ)
     if not options.has_io_uring:

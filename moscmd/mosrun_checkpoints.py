@@ -21,14 +21,14 @@ DEFAULT_EVERY_S = 3600
 _FATES = {"ran-on": "it ran on", "ended": "it ended with the checkpoint", "restarted": "it has been restarted"}
 
 
-def save_own_program(program: str, path: str, every_s: int | None) -> None:
+def save_own_program(program: str, path: str, every_s: int | None, *, as_json: bool) -> None:
     """Have the program that this process is about to execute saved periodically.  Raises MosixError."""
     if os.path.lexists(path):
         text = f"{path} exists, and the program was not started: go on with --restart, or remove the file."
         raise MosixError("exists", text, EXIT_OWN_FAULT)
     if not os.access(directory := os.path.dirname(os.path.abspath(path)), os.W_OK):
         raise MosixError("permission", f"{directory} cannot be written; the program was not started.", EXIT_OWN_FAULT)
-    start_saver(os.getpid(), os.path.basename(program), path, every_s or DEFAULT_EVERY_S)
+    start_saver(os.getpid(), os.path.basename(program), path, every_s or DEFAULT_EVERY_S, as_json=as_json)
 
 
 def use_checkpoint(arguments: Sequence[str]) -> int:
@@ -40,13 +40,14 @@ def use_checkpoint(arguments: Sequence[str]) -> int:
     if how == "--restart" and "--every" in rest[:-1]:
         every_s = interval(rest.pop(rest.index("--every") + 1))
         rest.remove("--every")
-    if others := set(rest) - ({"--force", "--new-input"} if how == "--restart" else {"--json"}):
+    if others := set(rest) - {"--json", *(("--force", "--new-input") if how == "--restart" else ())}:
         raise usage(f"{how} does not take {min(others)}")
+    as_json = "--json" in rest
     if how == "--inspect":
-        return _inspect(path, as_json=bool(rest))
-    job = RestartedJob(path, is_forced="--force" in rest, has_new_input="--new-input" in rest)
+        return _inspect(path, as_json=as_json)
+    job = RestartedJob(path, is_forced="--force" in rest, has_new_input="--new-input" in rest, as_json=as_json)
     if every_s and job.pid > 0:
-        start_saver(job.pid, job.command, path, every_s)
+        start_saver(job.pid, job.command, path, every_s, as_json=as_json)
     else:
         forget(path)
     return job.wait()

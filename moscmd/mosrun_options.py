@@ -46,6 +46,7 @@ class Wishes:
     may_be_inexact: bool = False
     checkpoint: str | None = None
     every_s: int | None = None
+    as_json: bool = False
 
     @property
     def names_a_node(self) -> bool:
@@ -77,6 +78,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
             result.is_portable = True
         elif word == "--wide":
             result.is_wide = True
+        elif word == "--json":
+            result.as_json = True
         elif word in ("--checkpoint", "--every"):
             if position >= len(arguments):
                 raise usage(f"{word} needs a value")
@@ -129,8 +132,8 @@ def parse_wishes(arguments: list[str]) -> Wishes:
     result.program = arguments[position:]
     if not result.program:
         raise usage("no program is named")
-    if result.every_s is not None and result.checkpoint is None:
-        raise usage("--every needs --checkpoint")
+    if (result.every_s is not None or result.as_json) and result.checkpoint is None:
+        raise usage(f"{'--json' if result.as_json else '--every'} needs --checkpoint")
     if takes_argv0:
         if len(result.program) < 2:
             raise usage("-z needs the program and its argv[0]")

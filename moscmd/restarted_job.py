@@ -17,10 +17,10 @@ import sys
 import threading
 from typing import Any
 
-from moscmd.checkpoint_program import run_program
-from moscmd.command import printable
+from moscmd.command import printable, say_json
 from moscmd.mosrun_options import EXIT_OWN_FAULT
 from moscmd.progress_line import ProgressDisplay
+from omprotocol.at_home import require_home
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -39,26 +39,30 @@ _ATTEMPTS = 4
 class RestartedJob:
     """The constructor returns when the job runs.  It raises MosixError, with mosrun's own exit status."""
 
-    def __init__(self, path: str, *, is_forced: bool, has_new_input: bool) -> None:
+    def __init__(self, path: str, *, is_forced: bool, has_new_input: bool, as_json: bool) -> None:
         self._progress = ProgressDisplay()
+        self._notices: list[str] = []
         options = json.dumps({"is_forced": is_forced, "has_new_input": has_new_input}).encode()
         try:
+            require_home()
             with open(path, "r+b", buffering=0) as file:
                 _lock(file.fileno())
-                order = run_program(["order"], file.fileno())
-                self.command: str = order.pop("command")
-                self._pidfd = self._start(order, options, file.fileno())
+                self.command, (self._pidfd,) = self._start(options, file.fileno())
         except (MosixError, OSError) as error:
             code, why = (error.code, error.message) if isinstance(error, MosixError) else ("failed", error.strerror)
-            raise MosixError(code, f"{path} was not restarted: {str(why).rstrip('.')}.", EXIT_OWN_FAULT) from None
+            text = " ".join([f"{path} was not restarted: {str(why).rstrip('.')}.", *self._notices])
+            raise MosixError(code, text, EXIT_OWN_FAULT) from None
         finally:
             self._progress.clear()
         self._signals = {signo for signo in _PASSED_ON if signal.getsignal(signo) != signal.SIG_IGN}  # as after nohup
         signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
         self.pid = _pid_of(self._pidfd)
         """As this node sees it."""
-        if sys.stderr.isatty():
-            print(f"mosrun: the job goes on as process {self.pid}.", file=sys.stderr)
+        if as_json:
+            say_json("restart", {"pid": self.pid, "command": self.command, "notices": self._notices})
+        else:
+            for notice in self._notices + [f"the job goes on as process {self.pid}."] * sys.stderr.isatty():
+                print(f"mosrun: {printable(notice)}", file=sys.stderr)
 
     def wait(self) -> int:
         """Return the job's exit status, or die by its signal."""
@@ -76,19 +80,20 @@ class RestartedJob:
             signal.raise_signal(signo)
         return os.WEXITSTATUS(status)
 
-    def _start(self, order: dict[str, Any], options: bytes, file: int, attempts: int = _ATTEMPTS) -> int:
-        """Returns a pidfd of the job."""
+    def _start(self, options: bytes, file: int, attempts: int = _ATTEMPTS) -> tuple[str, list[int]]:
+        """Returns the job's name, and a pidfd."""
         self._line, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
-            request("restart", {"fd": theirs.fileno(), **order}, timeout_s=_START_S)
+            socket.send_fds(self._line, [b"f"], [file])
+            request("restart", {"fd": theirs.fileno()}, timeout_s=_START_S)
         socket.send_fds(self._line, [options], [0, 1, 2, file])
         try:
-            return self._receive("started")[1][0]
+            return self._receive("started")
         except MosixError as error:
             if error.code != "id-taken" or attempts == 1:
                 raise
         self._line.close()
-        return self._start(order, options, file, attempts - 1)
+        return self._start(options, file, attempts - 1)
 
     def _receive(self, wanted: str) -> tuple[Any, list[int]]:
         while True:
@@ -101,8 +106,7 @@ class RestartedJob:
             if "progress" in message:
                 self._progress.show(message["progress"])
             elif "notice" in message:
-                self._progress.clear()
-                print(f"mosrun: {printable(message['notice'])}", file=sys.stderr)
+                self._notices.append(message["notice"])
 
     def _pass_signals(self) -> None:
         """What a terminal or job control sends is for the job's process group, and the rest for its root."""

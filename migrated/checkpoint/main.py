@@ -2,7 +2,6 @@
 
     save PID FILE run|stop|exit     write a checkpoint
     inspect                         describe the one at standard input, and say whether it could be restarted
-    order                           its command, and the arguments of the verb `restart`, unless its job is running
 
 It runs as the user, and prints the lines of the control protocol: progress, and then a result or an error.
 """
@@ -18,15 +17,16 @@ from typing import Any
 
 import msgspec
 
-from migrated.checkpoint.file.frames import read_frames
-from migrated.checkpoint.file.reader import read_beginning, read_checkpoint
+from migrated.checkpoint.file.reader import read_checkpoint
 from migrated.checkpoint.restarting.assessment import assess, owner_reason, running_reason
+from migrated.checkpoint.saving.writer import save
+from migrated.wire.requests import AfterSave
 from omprotocol.at_home import require_home
 from omprotocol.errors import MosixError
 
 
 def main() -> None:
-    """Carry out one of the three."""
+    """Carry out one of the two."""
     for signo in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(signo, signal.default_int_handler)  # so that a draft with a name is removed
     try:
@@ -43,17 +43,9 @@ def main() -> None:
 def _carry_out(words: list[str]) -> dict[str, Any]:
     match words:
         case ["save", pid, path, then]:
-            from migrated.checkpoint.saving.writer import save  # only here, since a restart waits for the imports
-            from migrated.wire.requests import AfterSave
-
             return save(int(pid), path, msgspec.convert(then, AfterSave), lambda step: _print(progress=step))
         case ["inspect"]:
             return _inspect(_standard_input())
-        case ["order"]:
-            _, job = read_beginning(read_frames(_standard_input()))
-            if why := running_reason(job):
-                raise MosixError("running", why)
-            return {"ids": job.ids, "clocks_ns": job.clocks_ns, "command": job.command}
     raise MosixError("usage", "this program is for migrate and mosrun")
 
 

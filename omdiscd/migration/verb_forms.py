@@ -127,11 +127,7 @@ FORMS = {
     "restart": VerbForm(
         "Starts a keeper with the caller's rights, for a [restart](checkpoints.md). For `mosrun` only.",
         RestartResult,
-        {
-            "fd": VerbArgument(int, "the caller's descriptor of one end of a socket pair", is_required=True),
-            "ids": VerbArgument(list[int], "the process and thread ids that it may choose", is_required=True),
-            "clocks_ns": VerbArgument(list[int], "the least CLOCK_MONOTONIC and CLOCK_BOOTTIME", is_required=True),
-        },
+        {"fd": VerbArgument(int, "the caller's descriptor of a socket at which the file waits", is_required=True)},
     ),
     "checkpoint.note": VerbForm(
         "Lists the caller as the [saver](checkpoints.md#across-a-reboot) of a job. For `mosrun` only.",

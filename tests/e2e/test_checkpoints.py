@@ -231,7 +231,7 @@ def test_a_job_whose_pid_is_taken_keeps_it_and_can_be_saved_again(desk: Desk, he
 
 def test_a_pipeline_is_saved_periodically(desk: Desk) -> None:
     script = f"seq 300000 | gzip | ({' '.join(JOB)} </dev/null >&3; gunzip) | sha256sum >sum; exit 3"
-    job = desk.start("mosrun", "--checkpoint", "saved", "--every", "1", "sh", "-c", f"exec 3>&1; {script}")
+    job = desk.start("mosrun", "--checkpoint", "saved", "--every", "1", "--json", "sh", "-c", f"exec 3>&1; {script}")
 
     def has_the_wait() -> bool:
         saved = desk.path / "saved"
@@ -241,10 +241,13 @@ def test_a_pipeline_is_saved_periodically(desk: Desk) -> None:
     os.kill(job.host_pid, signal.SIGKILL)
     desk.node.run(["kill", "-KILL", *map(str, desk.processes())], check=False)
     desk.node.wait_for(lambda: not desk.processes(), "its end")
-    job.communicate()  # until the saver has gone
+    said = [json.loads(line) for line in job.communicate()[1].splitlines() if line[:1] == b"{"]  # by the saver
+    assert any(one["kind"] == "checkpoint" and one["data"]["pid"] == job.pid for one in said), said
     assert "exists" in desk.run("mosrun", "--checkpoint", "saved", "true", status=REFUSED).stderr
     desk.allow(20, 40)
-    desk.restart("--force", status=3)
+    assert json.loads(desk.restart("--json", status=REFUSED).stdout)["data"]["code"] == "inexact"
+    restarted = json.loads(desk.restart("--force", "--json", status=3).stderr)
+    assert (restarted["kind"], restarted["data"]["command"]) == ("restart", "sh")
     numbers = "".join(f"{number}\n" for number in range(1, 300001))
     assert (desk.path / "sum").read_text().split()[0] == hashlib.sha256(numbers.encode()).hexdigest()
 

@@ -21,22 +21,24 @@ from control_reference import declared_forms, fields_of, is_record
 
 pytestmark = pytest.mark.criu
 FORMS = declared_forms()
+SAMPLE = CHECKOUT / "tests/samples/checkpoints/version-1"
 FOLLOW = """
 import json, omprotocol.control
 print(json.dumps({verb: omprotocol.control.request(verb) for verb in ("follow.begin", "follow.end")}))
 """
 """These verbs are about their caller, which must therefore run in the node."""
 CHECKPOINTS = """
-import json, socket, subprocess, threading
+import json, os, socket, subprocess, sys, threading
 from migrated.checkpoint.file.frames import read_frames
 from migrated.checkpoint.saving.handshake import STORED
 from omprotocol.control import request
 null = subprocess.DEVNULL
 job = subprocess.Popen(["sleep", "600"], stdin=null, stdout=null, stderr=null)
-(ours, theirs), (_, keepers) = socket.socketpair(), socket.socketpair(type=socket.SOCK_SEQPACKET)
+(ours, theirs), (line, keepers) = socket.socketpair(), socket.socketpair(type=socket.SOCK_SEQPACKET)
 threading.Thread(target=lambda: list(read_frames(ours.makefile("rb"))) and ours.send(STORED), daemon=True).start()
 saved = request("checkpoint", {"pid": job.pid, "fd": theirs.fileno(), "then": "exit"})
-started = request("restart", {"fd": keepers.fileno(), "ids": [], "clocks_ns": [0, 0]})
+socket.send_fds(line, [b"f"], [os.open(sys.argv[1], os.O_RDONLY)])
+started = request("restart", {"fd": keepers.fileno()})
 results = {"checkpoint": saved, "restart": started}
 note = {"path": "/tmp/saved", "pid": job.pid, "command": "sleep", "every_s": 1}
 for verb in ("checkpoint.note", "checkpoint.list", "checkpoint.forget"):
@@ -110,7 +112,7 @@ def test_every_verb_answers_as_declared(run_label: str) -> None:
             call(home, "process.renice", pid=pid, start=row["start"], value=5)
             call(home, "process.signal", pid=pid, start=row["start"], name="SIGKILL")
         for program in FOLLOW, CHECKPOINTS:
-            for verb, result in json.loads(home.run([sys.executable, "-c", program]).stdout).items():
+            for verb, result in json.loads(home.run([sys.executable, "-c", program, str(SAMPLE)]).stdout).items():
                 check(verb, result)
         call(home, "admin.decay", interval=2, slow=975, fast=926)
         call(home, "node.find", name=call(home, "node.whois", node=2)["address"])

@@ -1,8 +1,8 @@
 """The keeper: the user's process that restarts a job, and then stays as its parent.
 
 It talks to `mosrun --restart` over a SEQPACKET socket, in JSON.  It gets the options, with descriptors for the standard
-streams and the checkpoint.  It sends `progress`, `notice`, and then either `error`, or `started` with a pidfd of the
-job and at last its wait `status`.
+streams and the checkpoint.  It sends `progress`, `notice`, and then either `error`, or `started` with the job's
+name and a pidfd, and at last its wait `status`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from io import BufferedIOBase
 from typing import Any, Final
 
 from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint, set_fate
-from migrated.checkpoint.file.records import JobFate
+from migrated.checkpoint.file.records import JobFate, SavedJob
 from migrated.checkpoint.restarting.assessment import RestartAssessment, assess, few, owner_reason
 from migrated.checkpoint.restarting.id_server import borrowed_id, is_any_taken
 from migrated.checkpoint.restarting.restore import restore_job
@@ -29,7 +29,7 @@ from migrated.checkpoint.restarting.stand_in_files import StandInFiles
 from migrated.inplace.restore_threads import ID_CHOOSER
 from omprotocol.errors import MosixError
 
-_OPTIONS_BYTES, _PROGRESS_S = 4096, 0.2
+_OPTIONS_BYTES, _NAME_MAX, _PROGRESS_S = 4096, 256, 0.2
 _APART: Final = "One of its process ids is taken here, so it has a PID namespace of its own, and cannot move."
 
 
@@ -65,7 +65,7 @@ def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
     with open(file, "rb") as source:  # the command has locked it, and the lock lasts as long as the job
         try:
             with ids:
-                pid = _restart(source, streams, command, **json.loads(options))
+                job = _restart(source, streams, command, **json.loads(options))
         except Exception as error:  # an edited file can hold any value
             why = str(error).rstrip(".") if isinstance(error, MosixError | OSError) else repr(error)
             command.tell(error={"code": getattr(error, "code", "not-restarted"), "message": why})
@@ -76,8 +76,8 @@ def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a shutdown sends it to the job too, whose end is to be told
         if is_apart:
             command.tell(notice=_APART)
-        command.tell([os.pidfd_open(pid)], started=True)
-        while (ended := os.wait())[0] != pid:
+        command.tell([os.pidfd_open(job.pid)], started=job.command[:_NAME_MAX])
+        while (ended := os.wait())[0] != job.pid:
             pass
     command.tell(status=ended[1])
     with contextlib.suppress(ChildProcessError):
@@ -87,7 +87,7 @@ def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
 
 def _restart(
     source: BufferedIOBase, streams: list[int], command: _Command, *, is_forced: bool, has_new_input: bool
-) -> int:
+) -> SavedJob:
     command.tell(progress={"phase": "check"})
     checkpoint = read_checkpoint(source, checks_pages=False)
     assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input)
@@ -116,7 +116,7 @@ def _restart(
         command.tell(notice=f"It goes on with its stored copies of {few([one.path for one in assessment.outdated])}.")
     if checkpoint.job.states[0].stop_signal:
         command.tell(notice="It is stopped, as it was when it was saved; SIGCONT continues it.")
-    return checkpoint.job.pid
+    return checkpoint.job
 
 
 def _permitted(checkpoint: CheckpointFile, *, is_forced: bool, has_new_input: bool) -> RestartAssessment:

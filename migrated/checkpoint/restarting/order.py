@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
-from typing import Annotated, Final
+from typing import Final
 
 import msgspec
 
-from migrated.checkpoint.file.records import ID_LIMIT, IDS_MAX
-from migrated.resources.cputime.times import Nanoseconds
 from migrated.wire.requests import CallerSocket
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -20,11 +18,9 @@ _TIMEOUT_S: Final = scaled(60.0)
 
 
 class StartOrder(msgspec.Struct):
-    """All that root learns of a checkpoint: `SavedJob.ids` and `SavedJob.clocks_ns`."""
+    """The arguments of the verb `restart`."""
 
     caller: CallerSocket
-    ids: Annotated[list[Annotated[int, msgspec.Meta(gt=1, lt=ID_LIMIT)]], msgspec.Meta(max_length=IDS_MAX)]
-    clocks_ns: tuple[Nanoseconds, Nanoseconds]
 
 
 async def start_keeper(order: StartOrder) -> None:

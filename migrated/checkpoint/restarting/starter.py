@@ -2,7 +2,8 @@
 
 The caller could fork one itself, but could give it neither the job's clocks nor the job's ids.  The daemon runs this
 module in a new interpreter, not in a fork of the zygote: the keeper's user can read its memory, which must hold no key.
-It reads a StartOrder, and prints one error as JSON, or nothing.
+It reads a StartOrder, and prints one error as JSON, or nothing.  A first child, which has given up root, reads the ids
+and clocks from the checkpoint.
 """
 
 from __future__ import annotations
@@ -14,8 +15,10 @@ import resource
 import signal
 import socket
 import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TypeVar
 
 import msgspec
 
@@ -23,6 +26,7 @@ from migrated.checkpoint.callers import checked_caller
 from migrated.checkpoint.restarting import keeper
 from migrated.checkpoint.restarting.id_server import is_any_taken, serve_ids
 from migrated.checkpoint.restarting.keeper_title import ROLE
+from migrated.checkpoint.restarting.needs import JobNeeds, NoRestart, read_needs
 from migrated.checkpoint.restarting.order import StartOrder
 from migrated.linux import fs_syscalls, syscalls
 from migrated.linux.cgroups import groups_of
@@ -35,10 +39,15 @@ from migrated.ptrace.tracee import raw_syscall
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
-_READY: Final = b"ready"
+_Answer = TypeVar("_Answer")
+_ANSWER_BYTES: Final = 1 << 16
 _START_S: Final = scaled(20.0)
 _MODEST_POLICIES: Final = os.SCHED_BATCH, os.SCHED_IDLE
 _SYS_KEYCTL, _JOIN_SESSION_KEYRING = 250, 1
+
+
+class _Ready(msgspec.Struct, tag=True):
+    """The keeper has given up root."""
 
 
 class _Inheritance:
@@ -100,64 +109,83 @@ def main() -> None:
 def _start(order: StartOrder) -> None:
     with checked_caller(order.caller) as line:
         inheritance = _Inheritance(order)
-    ahead_ns = [max(0, saved - now) for saved, now in zip(order.clocks_ns, uptimes_ns(), strict=True)]
+    reader, needs = _ask_child(line, partial(_become_reader, inheritance, line), JobNeeds)
+    os.kill(reader, signal.SIGKILL)  # its user could keep it from ending
+    os.waitpid(reader, 0)
+    ahead_ns = [max(0, saved - now) for saved, now in zip(needs.clocks_ns, uptimes_ns(), strict=True)]
     if any(ahead_ns):  # or a sleep until a given time would last as long as the old uptime
         syscalls.unshare(CLONE_NEWTIME)
         advance_clocks((ahead_ns[0], ahead_ns[1]))
-    if is_apart := is_any_taken(order.ids):
+    if is_apart := is_any_taken(needs.ids):
         syscalls.unshare(syscalls.CLONE_NEWPID)
+    _ask_child(line, partial(_become_keeper, needs, inheritance, line, is_apart=is_apart), _Ready)
+
+
+def _ask_child(line: socket.socket, work: Callable[[socket.socket], None], kind: type[_Answer]) -> tuple[int, _Answer]:
+    """Fork a child that has only `line` and the socket that `work` gets.  Return its PID and its answer there.
+
+    Raises the error of `work` as a MosixError.  The child is killed then.
+    """
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if (child := os.fork()) == 0:
-        _become_keeper(order, inheritance, line, theirs, is_apart=is_apart)
+        _run_child(line, theirs, work)
     theirs.close()
     ours.settimeout(_START_S)
-    said = b""
-    with contextlib.suppress(TimeoutError):
-        said = ours.recv(4096)
-    if said != _READY:
+    answer: _Answer | NoRestart = NoRestart("not-restarted", "its keeper did not start")
+    with ours, contextlib.suppress(TimeoutError, msgspec.MsgspecError):
+        answer = msgspec.json.decode(ours.recv(_ANSWER_BYTES), type=kind | NoRestart)
+    if isinstance(answer, NoRestart):
         os.kill(child, signal.SIGKILL)
-        raise OSError(said.decode(errors="replace") or "its keeper did not start")
+        raise MosixError(answer.code, answer.message)
+    return child, answer
 
 
-def _become_keeper(
-    order: StartOrder, inheritance: _Inheritance, line: socket.socket, starter: socket.socket, *, is_apart: bool
-) -> NoReturn:
+def _run_child(line: socket.socket, starter: socket.socket, work: Callable[[socket.socket], None]) -> NoReturn:
     try:
-        try:
-            ids = _leave_root(order, inheritance, {line.fileno(), starter.fileno()}, is_apart=is_apart)
-        except OSError as error:
-            starter.send(str(error).encode())
-            raise
-        starter.send(_READY)
-        starter.close()
-        fs_syscalls.prctl(fs_syscalls.PR_SET_DUMPABLE, 1)  # its children inherit that, and it must trace them
-        keeper.keep(line, ids, is_apart=is_apart)
+        os.setsid()
+        null = os.open(os.devnull, os.O_RDWR)
+        for fd in range(3):
+            os.dup2(null, fd)
+        syscalls.close_descriptors_except({0, 1, 2, line.fileno(), starter.fileno()})
+        work(starter)
+    except (MosixError, OSError) as error:
+        starter.send(msgspec.json.encode(NoRestart(getattr(error, "code", "not-restarted"), str(error))))
     finally:
         os._exit(0)
 
 
-def _leave_root(order: StartOrder, inheritance: _Inheritance, kept: set[int], *, is_apart: bool) -> socket.socket:
-    """Returns the socket of the id server."""
-    os.setsid()
+def _become_reader(inheritance: _Inheritance, line: socket.socket, starter: socket.socket) -> None:
+    inheritance.take_settings()
+    inheritance.take_rights()
+    starter.send(msgspec.json.encode(read_needs(line)))
+
+
+def _become_keeper(
+    needs: JobNeeds, inheritance: _Inheritance, line: socket.socket, starter: socket.socket, *, is_apart: bool
+) -> None:
     set_title(ROLE, "")
-    null = os.open(os.devnull, os.O_RDWR)
-    for fd in range(3):
-        os.dup2(null, fd)
-    syscalls.close_descriptors_except({0, 1, 2, *kept})
     if is_apart:
         syscalls.unshare(syscalls.CLONE_NEWNS)
         syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
         syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
     inheritance.take_settings()
+    ids = _start_id_server(needs.ids)
+    inheritance.take_rights()
+    with starter:
+        starter.send(msgspec.json.encode(_Ready()))
+    fs_syscalls.prctl(fs_syscalls.PR_SET_DUMPABLE, 1)  # its children inherit that, and it must trace them
+    keeper.keep(line, ids, is_apart=is_apart)
+
+
+def _start_id_server(ids: list[int]) -> socket.socket:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if os.fork() == 0:
         try:
             syscalls.close_descriptors_except({0, 1, 2, theirs.fileno()})
-            serve_ids(theirs, set(order.ids))
+            serve_ids(theirs, set(ids))
         finally:
             os._exit(0)
     theirs.close()
-    inheritance.take_rights()
     return ours
 
 

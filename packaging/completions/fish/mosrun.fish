@@ -33,5 +33,5 @@ complete -c mosrun -l force -d 'restart even if the job has run on, and set its 
 complete -c mosrun -l new-input -d 'restart a job that was reading a pipe from outside'
 complete -c mosrun -l inspect -d 'show what a checkpoint holds, and whether it can be restarted'
 complete -c mosrun -l list -d 'list your jobs of --checkpoint, also interrupted ones'
-complete -c mosrun -l json -d 'with --inspect or --list: print one JSON object'
+complete -c mosrun -l json -d 'answer in JSON; on standard error for saves and restarts'
 complete -c mosrun -x -a '(__fish_complete_subcommand)'
