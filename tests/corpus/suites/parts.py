@@ -33,6 +33,7 @@ _ENVIRONMENT = {
     "PYTHONPATH": _HOOKS,
     "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     "CI_TESTING": "1",  # or IPC::Shareable skips its tests
+    "ASYNC_TEST_TIMEOUT": "60",  # a few moves take longer than Tornado's default of 5 s for a test
 }
 _FIRST_TURN = 'echo "# turn"; read -r _; exec "$@" 9<&0 </dev/null'
 _TAP = re.compile(r"(ok|not ok)(?: (\d+))?(?: -)?(?: (.*?))??( ?# skip.*)?", re.IGNORECASE)
