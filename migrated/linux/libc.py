@@ -39,6 +39,7 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "open_by_handle_at": (c_int, [c_int, c_void_p, c_int]),
     "personality": (c_int, [c_ulong]),
     "pivot_root": (c_int, [c_char_p, c_char_p]),
+    "poll": (c_int, [c_void_p, c_ulong, c_int]),
     "prctl": (c_int, [c_int, c_void_p, c_ulong, c_ulong, c_ulong]),  # the second is a number or a pointer
     "process_vm_readv": (c_ssize_t, _IOVECS),
     "process_vm_writev": (c_ssize_t, _IOVECS),

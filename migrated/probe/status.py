@@ -9,9 +9,10 @@ Source of the field numbers: proc_pid_stat(5).
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -333,11 +334,17 @@ def syscalls_of_threads(pid: int) -> Iterator[tuple[int, SyscallState]]:
                 yield int(tid), read_syscall(f"{pid}/task/{tid}")
 
 
-def read_rlimits(pid: int, numbers: Iterable[int] = range(len(_LIMITS))) -> dict[int, tuple[int, int]]:
-    """RLIMIT_ number -> (soft, hard), for these numbers; empty for a process that is exiting.  Raises OSError."""
-    text, found = read_proc(pid, "limits").decode(), {}
-    for number in numbers:
-        if words := text.partition(f"\n{_LIMITS[number]} ")[2].split(None, 2)[:2]:
+def read_rlimits(pid: int) -> dict[int, tuple[int, int]]:
+    """RLIMIT_ number -> (soft, hard); empty for a process that is exiting.  Raises OSError."""
+    return dict(_parse_rlimits(read_proc(pid, "limits")))
+
+
+@functools.lru_cache(maxsize=8)
+def _parse_rlimits(content: bytes) -> Mapping[int, tuple[int, int]]:
+    """Cached, because most processes have the same."""
+    text, found = content.decode(), {}
+    for number, name in enumerate(_LIMITS):
+        if words := text.partition(f"\n{name} ")[2].split(None, 2)[:2]:
             soft, hard = (_INFINITY if word == "unlimited" else int(word) for word in words)
             found[number] = soft, hard
     return found

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
+import functools
 import resource
 import select
+import struct
 from typing import Final
 
+from migrated.linux.libc import libc
+
 SPARE_DESCRIPTORS: Final = 64
+_POLLFD: Final = struct.Struct("ihh")
 _SHORTAGES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC, errno.EDQUOT})
 
 
@@ -22,8 +28,14 @@ def check_spare_descriptors() -> None:
     Much code takes a file of /proc that cannot be opened for a process that has ended.  So a shim checks this before it
     relies on what it has found.  The kernel gives out the highest numbers last, and poll(2) tells which are not open.
     """
-    limit, highest = resource.getrlimit(resource.RLIMIT_NOFILE)[0], select.poll()
-    for fd in range(max(0, limit - SPARE_DESCRIPTORS), limit):
-        highest.register(fd, 0)
-    if sum(events == select.POLLNVAL for _, events in highest.poll(0)) < SPARE_DESCRIPTORS:
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    all_closed = _highest_closed(limit)
+    found = ctypes.create_string_buffer(all_closed, len(all_closed))
+    if libc.poll(found, len(all_closed) // _POLLFD.size, 0) < SPARE_DESCRIPTORS or found.raw != all_closed:
         raise OSError(errno.EMFILE, f"openMosix uses nearly all of its {limit} descriptors; raise the daemon's limit")
+
+
+@functools.lru_cache(maxsize=1)
+def _highest_closed(limit: int) -> bytes:
+    """The array of poll(2), as it leaves it for the highest numbers if none is open."""
+    return b"".join(_POLLFD.pack(fd, 0, select.POLLNVAL) for fd in range(max(0, limit - SPARE_DESCRIPTORS), limit))
