@@ -73,7 +73,7 @@ KILLED_AFTER_S: Final = 0.8
 LOADS_VALID_S: Final = 3.0
 CROWDED_S: Final = 2.0
 """For how long execs are still delayed after home was last crowded."""
-ORDER_S: Final = 5.0
+ORDER_S: Final = scaled(5.0)
 STOPPED_MAX: Final = 1024
 _TIMER_SLACK_S: Final = 0.001
 _DECODER: Final = msgspec.msgpack.Decoder(ToCatcher)
@@ -94,6 +94,7 @@ class Catcher:
         self._is_closed = False
         self._daemon: PacketChannel[ToCatcher] = PacketChannel(connection, _DECODER, self._told, self._close)
         self._slots = Slots(int.from_bytes(os.urandom(7)))
+        self._slowness = scaled(1.0)
         self._home = HomeLoad(self._slots)
         self._admission = Admission(self._slots)
         self._watch = StayWatch(self._runs_placeable)
@@ -151,7 +152,7 @@ class Catcher:
                 for ticket, stopped in self._stopped.items():
                     ticket.allowed = self._allowed(stopped.caller.pid, stopped.attempt.program.path)
             case CatchLoads():
-                self._loads = message
+                self._loads, self._slowness = message, scaled(slowness_of(message.home.cpus))
                 self._admission.offer(message.home, message.hosts, now)
                 self._home.replace(message.busy, message.at)
                 self._starts.flush_stays()
@@ -169,10 +170,6 @@ class Catcher:
     def _placer_said(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
         self._starts.heard(placer, message)
         self._admit_soon()
-
-    @property
-    def _slowness(self) -> float:
-        return scaled(slowness_of(self._slots.home.cpus))
 
     def _postpone_kill(self) -> None:
         """Without real-time priority the catcher shares its node's quota, and is slow without being hung."""
@@ -253,8 +250,7 @@ class Catcher:
             if isinstance(error, StaysHome):
                 self._starts.stays(attempt, error.reason)
             return
-        self._home.remove(pid)
-        self._home.remove_ancestors(pid)
+        self._home.remove_with_ancestors(pid, caller.parent)
         self._stopped[ticket] = _StoppedExec(caller, attempt, thread)
 
     def _allowed(self, pid: int, path: str) -> frozenset[int] | None:

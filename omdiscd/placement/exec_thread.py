@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import queue
-import threading
 from collections.abc import Callable
 from typing import Final
 
@@ -41,7 +41,7 @@ class ExecThread:
         self._check, self._on_stopped, self._on_done = check, on_stopped, on_done
         self._loop = asyncio.get_running_loop()
         self._verdict: queue.SimpleQueue[float | None] = queue.SimpleQueue()
-        threading.Thread(target=self._run, daemon=True).start()
+        _thread.start_new_thread(self._run, ())  # `Thread.start` would wait for it, at two context switches
 
     def leave_waiting(self, wait_s: float) -> None:
         """Have the process wait that long for a placer."""

@@ -35,6 +35,7 @@ class HomeLoad:
         self._started: dict[int, float] = {}
         self._counted: dict[int, _Counted] = {}
         self._by_pidfd: dict[int, int] = {}
+        self._counted_load = 0.0
         self._exits = select.epoll()
 
     def is_ours(self, pid: int) -> bool:
@@ -62,9 +63,11 @@ class HomeLoad:
             self._drop(pid)
         self._sum()
 
-    def remove_ancestors(self, pid: int) -> None:
-        """Stop counting the processes that wait for a new program.  The next sample shows any that does not."""
-        self._drop_ancestors(pid)
+    def remove_with_ancestors(self, pid: int, parent: int) -> None:
+        """Stop counting a stopped process and those that wait for it.  The next sample shows any that does not."""
+        self._drop(pid)
+        self._drop(parent)
+        self._drop_ancestors(parent, _WAITING_ANCESTORS - 1)
         self._sum()
 
     def update(self) -> None:
@@ -85,29 +88,33 @@ class HomeLoad:
             self._drop(pid)
         for pid, load in busy.items():
             self._put(pid, load, sampled_at)
+        self._counted_load = sum(one.load for one in self._counted.values())  # or rounding errors would add up
         self.update()
 
     def _put(self, pid: int, load: float, since: float) -> None:
         if (known := self._counted.get(pid)) is not None:
             self._counted[pid] = _Counted(known.pidfd, load, since)
+            self._counted_load += load - known.load
         elif len(self._counted) < COUNTED_MAX:
             try:
                 pidfd = os.pidfd_open(pid)
             except OSError:  # it has ended, or is not the main thread
                 return
             self._counted[pid], self._by_pidfd[pidfd] = _Counted(pidfd, load, since), pid
+            self._counted_load += load
             self._exits.register(pidfd, select.EPOLLIN)
 
     def _drop(self, pid: int) -> None:
         self._started.pop(pid, None)
         if (known := self._counted.pop(pid, None)) is not None:
             del self._by_pidfd[known.pidfd]
+            self._counted_load = self._counted_load - known.load if self._counted else 0.0
             os.close(known.pidfd)
 
-    def _drop_ancestors(self, pid: int) -> None:
+    def _drop_ancestors(self, pid: int, count: int = _WAITING_ANCESTORS) -> None:
         with contextlib.suppress(OSError):  # one has ended, or has no parent
-            for _ in range(_WAITING_ANCESTORS if self._counted or self._started else 0):
+            for _ in range(count if self._counted or self._started else 0):
                 self._drop(pid := int(status_field(pid, "PPid")))  # reading its `stat` would wait for its exec
 
     def _sum(self) -> None:
-        self._slots.home_load = len(self._started) + sum(one.load for one in self._counted.values())
+        self._slots.home_load = len(self._started) + self._counted_load
