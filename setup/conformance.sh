@@ -1,5 +1,5 @@
 #!/bin/sh
-# The programs that rows of tests/conformance run, and that make disks for the tests, only those that are missing.
+# The programs that rows of tests/conformance run, that make disks, or that --wide is tested with; only missing ones.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/say.sh"
@@ -11,10 +11,13 @@ packages=$(missing_packages "
 /usr/bin/script=bsdutils
 /usr/bin/tmux=tmux
 /usr/bin/time=time
+/usr/bin/Rscript=r-base-core
+/usr/bin/octave-cli=octave
+/usr/lib/python3*/*-packages/joblib=python3-joblib
 /usr/bin/btrfs:/bin/btrfs=btrfs-progs
 /usr/sbin/mkfs.xfs:/sbin/mkfs.xfs=xfsprogs
 /usr/sbin/mkfs.ext4:/sbin/mkfs.ext4=e2fsprogs
 ")
 # Without root no row is run.
 # shellcheck disable=SC2086
-[ -z "$packages" ] || [ "$(id -u)" != 0 ] || apt_install "the conformance tests" $packages
+[ -z "$packages" ] || [ "$(id -u)" != 0 ] || apt_install "the tests" $packages

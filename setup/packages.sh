@@ -14,6 +14,8 @@ RUNTIME_NEEDS="
 OTHER_NAMES="
 iproute2 iproute iproute2
 procps procps-ng procps-ng
+r-base-core R-core r
+python3-joblib python3-joblib python-joblib
 python3-venv python3 python
 criu criu criu
 libcriu2 criu-libs -

@@ -215,9 +215,15 @@ def test_r_starts_workers_for_the_cluster_and_keeps_its_site_profile(wide, tmp_p
     assert wide("Rscript -e 'cat(1)'", R_PROFILE="mine.R") == ["mine", 1]
 
 
-@installing
+@pytest.mark.root
+def test_debians_r_and_joblib_count_the_cluster(wide):
+    jobs = "import joblib, multiprocessing as m; joblib.Parallel(-1)([joblib.delayed(int)()])"
+    assert wide(f"/usr/bin/python3 -c '{jobs}; print(len(m.active_children()))'") == [CPUS]
+    assert wide("Rscript -e 'cat(parallel::detectCores())'") == [CPUS]
+
+
+@pytest.mark.root
 def test_octave_counts_the_cluster(wide):
-    install(["octave"])
     script = """octave-cli -q --eval 'clear all; disp([nproc, nproc("current")])'"""
     assert wide(f"{script}; OMP_NUM_THREADS=1 {script}") == [CPUS, HOME, 1, HOME]
 
