@@ -95,7 +95,7 @@ def read_descriptors(pid: int) -> list[Descriptor]:
 
 def descriptor_limit(pid: int) -> int:
     """The soft RLIMIT_NOFILE of the process.  Raises OSError."""
-    limits = read_rlimits(pid)
+    limits = read_rlimits(pid, [resource.RLIMIT_NOFILE])
     if not limits:
         raise ProcessLookupError(pid)
     return limits[resource.RLIMIT_NOFILE][0]

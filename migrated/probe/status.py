@@ -12,7 +12,7 @@ import contextlib
 import functools
 import os
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -334,9 +334,10 @@ def syscalls_of_threads(pid: int) -> Iterator[tuple[int, SyscallState]]:
                 yield int(tid), read_syscall(f"{pid}/task/{tid}")
 
 
-def read_rlimits(pid: int) -> dict[int, tuple[int, int]]:
-    """RLIMIT_ number -> (soft, hard); empty for a process that is exiting.  Raises OSError."""
-    return dict(_parse_rlimits(read_proc(pid, "limits")))
+def read_rlimits(pid: int, numbers: Iterable[int] = range(len(_LIMITS))) -> dict[int, tuple[int, int]]:
+    """RLIMIT_ number -> (soft, hard), for these numbers; empty for a process that is exiting.  Raises OSError."""
+    limits = _parse_rlimits(read_proc(pid, "limits"))
+    return {number: limits[number] for number in numbers if number in limits}
 
 
 @functools.lru_cache(maxsize=8)
