@@ -183,7 +183,8 @@ def test_jobs_that_have_overwritten_files_on_btrfs_and_under_a_quota_outlive_the
         job.wait_for_line("waiting")
         job.migrate(host.number)
     home.user(f"touch {' '.join(f'{directory}/go' for directory in jobs)}")
-    wait_for("their writes", lambda: home.user("cat state /srv/limited/state") == "1\n1")
+    sizes = "stat -c %s state /srv/limited/state"  # a reader could make the recovery wait
+    wait_for("their writes", lambda: home.user(sizes) == "1\n1", pause=5)
     print(home.user("mps --recovery"))
     host.reset()
     wait_for("their recovery", lambda: recovered(home) == before + 2, 2 * PATIENCE_S, pause=5)
