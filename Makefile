@@ -51,7 +51,7 @@ faults: setup ## every fault at every step of a move, a recovery and a placed st
 	$(BIN)/python -m tests.e2e.placed_faults
 	$(BIN)/python -m tests.e2e.crashed_build
 
-vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; 70 minutes (root, installs)
+vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selects; takes hours (root, installs)
 	@sh setup/vm.sh
 	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -o log_level=INFO \
 		--log-format='%(asctime)s %(message)s' -vv tests/vm $(ARGS)
