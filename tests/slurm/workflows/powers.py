@@ -1,9 +1,10 @@
-"""The work of each job: several seconds of computing, for a result that `pow` gives at once."""
+"""The work of each job: half a minute of computing, for a result that `pow` gives at once."""
 
 import sys
 
 PARTS = 3
-ROUNDS, PRIME = 60_000_000, 1_000_003
+ROUNDS, PRIME = 360_000_000, 1_000_003
+"""A job must outweigh the start of its client, which uses up to 15 s of CPU time at home."""
 
 
 def slow_power(part: int) -> int:
