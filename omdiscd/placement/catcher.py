@@ -94,7 +94,6 @@ class Catcher:
         self._is_closed = False
         self._daemon: PacketChannel[ToCatcher] = PacketChannel(connection, _DECODER, self._told, self._close)
         self._slots = Slots(int.from_bytes(os.urandom(7)))
-        self._slowness = scaled(1.0)
         self._home = HomeLoad(self._slots)
         self._admission = Admission(self._slots)
         self._watch = StayWatch(self._runs_placeable)
@@ -152,7 +151,7 @@ class Catcher:
                 for ticket, stopped in self._stopped.items():
                     ticket.allowed = self._allowed(stopped.caller.pid, stopped.attempt.program.path)
             case CatchLoads():
-                self._loads, self._slowness = message, scaled(slowness_of(message.home.cpus))
+                self._loads = message
                 self._admission.offer(message.home, message.hosts, now)
                 self._home.replace(message.busy, message.at)
                 self._starts.flush_stays()
@@ -170,6 +169,10 @@ class Catcher:
     def _placer_said(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
         self._starts.heard(placer, message)
         self._admit_soon()
+
+    @property
+    def _slowness(self) -> float:
+        return scaled(slowness_of(self._slots.home.cpus))
 
     def _postpone_kill(self) -> None:
         """Without real-time priority the catcher shares its node's quota, and is slow without being hung."""
