@@ -10,7 +10,6 @@ import argparse
 import contextlib
 import ctypes
 import errno
-import json
 import os
 import resource
 import shutil
@@ -21,7 +20,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
-from moscmd.command import JSON_VERSION, CommandParser, printable, run
+from moscmd.command import CommandParser, printable, run, say_json
 from moscmd.lost_hosts import notes_on_kept_files, telling_of_waits
 from moscmd.mosctl_nproc import usable_processors
 from moscmd.mosctl_request import ask_problems
@@ -79,7 +78,7 @@ def _mostime(arguments: Sequence[str]) -> int:
         if any(row["runs_away"] for row in summary["programs"]):
             summary["notes"] += notes_on_kept_files(began_at)
     if options.json:
-        _say(json.dumps({"version": JSON_VERSION, "kind": "mostime", "data": summary}))
+        say_json("mostime", summary)
     else:
         killed = [f"mostime: the command was ended by signal {-status}"] if status < 0 else []
         _say(*map(printable, (*killed, *lines_of(summary))))
