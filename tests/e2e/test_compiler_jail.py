@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -19,7 +18,7 @@ from omlab.node import DAEMON_LOG
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.test_placed_recovery import end_standing_jail
 from tests.support.clusters import configure, own_cluster, wait_for_map
-from tests.support.placed_lab import PLACING, PlacedLab, processes_named, wait_until_placing
+from tests.support.placed_lab import PLACING, PLACING_DAEMON, PlacedLab, processes_named, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER = "om"
@@ -34,14 +33,14 @@ WAIT = ": > waits; until test -e go; do sleep 0.05; done"
 
 @pytest.fixture(scope="module")
 def lab(run_label: str) -> Iterator[PlacedLab]:
-    """Its helpers write a line for each request and intercepted call."""
+    """Its helpers write a line for each request and intercepted call.  A job that is at home stays there."""
     with own_cluster(2, f"{run_label}-compilers", start_daemon=False, real_time=True) as cluster:
         with contextlib.ExitStack() as daemons:
             for node in cluster.nodes.values():
                 configure(node, f'{PLACING}policy = "none"\n[migration]\npoint_interval_s = 5\n')
                 node.path_of(probes.TRACE).touch()
                 node.path_of(probes.TRACE).chmod(0o666)
-                command = ["prlimit", f"--fsize={SERVERS_LIMIT}:", sys.executable, probes.__file__, "-n", "-i", "eth1"]
+                command = ["prlimit", f"--fsize={SERVERS_LIMIT}:", *PLACING_DAEMON, probes.__file__, "-n", "-i", "eth1"]
                 daemons.enter_context(contextlib.closing(node.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG)))
             for node in cluster.nodes.values():
                 node.wait_for_daemon()

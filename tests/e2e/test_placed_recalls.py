@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+from collections.abc import Iterator
 
 import pytest
 
@@ -13,9 +14,9 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import PIPE
 from tests.e2e.conftest import PYTHON, ask, read_line
-from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, lab, placed_shell, recalled, run_at_home, shell  # noqa: F401
+from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, placed_shell, recalled, run_at_home, shell  # noqa: F401
 from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
-from tests.support.placed_lab import processes_named
+from tests.support.placed_lab import placed_lab, processes_named
 
 SIGNALS_ITS_GROUP = """
 import os, signal
@@ -50,6 +51,13 @@ for line in sys.stdin:
     before, memory[:1] = memory[:1], line[0].encode()
     print(before.decode(), flush=True)
 """
+
+
+@pytest.fixture(scope="module")
+def lab(run_label: str) -> Iterator[Cluster]:
+    """A recalled job stays at home, so that it can say where it is."""
+    with placed_lab(f"{run_label}-placed-recalls") as made:
+        yield made.cluster
 
 
 def new_directory(home: Node) -> str:

@@ -21,7 +21,7 @@ PATIENT = "[timeouts]\nscale = 4\n"
 _ALL = '[balancing]\nplace_at_exec = "all"\n'
 PLACING = PATIENT + _ALL
 """The same, for a home that places every program."""
-_DAEMON = Path(__file__).with_name("placing_daemon.py")
+PLACING_DAEMON = (sys.executable, str(Path(__file__).with_name("placing_daemon.py")))
 
 
 class PlacedLab:
@@ -41,7 +41,7 @@ class PlacedLab:
             if node in self.daemons and self.daemons[node].poll() is not None:
                 self.daemons.pop(node).close()
             if node not in self.daemons:
-                command = [sys.executable, str(_DAEMON), "-n", "-i", "eth1"]
+                command = [*PLACING_DAEMON, "-n", "-i", "eth1"]
                 self.daemons[node] = node.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG)
         wait_for_map(self.cluster)
         if with_mfs:

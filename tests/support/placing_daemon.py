@@ -2,10 +2,13 @@
 
 A start that was asked for is followed by an ordinary move if the program is recalled or cannot be placed.  A start that
 the daemon has chosen is not, and that is the case to test.
+
+If the first argument is a Python script, that runs in place of the daemon's `main`.
 """
 
 from __future__ import annotations
 
+import runpy
 import sys
 from collections.abc import Mapping
 from typing import Any
@@ -25,4 +28,7 @@ async def _move_only_home(migration: Migration, pid: int, to: Any, *more: Any, *
 
 if __name__ == "__main__":
     setattr(Migration, "move", _move_only_home)  # noqa: B010  (mypy forbids the assignment)
-    sys.exit(main())
+    if sys.argv[1].endswith(".py"):
+        runpy.run_path(sys.argv.pop(1), run_name="__main__")
+    else:
+        sys.exit(main())
