@@ -11,7 +11,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.x86 import Call
 from migrated.deputy.create import START_TICKS, Deputy, check_is_deputy
 from migrated.probe.maps import read_stat
-from migrated.ptrace.tracee import WAIT_ALL, Tracee
+from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.tty_ioctls import set_foreground
 from omprotocol.errors import MosixError
 
@@ -35,7 +35,7 @@ def close_descriptors(pid: int, deputy: Deputy, numbers: Iterable[int]) -> None:
 
 def reap_child(pid: int, deputy: Deputy, child: int) -> None:
     """Make the deputy `pid` reap its exited child `child`. Blocks for about a millisecond; never raises."""
-    _try_in_deputy(pid, deputy, lambda tracee: tracee.call(Call.WAIT4, child, 0, os.WNOHANG | WAIT_ALL, 0))
+    _try_in_deputy(pid, deputy, lambda tracee: tracee.reap(child, os.WNOHANG))
 
 
 def give_foreground(pid: int, deputy: Deputy, number: int, group: int) -> None:

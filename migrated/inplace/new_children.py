@@ -19,7 +19,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from migrated.core.errors import InPlaceRestoreFailed
-from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
 from migrated.deputy.stops import repeat_sigcont
@@ -27,7 +26,7 @@ from migrated.inplace.fork_deputy import ANY_PID, fork_child_deputy, kill_child_
 from migrated.inplace.reserve_pids import ReservedPids
 from migrated.inplace.sessions import has_group, join_group_or_session, parent_reasons, session_reasons
 from migrated.ptrace.process_state import ProcessRelations
-from migrated.ptrace.tracee import WAIT_ALL, Tracee
+from migrated.ptrace.tracee import Tracee
 
 
 class NewChildren:
@@ -82,7 +81,7 @@ class NewChildren:
                     outlive_parent(held[orphan])
                 kill_child_deputy(parent, self._all[pid], self._pidfds[pid])
                 if parent.pid in held:  # it cannot be seized a second time
-                    held[parent.pid].call(Call.WAIT4, pid, 0, os.WNOHANG | WAIT_ALL, 0)
+                    held[parent.pid].reap(pid, os.WNOHANG)
             except (OSError, TimeoutError) as error:
                 raise InPlaceRestoreFailed(pid, str(error)) from error
         adopted = [pid for pid in self.deputies if self._parents[pid].pid not in self._kin]

@@ -504,11 +504,18 @@ class Tracee:
         finally:
             os.kill(child.tid, signal.SIGKILL)
             child.detach()
-            try:
-                self.call(Call.WAIT4, child.tid, 0, WAIT_ALL, 0)
-            except InjectedCallFailed as error:
-                if error.errno != errno.ECHILD:  # after an execve(2), a parent that ignores SIGCHLD need not reap it
-                    raise
+            self.reap(child.tid)
+
+    def reap(self, child: int, options: int = 0) -> None:
+        """Inject wait4(2) for `child`, which the kernel may have reaped already if the process ignores SIGCHLD.
+
+        That holds even for a child without an exit signal, once either process has made an execve(2).
+        """
+        try:
+            self.call(Call.WAIT4, child, 0, options | WAIT_ALL, 0)
+        except InjectedCallFailed as error:
+            if error.errno != errno.ECHILD:
+                raise
 
     def _enter(self, number: Call, arguments: tuple[int, ...], delivered: int = 0) -> None:
         assert self.saved is not None

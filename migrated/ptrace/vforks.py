@@ -30,7 +30,7 @@ from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.scratch import receive_descriptor, scratch_in
 from migrated.ptrace.seize import Freezable, release_all, seize_thread, seize_tree
 from migrated.ptrace.short_transfers import repair_threads
-from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, WAIT_ALL, InjectedCallFailed, Tracee
+from migrated.ptrace.tracee import SYSCALL_INSTRUCTION, InjectedCallFailed, Tracee
 from migrated.ptrace.vfork_child import CannotRepeat, calls_to_repeat
 from migrated.ptrace.vfork_code import Continuation, assemble
 
@@ -98,8 +98,7 @@ def _undo(tid: int, vfork: _Vfork, child: Tracee, held: list[Tracee], opened: co
         registers.rip, registers.orig_rax, parent.saved_mask = address, WORD, ALL_SIGNALS
         if vfork.flags & _CLONE_PIDFD:
             parent.call(Call.CLOSE, int.from_bytes(parent.read(vfork.pidfd_at, 4), "little"))
-        with contextlib.suppress(InjectedCallFailed):  # a parent that ignores SIGCHLD has no zombies
-            parent.call(Call.WAIT4, returned.registers.rax, 0, WAIT_ALL, 0)
+        parent.reap(returned.registers.rax)
         if not had_sigchld:
             _discard_sigchld(parent)
         if copies:

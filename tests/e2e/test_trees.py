@@ -175,6 +175,16 @@ def test_a_shim_that_serves_only_orphans_is_idle(home: Node) -> None:
         home.run(["pkill", "-KILL", "-f", "sleep 1000"])
 
 
+def test_a_job_that_has_changed_its_program_comes_home_with_an_orphan(home: Node) -> None:
+    answers = 'echo ready; while read -r line; do eval "$line"; done'
+    with start(home, "sh", "-c", answers, user="om") as shell:
+        migrate(home, shell, 2, "om")
+        assert ask(shell, f"exec bash -c '{answers}'") == "ready"
+        orphan = ask(shell, "echo $(sleep 999 >/dev/null & echo $!)")
+        migrate(home, shell, "home", "om")
+        assert ask(shell, f"grep -c 'Seccomp:.0' /proc/{orphan}/status; kill {orphan}") == "1"
+
+
 def _ticks_of_shims(node: Node) -> int:
     """CPU time that the shims of processes away have used."""
     ticks = 0
