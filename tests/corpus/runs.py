@@ -21,8 +21,6 @@ from tests.corpus.entries import Entry
 
 _DIRECTORY = f"{ORDINARY_HOME}/corpus"
 _LOG, _TIMES = "/tmp/corpus.log", "/tmp/corpus.times"
-_DATABASES = ("/var/lib/dpkg", "/var/lib/ghc", "/var/lib/ocaml")
-"""What the packaging tools read about installed packages.  A virtual node starts with an empty /var."""
 ENVIRONMENT = {"PATH": "/usr/bin:/bin", "LANG": "C.UTF-8", "LC_ALL": "C.UTF-8", "TERM": "dumb"}
 
 Companion = Callable[[NodeProcess, Callable[[], bool]], None]
@@ -64,7 +62,7 @@ def _wait(process: NodeProcess, is_running: Callable[[], bool]) -> None:
 
 def run(home: Node, entry: Entry, inputs: list[Path], deadline_s: float, accompany: Companion = _wait) -> Run:
     """Run the entry with a copy of `inputs`.  Blocks until it has ended or the deadline has passed."""
-    _prepare(home, inputs)
+    _prepare(home, entry, inputs)
     timed = f'TIMEFORMAT="%U %S"; {{ time bash -eo pipefail -c "$0" 2>&1; }} 2>{_TIMES}'
     began = time.monotonic()
     options = {"user": ORDINARY_USER, "directory": _DIRECTORY, "environment": ENVIRONMENT, "stdout": _LOG}
@@ -93,9 +91,9 @@ def _results(home: Node) -> Path:
     return home.path_of(f"{_DIRECTORY}/out")
 
 
-def _prepare(home: Node, inputs: list[Path]) -> None:
+def _prepare(home: Node, entry: Entry, inputs: list[Path]) -> None:
     home.run(["sh", "-c", f"rm -rf {_DIRECTORY} {_LOG} && mkdir -p {_DIRECTORY}/out"], user=ORDINARY_USER)
     for file in inputs:
         shutil.copyfile(file, home.path_of(f"{_DIRECTORY}/{file.name}"))
-    if inputs:
-        subprocess.run(["cp", "-a", *filter(os.path.exists, _DATABASES), home.path_of("/var/lib")], check=True)
+    if state := [path for name in entry.state if (path := Path("/var/lib", name)).exists()]:
+        subprocess.run(["cp", "-a", *state, home.path_of("/var/lib")], check=True)
