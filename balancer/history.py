@@ -97,7 +97,9 @@ class History:
         if known is None or not program:
             return None
         measured = known.measured_loss if now < known.measured_until else 0.0
-        loss = max(measured, known.estimated_loss)
+        # Much shorter runs may have been all start-up.  The process's own calls then say more than theirs.
+        is_comparable = any(run.has_ended and cpu_s < max(LONG_S, 2 * run.cpu_s) for run in known.runs)
+        loss = max(measured, known.estimated_loss) if is_comparable else measured
         # Within one group, equal arguments mean workers that get their tasks in another way.
         same = self._commands.get((program, arguments))
         if same is not None and same.group != group and cpu_s < 2 * same.cpu_s:

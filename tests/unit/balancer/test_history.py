@@ -292,3 +292,12 @@ def test_the_loss_is_remembered_if_the_process_is_faster_at_home(share_at_home: 
     commands = tick(made, jobs(4, 50.0, 40.0, 40), 50.0) + tick(made, jobs(4, 52.0, 40.0, 40), 52.0)
     assert bool(commands) != is_blamed
     assert made.history.forecast("job", 5, 0.0, 30.0 + MEASURED_LOSS_S) is None
+
+
+@pytest.mark.parametrize(("past_s", "used_s", "loss"), [(0.2, 1.0, 4.0), (0.2, 3.0, 0.0), (10, 15, 4.0), (10, 25, 0.0)])
+def test_the_calls_of_much_shorter_runs_do_not_count(past_s: float, used_s: float, loss: float) -> None:
+    history = History()
+    history.add("job", PastRun(past_s, True, 1), 4.0)
+    assert history.forecast("job", 2, used_s, 0.0).loss == loss
+    history.measured("job", 5.0, 0.0)
+    assert history.forecast("job", 2, used_s, 0.0).loss == 5.0
