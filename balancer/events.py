@@ -56,6 +56,7 @@ class AwaySample(msgspec.Struct, frozen=True, gc=False):
     serving_s: float = 0.0  # CPU time of its home shim
     age_s: float = 0.0  # since these values were read
     has_children: bool = False
+    rss_bytes: float = 0.0
 
 
 class Tick(msgspec.Struct, frozen=True, gc=False):

@@ -116,7 +116,7 @@ class Returns:
             return None
         net = share * host[0].speed / core.settings.speed - serving
         at_home = sent.demand * min(1.0, core.settings.cpus / (core.load() + sent.demand))
-        if loss < LEAST_LOSS or net >= SLOWER * at_home or not self._may_return(sent):
+        if loss < LEAST_LOSS or net >= SLOWER * at_home or not self._may_return(max(sent.rss_bytes, sample.rss_bytes)):
             return None
         self._trials[sample.pid] = _Trial(sent.program, net, now)
         core.history.measured(sent.program, loss, now)
@@ -126,12 +126,13 @@ class Returns:
         )
         return BringHome(sample.pid, why)
 
-    def _may_return(self, sent: _Sent) -> bool:
+    def _may_return(self, size_bytes: float) -> bool:
         """A process that waits while this node serves no calls is waiting for something else."""
         core = self._core
         is_serving = any(t.sample is not None and t.sample.yields for t in core.processes.tracked.values())
         is_open = core.policy.ushers and not core.settings.stay and not core.settings.draining
-        return is_serving and is_open and fits(sent.rss_bytes, core.mem_free(), core.mem_total)
+        is_short = any(t.held_until for t in core.processes.tracked.values())  # they wait for the memory that is free
+        return is_serving and is_open and not is_short and fits(size_bytes, core.mem_free(), core.mem_total)
 
     def _follow_trials(self, now: float) -> None:
         for pid, trial in list(self._trials.items()):

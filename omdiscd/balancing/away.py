@@ -83,4 +83,5 @@ class AwayWatch:
                 usage.run_delay_s,
                 serving_s=serving_s or 0.0,
                 has_children=bool(entry.members) or usage.has_children,
+                rss_bytes=usage.rss_bytes,
             )

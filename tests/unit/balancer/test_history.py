@@ -278,6 +278,21 @@ def test_a_process_that_waits_for_its_workers_is_left_away() -> None:
         assert not any(isinstance(command, BringHome) for command in commands)
 
 
+@pytest.mark.parametrize(
+    ("memory_share", "is_held", "returns"), [(0.01, False, True), (1, False, False), (0.01, True, False)]
+)
+def test_a_return_needs_memory_for_the_present_size(memory_share: float, is_held: bool, returns: bool) -> None:
+    made, move = with_one_away()
+    commands = []
+    for age_s in (1.0, 3.0, 6.0, 9.0, 12.0):
+        sample = AwaySample(move.pid, 2, 0.1 * age_s, serving_s=0.1, rss_bytes=memory_share * made.mem_total)
+        (large,) = jobs(1, 10 + age_s, first=30)
+        large.rss_bytes, large.locked = made.mem_total, True
+        commands += tick(made, (large, SHIM), 10 + age_s, sample)
+        made.processes.tracked[large.pid].held_until = 100.0 * is_held
+    assert any(isinstance(command, BringHome) for command in commands) == returns
+
+
 def test_a_process_that_waits_while_home_serves_nothing_is_left_away() -> None:
     made, move = with_one_away()
     assert not away_for(made, move.pid, 0.1, 0.0, 0.0)
