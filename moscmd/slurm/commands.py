@@ -21,8 +21,8 @@ from omprotocol.paths import Paths
 from omprotocol.processor_count import cpu_count
 
 _MIB = 1 << 20
-_SCONTROL_S = 25.0
-"""Two calls must end within the minute that Slurm gives a health check."""
+_COMMAND_S = 25.0
+"""Two calls of scontrol must end within the minute that Slurm gives a health check."""
 _NEW_RESERVATION = ("StartTime=now", "EndTime=2099-12-31", "Users=root", "Flags=LICENSE_ONLY")
 
 
@@ -39,7 +39,7 @@ class QueueNodes(NamedTuple):
 
 
 def slurm_config(as_json: bool) -> int:
-    """Print slurm.conf.  As root, also write the two scripts that it needs.  Raises MosixError."""
+    """Print slurm.conf.  As root, also write the scripts and drop-ins that it needs.  Raises MosixError."""
     directory = _directory()
     if as_json:
         print_json("slurm-config", {"text": files.slurm_conf(directory)})
@@ -51,6 +51,7 @@ def slurm_config(as_json: bool) -> int:
     _write(directory / files.SUBMIT_SCRIPT, files.submit_script(queue_nodes().sizes or [_this_machine()]), 0o644)
     _write(directory / files.UPDATE_SCRIPT, files.update_script(sys.executable), 0o755)
     _say(f"wrote {files.SUBMIT_SCRIPT} and {files.UPDATE_SCRIPT} in {directory}.")
+    _write_drop_ins()
     return EXIT_OK
 
 
@@ -94,6 +95,18 @@ def _this_machine() -> SlurmSize:
     return SlurmSize(cpu_count(), os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // _MIB)
 
 
+def _write_drop_ins() -> None:
+    """Under systemd, have the queue and its jobs survive a reboot."""
+    paths = Paths.from_environment()
+    if not (paths.run_dir.with_name("systemd") / "system").is_dir():
+        return
+    units = paths.etc_dir.with_name("systemd") / "system"
+    for unit, text in files.DROP_INS.items():
+        _write(units / f"{unit}.d/openmosix.conf", text, 0o644)
+    _say(f"wrote drop-ins for {', '.join(files.DROP_INS)} in {units}.")
+    _run(["systemctl", "daemon-reload"], "systemd has not read the drop-ins", "Run 'systemctl daemon-reload'.")
+
+
 def _reserve(licences: str) -> None:
     """Only a change is sent, because Slurm logs each."""
     name, wanted = f"ReservationName={files.RESERVATION}", f"Licenses={licences}"
@@ -106,19 +119,20 @@ def _reserve(licences: str) -> None:
 
 
 def _scontrol(*words: str) -> str:
+    advice = "This needs root, and a running slurmctld with the configuration of 'mosctl slurm-config'."
+    return _run(["scontrol", *words], "Slurm has not been told the cluster's size", advice)
+
+
+def _run(command: list[str], failure: str, advice: str) -> str:
     try:
-        done = subprocess.run(["scontrol", *words], capture_output=True, text=True, timeout=_SCONTROL_S, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=_COMMAND_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         why = str(error)
     else:
         if done.returncode == 0:
             return done.stdout
         why = " ".join((done.stderr or done.stdout).split())
-    raise MosixError(
-        "slurm-failed",
-        f"Slurm has not been told the cluster's size: {why.rstrip('.')}. "
-        "This needs root, and a running slurmctld with the configuration of 'mosctl slurm-config'.",
-    )
+    raise MosixError("slurm-failed", f"{failure}: {why.rstrip('.')}. {advice}")
 
 
 def _write(path: Path, text: str, mode: int) -> None:
@@ -128,6 +142,7 @@ def _write(path: Path, text: str, mode: int) -> None:
         if files.MARK not in before:
             raise MosixError("file-exists", f"{path} was not written by mosctl. Move it away, and try again.")
         if before != text:
+            path.parent.mkdir(parents=True, exist_ok=True)
             with tempfile.NamedTemporaryFile("w", dir=path.parent, prefix=f".{path.name}.", delete=False) as new:
                 new.write(text)
                 new.flush()

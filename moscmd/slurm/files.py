@@ -1,4 +1,4 @@
-"""The text of the files in /etc/slurm.  Sources: slurm.conf(5), and Slurm's guides to licences and job submit plugins.
+"""The text of the files that set up Slurm.  Sources: slurm.conf(5), and its guides to licences and job submit plugins.
 
 Slurm cannot resize a node without a restart that kills jobs.  A partition's MaxCPUsPerNode can change, but a waiting
 job that exceeds it once is held for good.  So the node is larger than any cluster, every job takes licences for its
@@ -27,6 +27,34 @@ MARK: Final = "Written by mosctl slurm-config."
 RESERVATION: Final = "openmosix"
 LARGEST: Final = SlurmSize(4096, 64 << 20)
 UPDATE_S: Final = 20
+
+_DAEMON_DROP_IN: Final = f"""\
+# {MARK}
+[Unit]
+After=omdiscd.service
+Before=openmosix-checkpoints.service
+
+[Service]
+# Slurm exits if the machine has no address yet. With allow-hotplug, network-online.target does not wait for one.
+Restart=on-failure
+RestartSec=10
+"""
+_REGISTER_AGAIN: Final = """\
+# slurmctld notices that a reboot has ended a job only when slurmd registers, and not in its own first 20 s.
+ExecStartPost=-+systemd-run --collect --on-active=45 --timer-property=AccuracySec=1 systemctl reload slurmd
+"""
+_JOBS_DROP_IN: Final = f"""\
+# {MARK}
+[Unit]
+# A shutdown must kill the jobs last. If slurmctld sees that, it counts them as failed and does not run them again.
+Before=openmosix-checkpoints.service slurmctld.service
+"""
+DROP_INS: Final = {
+    "slurmctld.service": _DAEMON_DROP_IN + _REGISTER_AGAIN,
+    "slurmd.service": _DAEMON_DROP_IN,
+    "localhost_slurmstepd.scope": _JOBS_DROP_IN,
+}
+"""By systemd unit.  Slurm 24.11 keeps its jobs in that scope; 22.05 leaves them in slurmd.service."""
 
 
 def licences(size: SlurmSize) -> str:

@@ -57,6 +57,18 @@ async def test_the_scripts_know_the_nodes_that_take_jobs(bench: CommandBench, di
     assert sorted(os.listdir(directory)) == ["job_submit.lua", "openmosix-update"]
 
 
+@pytest.mark.usefixtures("directory")
+async def test_under_systemd_a_shutdown_kills_the_jobs_last(bench: CommandBench, tmp_path: Path) -> None:
+    paths = Paths.from_environment()
+    (paths.run_dir.with_name("systemd") / "system").mkdir(parents=True)
+    said = await bench.say(mosctl.main, "slurm-config")
+    assert (said.status, "Run 'systemctl daemon-reload'" in said.err) == (1, True)
+    (tmp_path / "systemctl").symlink_to("/bin/true")
+    assert (await bench.say(mosctl.main, "slurm-config")).status == 0
+    drop_in = paths.etc_dir.with_name("systemd") / "system/localhost_slurmstepd.scope.d/openmosix.conf"
+    assert "\nBefore=openmosix-checkpoints.service slurmctld.service\n" in drop_in.read_text()
+
+
 async def test_somebody_elses_script_is_kept(bench: CommandBench, directory: Path) -> None:
     (directory / "job_submit.lua").write_text("-- the site's rules\n")
     said = await bench.say(mosctl.main, "slurm-config")
