@@ -11,7 +11,8 @@ openssh-server sudo ca-certificates"
 # The machines have no way to a mirror, so what the package depends on is there beforehand.
 depends="python3 python3-venv procps iproute2 libprotobuf-c1 libnet1 libnl-3-200 libnl-genl-3-200 libbsd0 nftables"
 [ "$suite" = bookworm ] || depends="$depends libgnutls30t64"
-scenarios="nfs-kernel-server nfs-common python3-numpy gcc libc6-dev make dpkg-dev xz-utils strace"
+scenarios="nfs-kernel-server nfs-common python3-numpy gcc libc6-dev make dpkg-dev xz-utils strace
+slurmctld slurmd slurm-client munge"
 [ "$suite" != bookworm ] || scenarios="$scenarios openssl ffmpeg default-jdk-headless apparmor"
 conformance="vim-tiny less bsdutils tmux time btrfs-progs e2fsprogs"
 

@@ -34,8 +34,9 @@ done
 printf 'StrictHostKeyChecking accept-new\nLogLevel ERROR\n' >/etc/ssh/ssh_config.d/cluster.conf
 printf 'MaxSessions 100\nLoginGraceTime 0\n' >/etc/ssh/sshd_config.d/harness.conf
 
-# What costs time at every boot and takes no part in the scenarios. Those about NFS start the server themselves.
+# What costs time at every boot and takes no part in the scenarios. Those about NFS and Slurm start the servers.
 systemctl --quiet disable nfs-server.service nfs-client.target nfs-blkmap.service rpcbind.service rpcbind.socket
+systemctl --quiet disable slurmctld.service slurmd.service munge.service
 systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub_all.timer \
     e2scrub_reap.service fstrim.timer getty@tty1.service getty-static.service user@0.service \
     modprobe@configfs.service modprobe@dm_mod.service modprobe@drm.service modprobe@efi_pstore.service \
