@@ -110,7 +110,8 @@ def test_a_poweroff_sends_guests_home_and_names_the_one_that_cannot_leave(pair: 
         job.goes_on()
         job.migrate(two.number)
     stuck.signal("HUP")
-    stuck.wait_for_line("traced")
+    stuck.wait_for_line("reserved")
+    assert stuck.where() == two.number
     two.root(f"cp {CONFIG} /root/settings; sed -i 's/^scale = .*/scale = 1/' {CONFIG}")  # It waits 60 s then.
     two.power_off()
     two.power_on()

@@ -1,7 +1,6 @@
 """Reports its limits twice a second.  SIGUSR1: take 40 MB.  SIGUSR2: start a child.  SIGHUP: become unmovable."""
 
-import ctypes
-import os
+import mmap
 import signal
 import subprocess
 import threading
@@ -9,7 +8,8 @@ import time
 from pathlib import Path
 
 MOST_THREADS = 20
-PTRACE_TRACEME = 0
+RESERVED_BYTES = 2 << 40
+"""Too much for a dump and, before Linux 6.7, for a return in place."""
 kept: list[object] = [b"x" * (70 << 20)]
 wanted: list[int] = []
 
@@ -30,13 +30,6 @@ def threads() -> int:
     return len(started)
 
 
-def start_traced_child() -> None:
-    if os.fork() == 0:
-        ctypes.CDLL(None).ptrace(PTRACE_TRACEME, 0, 0, 0)
-        print("traced", flush=True)
-        signal.pause()
-
-
 for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):
     signal.signal(number, lambda number, _: wanted.append(number))
 while True:
@@ -49,5 +42,6 @@ while True:
             kept.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
             print("child", flush=True)
         case signal.SIGHUP:
-            start_traced_child()
+            kept.append(mmap.mmap(-1, RESERVED_BYTES, mmap.MAP_PRIVATE, mmap.PROT_READ))
+            print("reserved", flush=True)
     print(f"threads={threads()} score={Path('/proc/self/oom_score_adj').read_text().strip()}", flush=True)
