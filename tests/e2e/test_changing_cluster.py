@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from omdiscd.configuration.config import NetworkSection
 from omlab.node import Node
 from omlab.process import PIPE
 from tests.support.clusters import ask, configure, map_states, own_cluster, start_daemons, wait_for_map
@@ -63,6 +64,9 @@ def test_a_machine_that_was_removed_with_a_guest_is_told_how_to_join_again(run_l
             home.run(["mosctl", "remove", "2"])
             home.wait_for(lambda: not ask(home, "away")["away"], "the recovery or the end of the job")
             host.link("up")
+            # For a moment after the link is up, a connect can still fail with EHOSTUNREACH.
+            connect = ["bash", "-c", f": <> /dev/tcp/{home.address}/{NetworkSection().peer_port}"]
+            host.wait_for(lambda: host.run(connect), "a route to home")
             join = home.run(["mosctl", "invite"]).stdout.split()
             refusal = host.run(join, check=False).stderr
             advice = re.search(r"end them with '(kill -KILL \d+)'", refusal)
