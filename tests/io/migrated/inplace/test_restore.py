@@ -7,7 +7,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -27,6 +26,7 @@ from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.process_state import BodyState, OpenFile
 from tests.support.interpreter import PYTHON
 from tests.support.paths import TESTS
+from tests.support.pid_namespace import in_own_pid_namespace
 
 pytestmark = pytest.mark.root
 
@@ -222,14 +222,8 @@ def test_locked_memory_is_dropped_and_restored(pairs: list[Pair]) -> None:
     assert pair.tell("facts()") == before
 
 
+@in_own_pid_namespace
 def test_threads_created_while_away_are_created_at_home() -> None:
-    """Runs in a new PID namespace, where no other process can take the thread IDs."""
-    command = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child", sys.executable, "-m", __name__]
-    answer = subprocess.run(command, cwd=PROGRAM.parents[2], capture_output=True, text=True, timeout=60, check=False)
-    assert (answer.returncode, answer.stdout) == (0, "born and joined\n"), answer.stderr
-
-
-def _born_while_away() -> None:
     pair = Pair(alone=False)
     try:
         record = pair.make_deputy()
@@ -246,7 +240,6 @@ def _born_while_away() -> None:
         assert pair.finish() == 5
     finally:
         pair.close()
-    os.write(1, b"born and joined\n")
 
 
 def test_threads_that_ended_while_away_end_at_home(pairs: list[Pair]) -> None:
@@ -422,8 +415,3 @@ def test_registers_of_a_richer_processor_come_home(pairs: list[Pair]) -> None:
     state.threads[0].xstate = bytes(richer)
     pair.refill(record, state, pages)
     assert pair.finish() == 5
-
-
-if __name__ == "__main__":
-    os.environ.setdefault("OPENMOSIX_TEST_RUN", "omtest")
-    _born_while_away()
