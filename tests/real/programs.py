@@ -103,7 +103,8 @@ PROGRAMS = (
         ("stockfish",),
         "analyses fifty positions",
         "/usr/games/stockfish bench 16 1 13",
-        varies=r"(time|nps|hashfull) \d+|(Total time|Nodes/second).*",
+        # The first kind of line appears only once a search has taken three seconds.
+        varies=r"info depth .*(currmove|bound) .*\n|(time|nps|hashfull) \d+|(Total time|Nodes/second).*",
     ),
     Program(
         "gromacs",
