@@ -24,7 +24,7 @@ def in_own_pid_namespace(test):
     @functools.wraps(test)
     def run() -> None:
         command = [*_UNSHARE, *_INIT, *_PYTEST, f"{inspect.getfile(test)}::{test.__name__}"]
-        status = subprocess.call(command, env={**os.environ, _INSIDE: "1"})
+        status = subprocess.call(command, env={**os.environ, _INSIDE: "1"}, timeout=60)
         assert status == 0, "the test's report is in the captured output"
 
     return run
