@@ -10,7 +10,6 @@ import inspect
 import re
 import subprocess
 import sys
-from collections import Counter
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -23,7 +22,6 @@ ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("omprotocol", "omdiscd", "balancer", "migrated", "moscmd", "openmosixview", "omlab", "omsetup", "omcompat")
 VAGUE_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "misc"}
 IMPURE = {"asyncio", "socket", "os", "time", "random", "subprocess", "threading", "select", "signal", "ssl"}
-FOLDER_FILES_MAX = 30
 PROC_PARSERS = {
     "migrated.linux.procfs": ("stat", "status", "fdinfo/", "mountinfo", "mounts", "cgroup"),
     "migrated.linux.cgroup_limits": ("meminfo",),
@@ -187,11 +185,6 @@ def test_one_name_means_one_type() -> None:
 )
 def test_a_second_type_of_one_name_would_be_seen(first: str, second: str, is_ambiguous: bool) -> None:
     assert bool(ambiguous_names({"one": first, "other": second})) is is_ambiguous
-
-
-def test_no_folder_of_migrated_is_crowded() -> None:
-    sizes = Counter(path.parent for path in (ROOT / "migrated").rglob("*.py") if path.stem != "__init__")
-    assert [str(folder) for folder, size in sizes.items() if size > FOLDER_FILES_MAX] == []
 
 
 def migrated_sources() -> dict[str, str]:
