@@ -5,7 +5,7 @@
 The job fills its memory with random bytes, and then keeps 4 MiB of it hot.  The times are those of the whole commands,
 until the job has ended, or runs again.  A checkpoint is durable then, and CRIU's images are not, so they are also timed
 with a sync.  Both restarts read from the page cache.  "stop" is the longest gap in the job's own clock readings during
-a save after which it runs on.  "memory" is the largest resident size of the shim, the writer or the keeper, during
+a save after which it runs on.  "memory" is the largest resident size of the shim, the writer or the restarter, during
 that save and the restart from it.  The rounds are interleaved, and the table shows medians.  Needs root, two idle
 cores, and twice the job's size on the disk.
 """
@@ -104,13 +104,13 @@ def _with_checkpoint(place: _Place) -> _Figures:
 
 
 def _helper_peaks_kib(node: Node) -> Iterator[int]:
-    """Until the end of its restore the job has the name of its parent, the keeper, and is left out."""
+    """Until the end of its restore the job has the name of its parent, the restarter, and is left out."""
     for pid in node.processes():
         with contextlib.suppress(OSError, KeyError):  # it has ended
             own = _status(node, pid)
             is_writer = b"checkpoint.main" in node.path_of(f"/proc/{pid}/cmdline").read_bytes()
-            is_keeper = own["Name"] == "om-restart" and _status(node, int(own["PPid"]))["Name"] != "om-restart"
-            if is_writer or is_keeper or own["Name"] == "om-home":
+            is_restarter = own["Name"] == "om-restart" and _status(node, int(own["PPid"]))["Name"] != "om-restart"
+            if is_writer or is_restarter or own["Name"] == "om-home":
                 yield int(own["VmHWM"].split()[0])
 
 

@@ -35,12 +35,12 @@ def checked_caller(caller: CallerSocket) -> Iterator[socket.socket]:
     _refuse_if("is confined by Landlock" if is_process_confined(caller.pid) else "")
     with stopped_transparently(caller.pid):
         _refuse_if(_restriction(caller))
-        line = socket.socket(fileno=copy_descriptor(caller.pid, caller.fd))
-        maker = _PEER.unpack(line.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
+        client_socket = socket.socket(fileno=copy_descriptor(caller.pid, caller.fd))
+        maker = _PEER.unpack(client_socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
         if maker != (caller.pid, caller.uid, caller.gid):
-            line.close()
+            client_socket.close()
             _refuse_if("has not made that socket pair")
-        yield line
+        yield client_socket
 
 
 def _refuse_if(why: str) -> None:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import asdict, replace
 
-from migrated.checkpoint.restarting.order import StartOrder, start_keeper
+from migrated.checkpoint.restarting.order import StartOrder, start_restarter
 from migrated.checkpoint.saving.hidden_end import is_shutting_down
 from migrated.daemon.arguments import find_process_or_deputy
 from migrated.probe.status import ProcessStatus, boot_id, read_facts
@@ -121,7 +121,7 @@ class Checkpoints:
     async def _restart(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         order = _order(StartOrder, caller, args)
         async with self._starting:  # or one user could make root start any number of interpreters
-            await start_keeper(order)
+            await start_restarter(order)
         log.info("keeper.started", extra={"uid": caller.uid})
         return {}
 

@@ -125,7 +125,7 @@ FORMS = {
         },
     ),
     "restart": VerbForm(
-        "Starts a keeper with the caller's rights, for a [restart](checkpoints.md). For `mosrun` only.",
+        "Starts a restarter with the caller's rights, for a [restart](checkpoints.md). For `mosrun` only.",
         RestartResult,
         {"fd": VerbArgument(int, "the caller's descriptor of a socket at which the file waits", is_required=True)},
     ),

@@ -1,4 +1,4 @@
-"""Lets a keeper, which lacks the right, choose the ids of the processes and threads that it creates."""
+"""Lets a restarter, which lacks the right, choose the ids of the processes and threads that it creates."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from omprotocol.timeouts import scaled
 
 _ID_BYTES: Final = 4
 _HOLD_S: Final = scaled(2.0)
-"""After this time the kernel's counter is put back, even if the keeper has not used the id."""
+"""After this time the kernel's counter is put back, even if the restarter has not used the id."""
 _NEAR: Final = 64
 """The ids just ahead of the kernel's counter are as good as taken."""
 
@@ -28,30 +28,30 @@ def is_any_taken(ids: list[int]) -> bool:
     )
 
 
-def serve_ids(line: socket.socket, allowed: Container[int]) -> None:
-    """As root: serve `borrowed_id` until the keeper closes its end, or asks for another id.  Raises OSError."""
-    while (wanted := int.from_bytes(line.recv(_ID_BYTES), "little")) in allowed:
-        line.settimeout(_HOLD_S)
+def serve_ids(connection: socket.socket, allowed: Container[int]) -> None:
+    """As root: serve `borrowed_id` until the restarter closes its end, or asks for another id.  Raises OSError."""
+    while (wanted := int.from_bytes(connection.recv(_ID_BYTES), "little")) in allowed:
+        connection.settimeout(_HOLD_S)
         with next_id(wanted):
-            line.send(b"!")
+            connection.send(b"!")
             with contextlib.suppress(TimeoutError):
-                line.recv(1, socket.MSG_PEEK)
-        line.settimeout(None)
-        line.recv(1)
-        line.send(b"!")
+                connection.recv(1, socket.MSG_PEEK)
+        connection.settimeout(None)
+        connection.recv(1)
+        connection.send(b"!")
 
 
 @contextlib.contextmanager
-def borrowed_id(line: socket.socket, wanted: int) -> Iterator[None]:
-    """Like `next_id`, through the server at the other end of `line`.  Raises OSError."""
-    _call(line, wanted.to_bytes(_ID_BYTES, "little"))
+def borrowed_id(connection: socket.socket, wanted: int) -> Iterator[None]:
+    """Like `next_id`, through the server at the other end of `connection`.  Raises OSError."""
+    _call(connection, wanted.to_bytes(_ID_BYTES, "little"))
     try:
         yield
     finally:
-        _call(line, b"!")
+        _call(connection, b"!")
 
 
-def _call(line: socket.socket, message: bytes) -> None:
-    line.send(message)
-    if not line.recv(1):
+def _call(connection: socket.socket, message: bytes) -> None:
+    connection.send(message)
+    if not connection.recv(1):
         raise ConnectionAbortedError("its old process ids cannot be chosen on this node")

@@ -29,9 +29,9 @@ class NoRestart(msgspec.Struct, tag=True):
     message: str
 
 
-def read_needs(line: socket.socket) -> JobNeeds:
+def read_needs(client_socket: socket.socket) -> JobNeeds:
     """Read the file that the command has sent, and check that its job is not running.  Raises MosixError, OSError."""
-    _, files, _, _ = socket.recv_fds(line, 1, 1)
+    _, files, _, _ = socket.recv_fds(client_socket, 1, 1)
     if not files:
         raise MosixError("bad-request", "the command has sent no file")
     with open(files[0], "rb") as source:

@@ -23,8 +23,8 @@ class StartOrder(msgspec.Struct):
     caller: CallerSocket
 
 
-async def start_keeper(order: StartOrder) -> None:
-    """Return when a keeper waits at the caller's socket.  Raises MosixError."""
+async def start_restarter(order: StartOrder) -> None:
+    """Return when a restarter waits at the caller's socket.  Raises MosixError."""
     pipe = asyncio.subprocess.PIPE
     starter = await asyncio.create_subprocess_exec(
         sys.executable, "-I", "-m", _STARTER, stdin=pipe, stdout=pipe, env={"LANG": "C.UTF-8"}, cwd="/"

@@ -85,7 +85,7 @@ def restore_job(
             deputies = make_deputies([job.pid], None)
             children.create_deputies(job.states[0].kin.keys() - {job.pid}, job.states[0].kin, deputies)
             with contextlib.ExitStack() as ends:
-                restore = _plan(job, deputies | children.deputies, children, _gifts(job, streams, ends))
+                restore = _plan(job, deputies | children.deputies, children, _injected_fds(job, streams, ends))
                 restore.begin()
                 _write_pages(checkpoint, restore, on_pages)
                 children.end_stand_ins(restore.held)
@@ -182,34 +182,34 @@ def _wait_as_root(pid: int, *, leads_session: bool) -> None:
         os._exit(0)
 
 
-def _gifts(job: SavedJob, streams: Sequence[int], ends: contextlib.ExitStack) -> dict[int, dict[int, int]]:
+def _injected_fds(job: SavedJob, streams: Sequence[int], ends: contextlib.ExitStack) -> dict[int, dict[int, int]]:
     """By PID and descriptor, what to put there of this process's descriptors."""
     pipes = ends.enter_context(contextlib.closing(RecreatedPipes(job.pipes, _AS_WE_ARE)))
     sockets = ends.enter_context(contextlib.closing(RecreatedSockets(job.sockets, _AS_WE_ARE, _NO_DIRECTORY)))
     outer = {(one.pid, one.fd): streams[one.stream] for one in job.outer}
 
-    def gifts_of(state: BodyState) -> dict[int, int]:
-        gifts = {}
+    def injected_fds_of(state: BodyState) -> dict[int, int]:
+        injected_fds = {}
         for file in state.files:
             if (stream := outer.get((state.pid, file.fd))) is not None:
-                gifts[file.fd] = stream
+                injected_fds[file.fd] = stream
                 file.flags = fcntl.fcntl(stream, fcntl.F_GETFL) | file.flags & _OF_THE_JOB
             elif (end := pipes.end_of(file)) is not None or (end := sockets.end_of(file)) is not None:
-                gifts[file.fd] = end
-        return gifts
+                injected_fds[file.fd] = end
+        return injected_fds
 
-    return {state.pid: gifts_of(state) for state in job.states}
+    return {state.pid: injected_fds_of(state) for state in job.states}
 
 
 def _plan(
-    job: SavedJob, deputies: dict[int, Deputy], children: NewChildren, gifts: dict[int, dict[int, int]]
+    job: SavedJob, deputies: dict[int, Deputy], children: NewChildren, injected_fds: dict[int, dict[int, int]]
 ) -> TreeRestore:
     kin, inherited = job.states[0].kin, first_holders(job.states, children.deputies)
     restores: dict[int, InPlaceRestore] = {}
     for state in job.states:
         pid = state.pid
         shared = {file.fd: inherited[pid, file.fd] for file in state.files if (pid, file.fd) in inherited}
-        restores[pid] = one = _LockingRestore(pid, deputies[pid], state, {}, gifts[pid], inherited=shared)
+        restores[pid] = one = _LockingRestore(pid, deputies[pid], state, {}, injected_fds[pid], inherited=shared)
         one.locks = [lock for lock in job.locks if lock.pid == pid]
     ended = {pid: (deputies[pid], status) for pid, status in job.zombies.items()}
     stops = {state.pid: BodyStop(state.stop_signal, kin[state.pid].is_stop_told, False) for state in job.states}

@@ -1,6 +1,6 @@
 """Creates the files that the job gets from its checkpoint: those without a name, and programs that have been replaced.
 
-None of them gets a name that lasts.  The job opens them through the keeper's descriptors in /proc.
+None of them gets a name that lasts.  The job opens them through the restarter's descriptors in /proc.
 """
 
 from __future__ import annotations

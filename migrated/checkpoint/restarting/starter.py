@@ -1,9 +1,9 @@
-"""The root part of a restart: starts a keeper for the caller, with no right that the caller lacks.
+"""The root part of a restart: starts a restarter for the caller, with no right that the caller lacks.
 
 The caller could fork one itself, but could give it neither the job's clocks nor the job's ids.  The daemon runs this
-module in a new interpreter, not in a fork of the zygote: the keeper's user can read its memory, which must hold no key.
-It reads a StartOrder, and prints one error as JSON, or nothing.  A first child, which has given up root, reads the ids
-and clocks from the checkpoint.
+module in a new interpreter, not in a fork of the zygote: the user can read the restarter's memory, which must hold no
+key.  It reads a StartOrder, and prints one error as JSON, or nothing.  A first child, which has given up root, reads
+the ids and clocks from the checkpoint.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from typing import Final, NoReturn, TypeVar
 import msgspec
 
 from migrated.checkpoint.callers import checked_caller
-from migrated.checkpoint.restarting import keeper
+from migrated.checkpoint.restarting import restarter
 from migrated.checkpoint.restarting.id_server import is_any_taken, serve_ids
-from migrated.checkpoint.restarting.keeper_title import ROLE
 from migrated.checkpoint.restarting.needs import JobNeeds, NoRestart, read_needs
 from migrated.checkpoint.restarting.order import StartOrder
+from migrated.checkpoint.restarting.restarter_title import ROLE
 from migrated.linux import fs_syscalls, syscalls
 from migrated.linux.cgroups import groups_of
 from migrated.linux.clock import CLONE_NEWTIME, advance_clocks, uptimes_ns
@@ -47,7 +47,7 @@ _SYS_KEYCTL, _JOIN_SESSION_KEYRING = 250, 1
 
 
 class _Ready(msgspec.Struct, tag=True):
-    """The keeper has given up root."""
+    """The restarter has given up root."""
 
 
 class _Inheritance:
@@ -97,7 +97,7 @@ class _Inheritance:
 
 
 def main() -> None:
-    """Returns once the keeper runs as the user."""
+    """Returns once the restarter runs as the user."""
     try:
         _start(msgspec.json.decode(sys.stdin.buffer.read(), type=StartOrder))
     except MosixError as error:
@@ -107,31 +107,37 @@ def main() -> None:
 
 
 def _start(order: StartOrder) -> None:
-    with checked_caller(order.caller) as line:
+    with checked_caller(order.caller) as client_socket:
         inheritance = _Inheritance(order)
-    reader, needs = _ask_child(line, partial(_become_reader, inheritance, line), JobNeeds)
+    reader, needs = _ask_child(client_socket, partial(_become_reader, inheritance, client_socket), JobNeeds)
     os.kill(reader, signal.SIGKILL)  # its user could keep it from ending
     os.waitpid(reader, 0)
     ahead_ns = [max(0, saved - now) for saved, now in zip(needs.clocks_ns, uptimes_ns(), strict=True)]
     if any(ahead_ns):  # or a sleep until a given time would last as long as the old uptime
         syscalls.unshare(CLONE_NEWTIME)
         advance_clocks((ahead_ns[0], ahead_ns[1]))
-    if is_apart := is_any_taken(needs.ids):
+    if has_pid_namespace := is_any_taken(needs.ids):
         syscalls.unshare(syscalls.CLONE_NEWPID)
-    _ask_child(line, partial(_become_keeper, needs, inheritance, line, is_apart=is_apart), _Ready)
+    _ask_child(
+        client_socket,
+        partial(_become_restarter, needs, inheritance, client_socket, has_pid_namespace=has_pid_namespace),
+        _Ready,
+    )
 
 
-def _ask_child(line: socket.socket, work: Callable[[socket.socket], None], kind: type[_Answer]) -> tuple[int, _Answer]:
-    """Fork a child that has only `line` and the socket that `work` gets.  Return its PID and its answer there.
+def _ask_child(
+    client_socket: socket.socket, work: Callable[[socket.socket], None], kind: type[_Answer]
+) -> tuple[int, _Answer]:
+    """Fork a child that has only `client_socket` and the socket that `work` gets.  Return its PID and its answer there.
 
     Raises the error of `work` as a MosixError.  The child is killed then.
     """
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if (child := os.fork()) == 0:
-        _run_child(line, theirs, work)
+        _run_child(client_socket, theirs, work)
     theirs.close()
     ours.settimeout(_START_S)
-    answer: _Answer | NoRestart = NoRestart("not-restarted", "its keeper did not start")
+    answer: _Answer | NoRestart = NoRestart("not-restarted", "its restarter did not start")
     with ours, contextlib.suppress(TimeoutError, msgspec.MsgspecError):
         answer = msgspec.json.decode(ours.recv(_ANSWER_BYTES), type=kind | NoRestart)
     if isinstance(answer, NoRestart):
@@ -140,13 +146,13 @@ def _ask_child(line: socket.socket, work: Callable[[socket.socket], None], kind:
     return child, answer
 
 
-def _run_child(line: socket.socket, starter: socket.socket, work: Callable[[socket.socket], None]) -> NoReturn:
+def _run_child(client_socket: socket.socket, starter: socket.socket, work: Callable[[socket.socket], None]) -> NoReturn:
     try:
         os.setsid()
         null = os.open(os.devnull, os.O_RDWR)
         for fd in range(3):
             os.dup2(null, fd)
-        syscalls.close_descriptors_except({0, 1, 2, line.fileno(), starter.fileno()})
+        syscalls.close_descriptors_except({0, 1, 2, client_socket.fileno(), starter.fileno()})
         work(starter)
     except (MosixError, OSError) as error:
         starter.send(msgspec.json.encode(NoRestart(getattr(error, "code", "not-restarted"), str(error))))
@@ -154,17 +160,22 @@ def _run_child(line: socket.socket, starter: socket.socket, work: Callable[[sock
         os._exit(0)
 
 
-def _become_reader(inheritance: _Inheritance, line: socket.socket, starter: socket.socket) -> None:
+def _become_reader(inheritance: _Inheritance, client_socket: socket.socket, starter: socket.socket) -> None:
     inheritance.take_settings()
     inheritance.take_rights()
-    starter.send(msgspec.json.encode(read_needs(line)))
+    starter.send(msgspec.json.encode(read_needs(client_socket)))
 
 
-def _become_keeper(
-    needs: JobNeeds, inheritance: _Inheritance, line: socket.socket, starter: socket.socket, *, is_apart: bool
+def _become_restarter(
+    needs: JobNeeds,
+    inheritance: _Inheritance,
+    client_socket: socket.socket,
+    starter: socket.socket,
+    *,
+    has_pid_namespace: bool,
 ) -> None:
     set_title(ROLE, "")
-    if is_apart:
+    if has_pid_namespace:
         syscalls.unshare(syscalls.CLONE_NEWNS)
         syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
         syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
@@ -174,7 +185,7 @@ def _become_keeper(
     with starter:
         starter.send(msgspec.json.encode(_Ready()))
     fs_syscalls.prctl(fs_syscalls.PR_SET_DUMPABLE, 1)  # its children inherit that, and it must trace them
-    keeper.keep(line, ids, is_apart=is_apart)
+    restarter.keep(client_socket, ids, has_pid_namespace=has_pid_namespace)
 
 
 def _start_id_server(ids: list[int]) -> socket.socket:

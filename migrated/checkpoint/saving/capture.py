@@ -49,7 +49,7 @@ from migrated.resources.pipes.internal import read_pipes
 from migrated.resources.unix.internal import read_sockets
 from omprotocol.errors import MosixError
 
-_KEEPER: Final = 1
+_RESTARTER: Final = 1
 
 
 class _FrozenSnapshot(BodySnapshot):
@@ -118,7 +118,7 @@ class CapturedTree:
 def _refuse_hidden_state(tree: SavableTree, freezer: Freezer) -> None:
     with outsiders() as outsider_for:
         outsider_for(tree.pids[0])
-        why = sandbox_reason((lambda _: _KEEPER) if tree.is_apart else outsider_for, tree.pids, freezer)
+        why = sandbox_reason((lambda _: _RESTARTER) if tree.has_pid_namespace else outsider_for, tree.pids, freezer)
     _until_frozen(tree.pids, freezer)
     if not why and has_amx():
         why = USES_AMX if is_permitted(tree.pids, freezer) else why

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from migrated.checkpoint.file.records import IDS_MAX, OuterDescriptor, SavedJob
-from migrated.checkpoint.restarting.keeper_title import is_keeper_as_init
+from migrated.checkpoint.restarting.restarter_title import is_restarter_as_init
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
@@ -52,9 +52,9 @@ class SavableTree:
     def __init__(self, root: int, user: Credentials) -> None:
         self.survey = found = survey(root)
         self.pids = [one.facts.pid for one in found.all_processes]
-        self.is_apart = is_keeper_as_init(found.facts.ppid)
+        self.has_pid_namespace = is_restarter_as_init(found.facts.ppid)
         """Whether a restart has given it a PID namespace."""
-        known = {Why.NAMESPACE(namespaces="PID and mount")} if self.is_apart else set()
+        known = {Why.NAMESPACE(namespaces="PID and mount")} if self.has_pid_namespace else set()
         reasons = [reason for one in found.all_processes for reason in one.reasons if reason not in known]
         if reasons := list(dict.fromkeys(reasons)) or flag_reasons(self.pids):
             raise Unsavable(listed(reasons))

@@ -30,10 +30,10 @@ _Result = TypeVar("_Result")
 class PageSender:
     """A `RoundsCarrier` to the writer.  Its methods block, and raise OSError."""
 
-    def __init__(self, line: socket.socket, user: Credentials) -> None:
+    def __init__(self, client_socket: socket.socket, user: Credentials) -> None:
         self.precopy = Precopy()
         self.carried_bytes = self.read_bytes = 0
-        self._line, self._user, self._buffer = line, user, buffer(PAGES_BYTES)
+        self._client_socket, self._user, self._buffer = client_socket, user, buffer(PAGES_BYTES)
         self._rest: dict[tuple[int, int], list[Run]] = {}
 
     def send(self, parts: Iterable[Part], *, is_running: bool = False) -> Sent:
@@ -70,7 +70,7 @@ class PageSender:
                     else:
                         rest.append((start, length))
         if has_rounds:
-            self._line.sendall(b"".join(records) + bytes(EARLY.size))
+            self._client_socket.sendall(b"".join(records) + bytes(EARLY.size))
 
     def send_rest(self, out: FrameWriter) -> None:
         """Write the other pages as frames."""
@@ -87,8 +87,8 @@ class PageSender:
                 memory.read([run], data := self._buffer[: run[1]])
             except OSError:  # it has been unmapped
                 continue
-            self._line.sendall(EARLY.pack(pid, 0, *run))
-            self._line.sendall(data)
+            self._client_socket.sendall(EARLY.pack(pid, 0, *run))
+            self._client_socket.sendall(data)
             self.carried_bytes += run[1]
             yield run
 

@@ -1,4 +1,4 @@
-"""The keeper: the user's process that restarts a job, and then stays as its parent.
+"""The restarter: the user's process that restarts a job, and then stays as its parent.
 
 It talks to `mosrun --restart` over a SEQPACKET socket, in JSON.  It gets the options, with descriptors for the standard
 streams and the checkpoint.  It sends `progress`, `notice`, and then either `error`, or `started` with the job's
@@ -30,18 +30,20 @@ from migrated.inplace.restore_threads import ID_CHOOSER
 from omprotocol.errors import MosixError
 
 _OPTIONS_BYTES, _NAME_MAX, _PROGRESS_S = 4096, 256, 0.2
-_APART: Final = "One of its process ids is taken here, so it has a PID namespace of its own, and cannot move."
+_NAMESPACE_NOTICE: Final = (
+    "One of its process ids is taken here, so it has a PID namespace of its own, and cannot move."
+)
 
 
 class _Command:
-    """The line to the command."""
+    """The connection to the command."""
 
-    def __init__(self, line: socket.socket) -> None:
-        self._line, self._shown_s = line, 0.0
+    def __init__(self, client_socket: socket.socket) -> None:
+        self._client_socket, self._shown_s = client_socket, 0.0
 
     def tell(self, fds: list[int] | None = None, **message: Any) -> None:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # the job does not depend on it
-            socket.send_fds(self._line, [json.dumps(message).encode()], fds or [])
+            socket.send_fds(self._client_socket, [json.dumps(message).encode()], fds or [])
 
     def show_pages(self, written_bytes: int) -> None:
         if time.monotonic() > self._shown_s + _PROGRESS_S:
@@ -50,15 +52,15 @@ class _Command:
 
     def require_waiting(self) -> None:
         events = select.poll()
-        events.register(self._line, 0)
+        events.register(self._client_socket, 0)
         if events.poll(0):
             raise MosixError("interrupted", "the command has ended")
 
 
-def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
-    """Returns when the job has ended or was refused.  As PID 1 (`is_apart`) it also waits for the job's orphans."""
-    command = _Command(line)
-    options, (*streams, file), _, _ = socket.recv_fds(line, _OPTIONS_BYTES, 4)
+def keep(client_socket: socket.socket, ids: socket.socket, *, has_pid_namespace: bool) -> None:
+    """Returns when the job has ended or was refused.  As PID 1 of a namespace it also waits for the job's orphans."""
+    command = _Command(client_socket)
+    options, (*streams, file), _, _ = socket.recv_fds(client_socket, _OPTIONS_BYTES, 4)
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     ID_CHOOSER.set(partial(borrowed_id, ids))
@@ -74,14 +76,14 @@ def keep(line: socket.socket, ids: socket.socket, *, is_apart: bool) -> None:
             for fd in streams:
                 os.close(fd)
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a shutdown sends it to the job too, whose end is to be told
-        if is_apart:
-            command.tell(notice=_APART)
+        if has_pid_namespace:
+            command.tell(notice=_NAMESPACE_NOTICE)
         command.tell([os.pidfd_open(job.pid)], started=job.command[:_NAME_MAX])
         while (ended := os.wait())[0] != job.pid:
             pass
     command.tell(status=ended[1])
     with contextlib.suppress(ChildProcessError):
-        while is_apart:
+        while has_pid_namespace:
             os.wait()
 
 

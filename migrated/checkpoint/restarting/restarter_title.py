@@ -1,4 +1,4 @@
-"""How a keeper is recognised."""
+"""How a restarter is recognised."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from migrated.probe.status import read_comm
 ROLE: Final = "restart"
 
 
-def is_keeper_as_init(pid: int) -> bool:
-    """Whether this is a keeper with a PID namespace of its own.
+def is_restarter_as_init(pid: int) -> bool:
+    """Whether this is a restarter with a PID namespace of its own.
 
     Anyone can take the name, but can make such a namespace only along with a user namespace.  Raises OSError.
     """
