@@ -1,5 +1,5 @@
 /* The code that a deputy runs while its body is away. Position independent, no data, no libc.
-   Rebuilt by build_blob() in tests/unit/migrated/inplace/test_plans.py; the bytes are committed in blob.py.
+   packaging/machine_code.py compiles it into blob.py.
    Layout fixed by blob.ld: the offsets of run() and park are taken from their symbols. */
 typedef unsigned long ulong;
 

@@ -1,4 +1,4 @@
-"""The spawner as a static executable.  Generated from spawner.c by packaging/spawner.py."""
+"""The spawner as a static executable.  Generated from spawner.c by packaging/machine_code.py."""
 
 COMPILER_VERSION = "12.2.0"
 SOURCE_SHA256 = "841348dad7dfc7918f92f52074a3fc268aa8d59ffbd8a2121d6d2d1753977b8e"

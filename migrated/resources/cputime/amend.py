@@ -1,7 +1,7 @@
-"""The machine code of amend.c, compiled as the deputy's is (see migrated.deputy.blob) and linked by amend.ld."""
+"""The machine code of amend.c.  packaging/machine_code.py writes the values."""
 
-from __future__ import annotations
-
+COMPILER_VERSION = "12.2.0"
+SOURCE_SHA256 = "95497e68101e449f6b0fc81737a5e8932dc6541883bb7deba6d55cf4f175ba68"
 # Offsets of the two entry points in the page.
 AFTER_CALL_OFFSET = 0x462
 GET_CLOCK_OFFSET = 0x484

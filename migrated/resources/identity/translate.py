@@ -1,7 +1,7 @@
-"""The machine code of translate.c, compiled as the deputy's is (see migrated.deputy.blob), linked by translate.ld."""
+"""The machine code of translate.c.  packaging/machine_code.py writes the values."""
 
-from __future__ import annotations
-
+COMPILER_VERSION = "12.2.0"
+SOURCE_SHA256 = "7380699590bcecb07f4fc163653c56a3b889dad455105e57fef1330fc67456a2"
 # Offsets of the entry points from the start of the pages.
 AFTER_HANDLER_OFFSET = 0x1487
 MAKE_CALL_OFFSET = 0x1726

@@ -1,7 +1,7 @@
-"""The machine code of forward.c, compiled as the deputy's is (see migrated.deputy.blob) and linked by forward.ld."""
+"""The machine code of forward.c.  packaging/machine_code.py writes the values."""
 
-from __future__ import annotations
-
+COMPILER_VERSION = "12.2.0"
+SOURCE_SHA256 = "62d1f015ed47f5f6b989f68d623ae6da17f3ec715c6fa34fec2a0742c7ad8ea7"
 # Offsets of the entry points in the page.
 POST_OFFSET = 0x5B8
 TRYWAIT_OFFSET = 0x5D5

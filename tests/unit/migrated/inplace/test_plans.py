@@ -3,12 +3,7 @@
 from __future__ import annotations
 
 import os
-import re
-import shutil
 import struct
-import subprocess
-from pathlib import Path
-from types import ModuleType
 
 import pytest
 
@@ -20,9 +15,6 @@ from migrated.inplace.fd_diff import follow_renames, plan_descriptors
 from migrated.inplace.restore_state import armed
 from migrated.probe.maps import SHARED_ANONYMOUS, Mapping, parse_mappings, without
 from migrated.ptrace.process_state import OpenFile
-from migrated.resources.cputime import amend
-from migrated.resources.identity import translate
-from migrated.resources.semaphores import forward
 
 P = 4096
 
@@ -212,37 +204,3 @@ def test_a_forwarded_signal_keeps_its_sender_and_value() -> None:
 
 def test_the_deputy_code_has_a_syscall_instruction_for_injected_calls() -> None:
     assert blob.CODE[blob.SITE_OFFSET : blob.SITE_OFFSET + 2] == b"\x0f\x05"
-
-
-@pytest.mark.parametrize(
-    ("code", "entries", "room_bytes"),
-    [
-        (blob, ("run", "park"), 4000),
-        (amend, ("after_call", "get_clock"), 2900),
-        (translate, ("make_call", "failed", "after_handler"), 7168),
-        (forward, ("post", "trywait", "getvalue", "wait", "timedwait", "clockwait", "rewound"), 3700),
-    ],
-)
-def test_the_committed_machine_code_matches_the_source(
-    tmp_path: Path, code: ModuleType, entries: tuple[str, ...], room_bytes: int
-) -> None:
-    assert len(code.CODE) < room_bytes
-    compilers = [shutil.which(name) for name in ("gcc", "ld", "objcopy", "nm")]
-    if not all(compilers):
-        return
-    source = Path(code.__file__)
-    for command in (
-        [*blob.COMPILE.split(), str(source.with_suffix(".c")), "-o", "blob.o"],
-        ["ld", "-T", str(source.with_suffix(".ld")), "blob.o", "-o", "blob.elf"],
-        ["objcopy", "-O", "binary", "-j", ".text", "blob.elf", "blob.bin"],
-    ):
-        subprocess.run(command, cwd=tmp_path, check=True, timeout=60, capture_output=True)
-    built = (tmp_path / "blob.bin").read_bytes()
-    assert len(built) < room_bytes
-    version = subprocess.run(["gcc", "-dumpfullversion"], capture_output=True, text=True, timeout=60, check=True)
-    if version.stdout.strip() != blob.COMPILER_VERSION:
-        return
-    assert built == code.CODE
-    names = subprocess.run(["nm", "blob.elf"], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=True)
-    symbols = {m[2]: int(m[1], 16) for m in re.finditer(r"^(\w+) \w (\w+)$", names.stdout, re.M)}
-    assert [symbols[name] for name in entries] == [getattr(code, f"{name.upper()}_OFFSET") for name in entries]
