@@ -13,6 +13,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
+from omprotocol.atomic_file import replace_file
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_TIMEOUT, MosixError
 from omprotocol.map_files import deactivate
@@ -49,7 +50,7 @@ def install(path: Path, text: str) -> Callable[[], None]:
     target = path.readlink() if path.is_symlink() else None
     before = path.read_bytes() if path.exists() and target is None else None
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    _replace(path, text.encode("ascii"))
+    replace_file(path, text.encode("ascii"))
 
     def restore() -> None:
         if before is None:
@@ -57,7 +58,7 @@ def install(path: Path, text: str) -> Callable[[], None]:
             if target is not None:
                 path.symlink_to(target)
         else:
-            _replace(path, before)
+            replace_file(path, before)
 
     return restore
 
@@ -120,10 +121,3 @@ def _daemon_pid(path: Path) -> int | None:
     except (OSError, ValueError):
         return None
     return pid if b"omdiscd" in command else None
-
-
-def _replace(path: Path, data: bytes) -> None:
-    beside = path.with_name(path.name + ".new")
-    beside.write_bytes(data)
-    beside.chmod(0o644)
-    beside.replace(path)

@@ -7,7 +7,6 @@ loop uses them only at startup.
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -16,6 +15,7 @@ import msgspec
 from migrated.core.commit_states import State, advance
 from migrated.linux.records import UnreadableRecord, read_record
 from migrated.probe.timed_waits import Wait
+from omprotocol.atomic_file import replace_file, sync_path
 
 VERSION = 1
 """The record format.  Raise it for a change that an older release would misread, not for a new field with a default."""
@@ -92,22 +92,11 @@ class Journal(JobJournal):
 
     def write(self, record: Record, *, sync: bool = True) -> None:
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        final = self.directory / f"{record.pid}{_SUFFIX}"
-        draft = self.directory / f".{record.pid}.{os.getpid()}"
-        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        try:
-            os.write(descriptor, msgspec.json.encode(record))
-            if sync:
-                os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-        os.rename(draft, final)
-        if sync:
-            self._sync_directory()
+        replace_file(self.directory / f"{record.pid}{_SUFFIX}", msgspec.json.encode(record), 0o600, sync=sync)
 
     def remove(self, pid: int) -> None:
         if self.unlink(pid):
-            self._sync_directory()
+            sync_path(self.directory)
 
     def unlink(self, pid: int) -> bool:
         """Like `remove`, without a sync.  Returns whether there was a record."""
@@ -146,10 +135,3 @@ class Journal(JobJournal):
         if not self.directory.is_dir():
             return []
         return sorted(int(path.stem) for path in self.directory.glob(f"*{_SUFFIX}") if path.stem.isdigit())
-
-    def _sync_directory(self) -> None:
-        descriptor = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)

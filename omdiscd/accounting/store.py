@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from omdiscd.accounting.counters import Snapshot
+from omprotocol.atomic_file import replace_file
 
 log = logging.getLogger(__name__)
 FILE_NAME = "accounting.json"
@@ -29,9 +30,7 @@ def load(state_dir: Path) -> Snapshot:
 def save(state_dir: Path, snapshot: Snapshot) -> None:
     """Replace the file atomically; a failure is logged. Blocks for one small write without a sync."""
     path = state_dir / FILE_NAME
-    draft = path.with_suffix(".new")
     try:
-        draft.write_bytes(msgspec.json.encode(snapshot))
-        draft.replace(path)
+        replace_file(path, msgspec.json.encode(snapshot), sync=False)
     except OSError as error:
         log.warning("accounting.not_stored", extra={"path": str(path), "error": error.strerror})

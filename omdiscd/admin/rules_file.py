@@ -6,13 +6,13 @@ The file is valid for one boot; a damaged or outdated file is treated as empty.
 from __future__ import annotations
 
 import logging
-import os
 from pathlib import Path
 
 import msgspec
 
 from migrated.probe.status import boot_id
 from omdiscd.core.admin_process import ProcessIdentity, ProcessRules
+from omprotocol.atomic_file import replace_file
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,5 @@ def load_rules(state_dir: Path) -> RulesByProcess:
 
 def save_rules(state_dir: Path, rules: RulesByProcess) -> None:
     """Store the rules atomically. Blocks for one write without a sync. Raises OSError."""
-    path = state_dir / FILE_NAME
-    draft = path.with_suffix(".new")
-    draft.write_bytes(msgspec.json.encode(_Stored(boot_id(), [(*who, one) for who, one in rules.items()])))
-    os.replace(draft, path)
+    stored = _Stored(boot_id(), [(*who, one) for who, one in rules.items()])
+    replace_file(state_dir / FILE_NAME, msgspec.json.encode(stored), sync=False)

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 from pathlib import Path
 
 from omdiscd.core.admin import AdminSettings, from_plain, to_plain
+from omprotocol.atomic_file import replace_file
 
 log = logging.getLogger(__name__)
 
@@ -34,10 +34,5 @@ def load_settings(state_dir: Path) -> AdminSettings:
 
 def save_settings(state_dir: Path, settings: AdminSettings) -> None:
     """Store settings atomically. Blocks for one small write without a sync. Raises OSError."""
-    path = state_dir / FILE_NAME
-    draft = path.with_suffix(".new")
     text = json.dumps(to_plain(settings), indent=1) + "\n"
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644)
-    with os.fdopen(descriptor, "w") as out:
-        out.write(text)
-    os.replace(draft, path)
+    replace_file(state_dir / FILE_NAME, text.encode(), sync=False)

@@ -7,7 +7,6 @@ counts only under the cluster key that it was written with.
 from __future__ import annotations
 
 import logging
-import os
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +14,7 @@ import msgspec
 
 from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
 from omdiscd.core.known_nodes import KnownNodes
+from omprotocol.atomic_file import replace_file
 from omprotocol.cluster_key import fingerprint
 
 log = logging.getLogger(__name__)
@@ -39,10 +39,4 @@ def load_known_nodes(state_dir: Path, key: bytes) -> KnownNodes:
 
 def save_known_nodes(state_dir: Path, key: bytes, known: KnownNodes) -> None:
     """Replace the file atomically.  Only root can read it, since it has retired keys.  Raises OSError."""
-    path = state_dir / FILE_NAME
-    draft = path.with_suffix(".new")
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
-        file.write(msgspec.json.encode(_Stored(FIRST_VERSION, fingerprint(key), known)))
-        file.flush()
-        os.fsync(file.fileno())
-    draft.replace(path)
+    replace_file(state_dir / FILE_NAME, msgspec.json.encode(_Stored(FIRST_VERSION, fingerprint(key), known)), 0o600)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from types import TracebackType
 
+from omprotocol.atomic_file import replace_file
 from omprotocol.errors import MosixError
 
 
@@ -25,7 +25,7 @@ class FileChanges:
         path = path.resolve()
         try:
             before = path.read_bytes() if path.exists() else None
-            _replace(path, content, new_mode if before is None else path.stat().st_mode)
+            replace_file(path, content, new_mode if before is None else path.stat().st_mode & 0o777)
         except OSError as error:
             raise MosixError("not-stored", f"{path} cannot be written: {error.strerror}. Nothing changed.") from None
         self._before.setdefault(path, before)
@@ -39,14 +39,4 @@ class FileChanges:
                 if before is None:
                     path.unlink()
                 else:
-                    _replace(path, before, path.stat().st_mode)
-
-
-def _replace(path: Path, content: bytes, mode: int) -> None:
-    draft = path.with_name(f".{path.name}.new")
-    draft.unlink(missing_ok=True)
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode & 0o777), "wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    draft.replace(path)
+                    replace_file(path, before, path.stat().st_mode & 0o777)

@@ -12,6 +12,7 @@ import msgspec
 
 from balancer.lifetimes import Executable
 from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
+from omprotocol.atomic_file import replace_file
 from omprotocol.known_programs import PLACED_AT_FIRST
 
 log = logging.getLogger(__name__)
@@ -44,12 +45,8 @@ def load_programs(state_dir: Path) -> list[Executable]:
 def save_programs(state_dir: Path, programs: list[Executable]) -> None:
     """Replace the file atomically.  Only root can read it, since it names the programs of all users."""
     path = state_dir / FILE_NAME
-    draft = path.with_suffix(".new")
+    stored = _Stored(FIRST_VERSION, [one for one in programs if one.path.isprintable()])
     try:
-        draft.touch(mode=0o600)
-        draft.write_bytes(
-            msgspec.json.encode(_Stored(FIRST_VERSION, [one for one in programs if one.path.isprintable()]))
-        )
-        os.replace(draft, path)
+        replace_file(path, msgspec.json.encode(stored), 0o600)
     except OSError as error:
         log.warning("placement.programs_not_stored", extra={"path": str(path), "error": error.strerror})

@@ -75,7 +75,7 @@ async def test_a_corrupt_store_is_not_fatal(tmp_path: Path) -> None:
 
 
 async def test_what_cannot_be_stored_is_not_done(bench: Bench, tmp_path: Path) -> None:
-    (tmp_path / "admin.new").mkdir()
+    (tmp_path / "admin.json").mkdir()
     with pytest.raises(MosixError, match="nothing changed"):
         await bench.ask("admin.set", name="stay", value=1)
     assert not bench.service.settings.stay
