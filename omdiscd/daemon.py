@@ -56,6 +56,7 @@ from omdiscd.migration.checkpoints import Checkpoints
 from omdiscd.migration.log import MoveLog
 from omdiscd.migration.service import Migration
 from omdiscd.placement.service import PlacementService
+from omdiscd.power.service import KeepAwake
 from omdiscd.services.administration import Administration
 from omdiscd.services.cluster_files import ClusterFiles
 from omdiscd.services.cluster_verbs import ClusterVerbs
@@ -168,6 +169,7 @@ class Daemon:
         self.services.append(timeline := JobTimeline(migration, self.node.boot_id))
         placement.note_stays = timeline.note
         self.services.append(Following(self.node.number, migration, balancing, placement))
+        self.services.append(KeepAwake(self.node.number, migration, form.keep_awake))
         self.services.append(placed_use := PlacedUse(self.node, migration))
         administration.service.processes.placed_use = placed_use.on_hosts
         administration.service.processes.paused = migration.holds.pids

@@ -39,6 +39,7 @@ class BalancingForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     place_at_exec: bool | Literal["all"] = True
     guest_cpus: Annotated[int, msgspec.Meta(ge=0, le=4096)] = 0
     guest_memory_mib: Annotated[int, msgspec.Meta(ge=0, le=1 << 30)] = 0
+    keep_awake: bool | Literal["always"] = True
 
     @property
     def allowance(self) -> Allowance:

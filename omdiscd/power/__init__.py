@@ -1,0 +1,1 @@
+"""Keeps a working node from being suspended automatically."""
