@@ -142,6 +142,9 @@ JOBSERVER_VARIABLES: Final = (b"MAKEFLAGS=", b"CARGO_MAKEFLAGS=")
 BATCH_JOB_VARIABLES: Final = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
 """Variables that a batch system sets in its jobs."""
 
+JOURNAL_SUFFIXES: Final = ("-journal", "-wal", "-shm")
+"""SQLite adds these to the name of a database, for the files from which it repairs the database after a crash."""
+
 LOCKED_WITHOUT_PID: Final = (".gcda", ".gcno")
 """Suffixes of files whose users never ask which process holds a record lock: gcov's counts and notes."""
 LOCKED_TO_WRITE: Final = (".gcno",)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 CHUNK_BYTES = 256 * 1024
 
 
-def data_in(file: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+def data_in(file: int, start: int, end: int, chunk_bytes: int = CHUNK_BYTES) -> Iterator[tuple[int, bytes]]:
     """Yield (offset, bytes) for the data from `start` to `end`, skipping holes, in chunks.  Raises OSError."""
     at = start
     while at < end:
@@ -21,6 +21,6 @@ def data_in(file: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
                 return  # nothing but holes
             raise
         while at < hole:
-            data = os.pread(file, min(CHUNK_BYTES, hole - at), at)
+            data = os.pread(file, min(chunk_bytes, hole - at), at)
             yield at, data
             at += len(data)

@@ -23,6 +23,7 @@ PLACE: Final = struct.Struct("<IQ")
 FRAME_BYTES_MAX: Final = 256 << 20
 PAGES_BYTES: Final = 512 << 10
 """The most memory that this release puts into one frame.  It fits the processor's cache."""
+_PADDING: Final = b"pad "
 _HEAD: Final = struct.Struct("<4sII")
 _KNOWN: Final = frozenset({FATE, JOB, PAGES, DATA, FILES})
 PayloadPart = bytes | bytearray | memoryview
@@ -63,6 +64,15 @@ class FrameWriter:
         for part in parts:
             if part:
                 self._write(part)
+        self._count += 1
+
+    def begin_aligned_data(self, place: bytes, data: bytes, position: int, block_bytes: int) -> None:
+        """Write a DATA frame up to its `data`, which the caller must append.  Raises OSError.
+
+        `position`: the present size of the file.  A frame of padding makes `data` begin at a multiple of `block_bytes`.
+        """
+        self.add(_PADDING, bytes(-(position + 2 * _HEAD.size + len(place)) % block_bytes))
+        self._write(head_of(self._count, DATA, place, data) + place)
         self._count += 1
 
     def pass_on(self, frame: CheckpointFrame) -> None:

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from migrated.checkpoint.file import frames
+from migrated.checkpoint.file.contents import copy_range
 from migrated.checkpoint.file.frames import PLACE, CheckpointFrame, damaged, read_frames
 from migrated.checkpoint.file.records import ID_LIMIT, IDS_MAX, JobFate, SavedFile, SavedFiles, SavedJob
 from migrated.core.msgpack_paths import decode
@@ -65,10 +66,8 @@ class CheckpointFile:
         """Replace the contents of the file `fd` by those of a copy."""
         os.ftruncate(fd, 0)
         os.ftruncate(fd, size)
-        with open(fd, "wb", closefd=False) as target:
-            for at, offset, length in self.pieces.get(copy, ()):
-                target.seek(at)
-                target.write(os.pread(self.source.fileno(), length, offset))
+        for at, offset, length in self.pieces.get(copy, ()):
+            copy_range(self.source.fileno(), offset, fd, at, length)
 
 
 def read_checkpoint(source: BufferedIOBase, *, checks_pages: bool = True) -> CheckpointFile:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of
+from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of, is_temporary
 from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
 from migrated.core.processor import lacking
@@ -18,6 +18,7 @@ from migrated.linux.cpuid import this_processor
 from migrated.linux.procfs import innermost_id
 from migrated.probe.status import boot_id, read_auxv, read_facts
 from omprotocol.errors import MosixError
+from omprotocol.known_programs import JOURNAL_SUFFIXES
 
 SET_ASIDE_SUFFIX: Final = ".after-checkpoint-"
 _SEARCHED_MAX, _SHOWN = 20_000, 5
@@ -28,7 +29,8 @@ class RestartAssessment:
     """`obstacles` forbid a restart, and `doubts` need --force.  Each is a clause.
 
     `grown`: output files that are to be cut back.  `rewritten`: those that are to be replaced by their copies.
-    `outdated`: mapped files in place of which the job gets their copies.
+    `outdated`: mapped files in place of which the job gets their copies.  `lost`: temporary files that are missing, as
+    after a reboot, and are to be put back.  `later_journals`: journals of databases that are to be set aside.
     """
 
     obstacles: list[str] = field(default_factory=list)
@@ -36,6 +38,8 @@ class RestartAssessment:
     grown: list[SavedFile] = field(default_factory=list)
     rewritten: list[SavedFile] = field(default_factory=list)
     outdated: list[SavedFile] = field(default_factory=list)
+    lost: list[SavedFile] = field(default_factory=list)
+    later_journals: list[str] = field(default_factory=list)
 
 
 def assess(checkpoint: CheckpointFile) -> RestartAssessment:
@@ -49,6 +53,7 @@ def assess(checkpoint: CheckpointFile) -> RestartAssessment:
             _compare(file, result, has_ended=checkpoint.fate is JobFate.ENDED)
         except OSError as error:
             result.obstacles.append(f"{file.path} cannot be opened ({error.strerror})")
+    result.later_journals = _later_journals(checkpoint, [*result.grown, *result.rewritten])
     if result.grown:
         result.doubts.append(f"these have grown, and would be cut back: {few([one.path for one in result.grown])}")
     if result.rewritten:
@@ -110,10 +115,21 @@ def _compare(file: SavedFile, result: RestartAssessment, *, has_ended: bool) -> 
         return
     if more_bytes and file.is_output:
         result.grown.append(file)
-    elif file.copy is None or (file.is_output and not os.path.isdir(os.path.dirname(file.path))):
+    elif file.copy is not None and is_temporary(file.path) and not os.path.lexists(file.path):
+        result.lost.append(file)
+    elif file.copy is None or file.role == "read" or (file.is_output and not os.path.isdir(os.path.dirname(file.path))):
         result.obstacles.append(f"{file.path} {'has changed' if os.path.exists(file.path) else 'is missing'}")
     else:
         (result.rewritten if file.is_output else result.outdated).append(file)
+
+
+def _later_journals(checkpoint: CheckpointFile, outputs: list[SavedFile]) -> list[str]:
+    """A database that is set back would be corrupted by the journal of a transaction that began after the save."""
+    paths = {file.path + suffix for file in outputs for suffix in JOURNAL_SUFFIXES}
+    paths -= {file.path for file in checkpoint.files}
+    return [
+        path for path in sorted(paths) if os.path.isfile(path) and os.stat(path).st_mtime_ns > checkpoint.job.time_ns
+    ]
 
 
 def _growth(file: SavedFile) -> int | None:

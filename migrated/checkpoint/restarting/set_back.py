@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import os
-import shutil
 
-from migrated.checkpoint.file.contents import sync_path
+from migrated.checkpoint.file.contents import copy_range, sync_path
 from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import SavedFile
 from migrated.checkpoint.restarting.assessment import SET_ASIDE_SUFFIX, RestartAssessment
+from migrated.checkpoint.restarting.new_paths import NewPaths
 
 
 class OutputFiles:
@@ -20,33 +19,40 @@ class OutputFiles:
         self._checkpoint, self._grown = checkpoint, assessment.grown
         self._missing = [one for one in assessment.rewritten if not os.path.exists(one.path)]
         self._changed = [one for one in assessment.rewritten if one not in self._missing]
-        self._created: list[str] = []
+        self._lost, self._journals = assessment.lost, assessment.later_journals
+        self.new_paths = NewPaths()
         self._aside: dict[str, str] = {}
         self.notices: list[str] = []
         """One sentence for each file that `set_back` has begun to change."""
 
     def create_missing(self) -> None:
         """So that the job can open them."""
-        for file in self._missing:
-            fd = self._create(file.path)
+        for file in (*self._missing, *self._lost):
+            self.new_paths.create_parents(file.path)
+            fd = self.new_paths.create_file(file.path)
             os.fchmod(fd, file.mode)
             self._fill(file, fd)
+            os.utime(file.path, ns=(file.mtime_ns, file.mtime_ns))
 
     def set_aside(self) -> None:
         """Copy what `set_back` will take away into a new file beside each."""
-        for file, start in (*((one, one.size) for one in self._grown), *((one, 0) for one in self._changed)):
-            names = (f"{file.path}{SET_ASIDE_SUFFIX}{number}" for number in itertools.count(1))
-            aside = self._aside[file.path] = next(name for name in names if not os.path.lexists(name))
-            with open(file.path, "rb") as old, open(self._create(aside), "wb") as new:
-                old.seek(start)
-                shutil.copyfileobj(old, new)
+        starts = {file.path: file.size for file in self._grown}
+        starts |= dict.fromkeys([*(file.path for file in self._changed), *self._journals], 0)
+        for path, start in starts.items():
+            names = (f"{path}{SET_ASIDE_SUFFIX}{number}" for number in itertools.count(1))
+            aside = self._aside[path] = next(name for name in names if not os.path.lexists(name))
+            with open(path, "rb") as old, open(self.new_paths.create_file(aside), "wb") as new:
+                copy_range(old.fileno(), start, new.fileno(), 0, os.fstat(old.fileno()).st_size - start)
             sync_path(aside)
             sync_path(os.path.dirname(aside))
 
     def set_back(self) -> None:
         """Change the files in place, since the job has them open by now."""
-        self._created.clear()
+        self.new_paths.keep()
         self.notices += [f"{file.path} was missing, and has been put back." for file in self._missing]
+        for path in self._journals:
+            self.notices.append(f"{path} is newer than the checkpoint, and has been moved to {self._aside[path]}.")
+            os.unlink(path)
         for file in self._grown:
             self.notices.append(
                 f"{file.path} is cut back to {file.size} bytes; the rest is in {self._aside[file.path]}."
@@ -58,14 +64,7 @@ class OutputFiles:
 
     def undo(self) -> None:
         """Does nothing once `set_back` has begun."""
-        while self._created:
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(self._created.pop())
-
-    def _create(self, path: str) -> int:
-        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        self._created.append(path)
-        return fd
+        self.new_paths.remove()
 
     def _fill(self, file: SavedFile, fd: int) -> None:
         assert file.copy is not None

@@ -12,23 +12,22 @@ import itertools
 import os
 import socket
 import stat
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from functools import partial
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final
 
 from migrated.checkpoint.file import frames
-from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of, sync_path
+from migrated.checkpoint.file.contents import copy_range, sync_path
 from migrated.checkpoint.file.frames import PLACE, FrameWriter, read_frames
 from migrated.checkpoint.file.reader import read_beginning, set_fate
-from migrated.checkpoint.file.records import FILES_MAX, JobFate, SavedFile, SavedJob
+from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
+from migrated.checkpoint.saving.copy_rules import CopyRules
 from migrated.checkpoint.saving.early_sync import EarlySync
 from migrated.checkpoint.saving.handshake import DONE, STORED
+from migrated.checkpoint.saving.named_files import NamedFiles
 from migrated.checkpoint.saving.scratch import ScratchPages
-from migrated.core.deleted_suffix import DELETED
 from migrated.core.msgpack_paths import encode
 from migrated.inplace.sparse_file import data_in
 from migrated.ptrace.tracee import raw_syscall
@@ -36,26 +35,12 @@ from migrated.wire.requests import AfterSave
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 
-COPIED_BYTES_MAX: Final = 64 << 20
-"""Of a file that is not code, the contents are stored only up to this size."""
-_Role = Literal["read", "mapped", "appended", "written"]
-_ROLES: Final = "read", "mapped", "appended", "written"
-"""A later one takes precedence."""
 _ANSWER_S: Final = 7 * 86400.0
 """The daemon is silent during the copy.  The shim has its own deadlines."""
 _PROGRESS_S: Final = 0.2
-_OPEN_MAX: Final = 512
+_REFLINKED_FRAME_BYTES: Final = 16 << 20
 _SYS_SYNCFS: Final = 306
 _Progress = Callable[[dict[str, Any]], None]
-
-
-class _Use(NamedTuple):
-    """`is_same`: whether a file that is found under the name is the one in use."""
-
-    path: str
-    role: _Role
-    is_code: bool
-    is_same: Callable[[os.stat_result], bool]
 
 
 def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str, Any]:
@@ -72,11 +57,13 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
             if then == "run":
                 scratch.receive(stream, draft.show_bytes)
             job = draft.add_job(read_frames(stream, "trust"))
-            files, mapped = _add_files(job, draft.frames, held)
+            rules = CopyRules(pid, os.path.dirname(path))
+            named = held.enter_context(contextlib.closing(NamedFiles(rules, draft.frames, draft.add_reflinked)))
+            named.add_while_frozen(job)
             if then == "run":
                 ours.sendall(STORED)
             stopped_ns = time.time_ns() - job.time_ns
-            files += filter(None, (add() for add in mapped))
+            files = named.add_rest()
             scratch.add_to(draft.frames)
             progress({"phase": "sync"})
             if then == "exit":  # a restart before the fate is set would leave the file marked as exact
@@ -99,8 +86,9 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
     notices = [str(error)] if (error := answer.exception()) else answer.result()["notices"]
     if job.reads_stream:
         notices.append(f"Process {pid} reads a pipe or socket from outside, so a restart will need --new-input.")
+    notices += [f"{clause}." for clause in named.unprotected]
     times = {"frozen_ms": stopped_ns / 1e6, "total_ms": (time.monotonic() - began) * 1e3}
-    return {"pid": pid, "path": path, "bytes": size, **times, "notices": notices}
+    return {"pid": pid, "path": path, "bytes": size, **times, "notices": notices, "unprotected": named.unprotected}
 
 
 @contextlib.contextmanager
@@ -158,6 +146,15 @@ class _Draft:
             self.show_bytes(frame.offset)
         return job
 
+    def add_reflinked(self, copy: int, fd: int) -> None:
+        """Add DATA frames whose contents begin at block boundaries, so that they share their blocks with `fd`."""
+        status = os.fstat(fd)
+        for offset, data in data_in(fd, 0, status.st_size, _REFLINKED_FRAME_BYTES):
+            self.frames.begin_aligned_data(PLACE.pack(copy, offset), data, self.file.tell(), status.st_blksize)
+            self.file.flush()
+            copy_range(fd, offset, self.file.fileno(), self.file.tell(), len(data))
+            self.show_bytes(self.file.seek(0, os.SEEK_END))
+
     def show_bytes(self, count: int) -> None:
         if time.monotonic() > self._shown_s + _PROGRESS_S:
             self._progress({"phase": "save", "bytes": count})
@@ -199,72 +196,6 @@ def _require_replaceable(path: str) -> None:
                 if old.read(len(frames.MAGIC)) in (frames.MAGIC, b""):
                     return
         raise MosixError("exists", f"{path} exists, and is not a checkpoint")
-
-
-def _add_files(
-    job: SavedJob, out: FrameWriter, held: contextlib.ExitStack
-) -> tuple[list[SavedFile], list[Callable[[], SavedFile | None]]]:
-    """Add the files while the job is frozen.  Programs and libraries are only opened: a call adds each later."""
-    uses: dict[str, list[_Use]] = {}
-    for use in _uses(job):
-        if not use.path.endswith(DELETED) and not use.path.startswith(KERNEL_FILES):
-            uses.setdefault(use.path, []).append(use)
-    if len(uses) > FILES_MAX:
-        raise MosixError("too-large", f"it has more than {FILES_MAX} files")
-    files, later = [], list[Callable[[], SavedFile | None]]()
-    for copy, of_one in enumerate(uses.values(), len(job.nameless)):
-        with contextlib.ExitStack() as opened:
-            opened.callback(os.close, fd := os.open(of_one[0].path, os.O_RDONLY | os.O_NONBLOCK))
-            add = partial(_add_file, fd, os.fstat(fd), of_one, copy, out)
-            if _role_of(of_one) == "mapped" and len(later) < _OPEN_MAX:
-                later.append(add)
-                held.push(opened.pop_all())
-            elif (file := add()) is not None:
-                files.append(file)
-    return files, later
-
-
-def _role_of(uses: list[_Use]) -> _Role:
-    return max((use.role for use in uses), key=_ROLES.index)
-
-
-def _uses(job: SavedJob) -> Iterator[_Use]:
-    for state in job.states:
-        for one in (one for one in state.mappings if one.is_file):
-            may_write = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
-            is_same = _has_version(state.program.versions.get(one.name))
-            yield _Use(one.name, "written" if may_write else "mapped", "x" in one.flags, is_same)
-        for file in (file for file in state.files if file.kind == "file"):
-            if file.flags & os.O_ACCMODE == os.O_RDONLY:
-                yield _Use(file.link, "read", False, _has_inode(file.inode))
-            else:
-                is_log = file.flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
-                yield _Use(file.link, "appended" if is_log else "written", False, _has_inode(file.inode))
-
-
-def _has_inode(inode: int) -> Callable[[os.stat_result], bool]:
-    return lambda status: status.st_ino == inode
-
-
-def _has_version(version: tuple[int, int] | None) -> Callable[[os.stat_result], bool]:
-    return lambda status: version in (None, (status.st_size, status.st_mtime_ns))
-
-
-def _add_file(fd: int, status: os.stat_result, uses: list[_Use], copy: int, out: FrameWriter) -> SavedFile | None:
-    """Describe one file, and store its contents if a restart may need them.  None for a mapped device."""
-    path, role, size = uses[0].path, _role_of(uses), status.st_size
-    if not all(use.is_same(status) for use in uses):
-        raise MosixError("replaced", f"{path} has just been replaced")
-    if not stat.S_ISREG(status.st_mode):
-        return None
-    is_small = size <= (sys.maxsize if any(use.is_code for use in uses) else COPIED_BYTES_MAX)
-    digest = digest_of(fd, size) if is_small or role != "read" else b""
-    if is_stored := is_small and role != "read":
-        for offset, data in data_in(fd, 0, size):
-            out.add(frames.DATA, PLACE.pack(copy, offset), data)
-    if role == "mapped" and not _has_version((size, status.st_mtime_ns))(os.fstat(fd)):
-        raise MosixError("replaced", f"{path} has just been changed")
-    return SavedFile(path, role, size, status.st_mtime_ns, status.st_mode & 0o777, digest, copy if is_stored else None)
 
 
 def _sync_file_systems(paths: set[str]) -> None:

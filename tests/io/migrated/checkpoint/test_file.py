@@ -79,6 +79,12 @@ def test_the_fate_is_rewritten_in_place(tmp_path: Path) -> None:
         assert read_checkpoint(file).fate is JobFate.RESTARTED
 
 
+@pytest.fixture
+def lasting_tmp(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `tmp_path` stand for a user's directory, which no reboot empties."""
+    monkeypatch.setattr("migrated.checkpoint.file.contents._TEMPORARY", ())
+
+
 def with_file(source: io.BufferedReader, path: Path, role: str, fate: JobFate) -> CheckpointFile:
     """The sample, as if it had been saved here with its output at `path`."""
     checkpoint = read_checkpoint(source)
@@ -106,6 +112,7 @@ def with_file(source: io.BufferedReader, path: Path, role: str, fate: JobFate) -
         ("read", JobFate.ENDED, None, "obstacle", {}),
     ],
 )
+@pytest.mark.usefixtures("lasting_tmp")
 def test_a_file_is_set_back_only_after_a_doubt_and_nothing_is_lost(
     tmp_path: Path, role: str, fate: JobFate, present: bytes | None, verdict: str, afterwards: dict[str, bytes]
 ) -> None:
