@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup lint check test test-slow browser demo conformance real corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -23,7 +23,10 @@ help: ## list the targets
 setup: ## packages, .venv and CRIU, only what is missing (root)
 	@sh setup/setup.sh
 
-lint: setup ## format, lint, types, import rules
+setup-venv setup-lab setup-tests:
+	@sh setup/setup.sh $(@:setup-%=%)
+
+lint: setup-venv ## format, lint, types, import rules
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
@@ -32,20 +35,19 @@ lint: setup ## format, lint, types, import rules
 check: lint ## lint, and the fast tests
 	$(BIN)/pytest $(FAST_TESTS) $(PYTEST_ARGS)
 
-test: setup ## the test suite, WORKERS files at a time; as root none may be missing (set OPENMOSIX_CI=1 to insist)
-	@sh setup/browser.sh
-	@sh setup/conformance.sh
+test: setup-tests ## the tests that this machine allows, WORKERS files at a time; OPENMOSIX_CI=1 insists on all
 	@$(BIN)/python -m compileall -q $(PACKAGES)  # the ordinary user of a virtual node cannot store bytecode
 	$(BIN)/pytest $(SIDE_BY_SIDE) -m "$(MARKED)" $(PYTEST_ARGS)
 
-test-slow: ## the tests that repeat others, which the suite leaves out (root)
+test-slow: setup-lab ## the tests that repeat others, which the suite leaves out (root, installs)
+	@$(BIN)/python -m tests.support.c_libraries
 	@$(MAKE) --no-print-directory test MARKED=slow
 
-browser: setup ## every page in a real Chromium, photographed into docs/screenshots (root)
+browser: setup-lab ## every page in a real Chromium, photographed into docs/screenshots (root)
 	@sh setup/browser.sh
 	$(BIN)/pytest tests/browser/walkthrough.py tests/browser/large_cluster.py $(PYTEST_ARGS)
 
-faults: setup ## every fault at every step of a move, a recovery and a placed start; about half an hour (root)
+faults: setup-lab ## every fault at every step of a move, a recovery and a placed start; about half an hour (root)
 	$(BIN)/python -m tests.e2e.fault_matrix
 	$(BIN)/python -m tests.e2e.recovery_faults
 	$(BIN)/python -m tests.e2e.placed_faults
@@ -56,32 +58,32 @@ vm-test: setup ## scenarios on Debian 12 and 13 under qemu; ARGS="-k NAME" selec
 	$(BIN)/python -m pytest -p tests.vm.plugin -o python_files='scenario_*.py' -o timeout=0 -o log_level=INFO \
 		--log-format='%(asctime)s %(message)s' -vv tests/vm $(ARGS)
 
-slurm: setup ## Debian's Slurm and its clients on three virtual nodes (root, installs)
+slurm: setup-lab ## Debian's Slurm and its clients on three virtual nodes (root, installs)
 	@sh setup/slurm.sh
 	@$(BIN)/python -m compileall -q $(PACKAGES)
 	$(BIN)/pytest -o python_files='scenario_*.py' -o timeout=900 -rP tests/slurm $(PYTEST_ARGS)
 
-soak: setup ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
+soak: setup-lab ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
 	$(BIN)/python -m tests.soak $(ARGS)
 
-stress: setup ## programs that make calls and take signals without pause, moved MOVES times; 17 minutes (root)
+stress: setup-lab ## programs that make calls and take signals without pause, moved MOVES times; 17 minutes (root)
 	OPENMOSIX_STRESS_MOVES=$(MOVES) $(BIN)/pytest -s -o timeout=0 tests/e2e/test_restless_programs.py $(PYTEST_ARGS)
 
-fuzz: setup ## atheris on the parsers, five minutes of CPU time each; ARGS="--seconds N --only NAME" (installs)
+fuzz: setup-venv ## atheris on the parsers, five minutes of CPU time each; ARGS="--seconds N --only NAME" (installs)
 	@$(BIN)/pip install --quiet --disable-pip-version-check --only-binary :all: atheris==3.0.0
 	$(BIN)/python -m tests.fuzz $(ARGS)
 
-demo: setup ## a build and six jobs on three virtual nodes; about three minutes (root)
+demo: setup-lab ## a build and six jobs on three virtual nodes; about three minutes (root)
 	$(BIN)/python -m omlab.demo
 
-conformance: setup ## what holds when a process moves; ARGS=--write renews docs/conformance.md (root, minutes)
-	@sh setup/conformance.sh
+conformance: setup-lab ## what holds when a process moves; ARGS=--write renews docs/conformance.md (root, minutes)
+	@sh setup/test_packages.sh
 	$(BIN)/python -m tests.conformance $(ARGS)
 
-real: setup ## programs of Debian, moved while they work; ARGS=--write renews docs/conformance.md (root, installs)
+real: setup-lab ## programs of Debian, moved while they work; ARGS=--write renews docs/conformance.md (root, installs)
 	$(BIN)/python -m tests.real $(ARGS)
 
-corpus: setup ## Debian's packages, built on three nodes and compared; ARGS="NAME --stress SEED" (root, installs)
+corpus: setup-lab ## Debian's packages, built on three nodes and compared; ARGS="NAME --stress SEED" (root, installs)
 	$(BIN)/python -m tests.corpus $(ARGS)
 
 install: setup ## install below PREFIX (default /usr/local), honours DESTDIR

@@ -14,7 +14,8 @@ from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_REFUSED
 
 _SCRIPT = """
 umask 022
-. "$1/say.sh"; . "$1/packages.sh"; . "$1/criu.sh"
+. "$1/say.sh"; . "$1/machine.sh"; . "$1/packages.sh"; . "$1/criu.sh"
+require_kernel
 set_up_packages
 set_up_criu "$2"
 say "this node has all it needs; a daemon that is already running must be restarted"

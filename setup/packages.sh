@@ -16,6 +16,9 @@ iproute2 iproute iproute2
 procps procps-ng procps-ng
 r-base-core R-core r
 python3-joblib python3-joblib python-joblib
+default-jdk-headless java-devel jdk-openjdk
+ninja-build ninja-build ninja
+groff-base groff-base groff
 python3-venv python3 python
 criu criu criu
 libcriu2 criu-libs -
@@ -102,8 +105,11 @@ apt_install() {
     rm -f "$log"
 }
 
-set_up_packages() {
-    packages=$(missing_packages "$RUNTIME_NEEDS")
+# install_missing PURPOSE NEEDS
+install_missing() {
+    packages=$(missing_packages "$2")
     # shellcheck disable=SC2086
-    [ -z "$packages" ] || apt_install "the daemon and the virtual cluster" $packages
+    [ -z "$packages" ] || apt_install "$1" $packages
 }
+
+set_up_packages() { install_missing "the daemon and the virtual cluster" "$RUNTIME_NEEDS"; }

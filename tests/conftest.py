@@ -1,13 +1,14 @@
 """Rules of every test run: what is skipped and why, and that nothing is left behind.
 
-A test marked root, fuse, criu, lab, browser or history is skipped with the reason when the machine cannot do it; with
-OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a browser or the git history is missing. At
-the end the run is searched for leaks. Each worker of pytest-xdist has its own label and searches for its own.
+A test with a marker of `capabilities.py` is skipped when the machine cannot run it, and the run ends with the reasons.
+With OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a browser or the git history is missing.
+At the end the run is searched for leaks. Each worker of pytest-xdist has its own label and searches for its own.
 """
 
 import os
 import shutil
 import signal
+from collections import Counter
 from collections.abc import Generator
 from typing import Any
 
@@ -46,13 +47,19 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.basetemp = None  # below the worker's own directory, so that the paths carry its label
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.path.parent.name == "e2e":
+        item.add_marker(pytest.mark.criu)
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     failure_logs.begin_test()
     for name, missing in MARKERS.items():
-        if item.get_closest_marker(name) and (reason := missing()):
-            if name in MAY_BE_MISSING:
-                item.user_properties.append(_EXCUSED)
-            pytest.skip(reason)
+        for marker in item.iter_markers(name):
+            if reason := missing(*marker.args):
+                if name in MAY_BE_MISSING:
+                    item.user_properties.append(_EXCUSED)
+                pytest.skip(reason)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -65,8 +72,11 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     if report.skipped and not hasattr(report, "wasxfail") and _EXCUSED not in report.user_properties:
-        reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
-        _skipped.append(f"{report.nodeid}: {reason}")
+        _skipped.append(f"{report.nodeid}: {_skip_reason(report)}")
+
+
+def _skip_reason(report: pytest.TestReport) -> str:
+    return report.longrepr[2].removeprefix("Skipped: ") if isinstance(report.longrepr, tuple) else ""
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:
@@ -88,7 +98,12 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
         session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
 
 
+@pytest.hookimpl(trylast=True)  # after the durations
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if reasons := Counter(map(_skip_reason, terminalreporter.stats.get("skipped", []))):
+        terminalreporter.section("skipped on this machine (PYTEST_ARGS=-rs names the tests)", yellow=True)
+        for reason, count in reasons.most_common():
+            terminalreporter.line(f"{count:5}  {reason}")
     if _leaks:
         terminalreporter.section("left behind by the tests (this fails the run)", red=True)
         for line in _leaks:

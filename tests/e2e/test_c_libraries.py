@@ -9,13 +9,11 @@ from omlab.node import Node
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PROGRAMS, ask, migrate, start
 from tests.e2e.test_recall import where
-from tests.support.c_libraries import LIBRARY, LOADER, fetched
+from tests.support.c_libraries import FRAMED, LIBRARY, LOADER, SLOW_TIER, fetched
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-FRAMED = "conda-2.39=hc4b9eeb_3"
-"""This build has frame pointers, and the latest one of its version has none."""
-LIBRARIES = ["debian-trixie", *map(slow, ("debian-bookworm", "debian-sid", "conda-2.34", "conda-2.39", FRAMED))]
+LIBRARIES = ["debian-trixie", *map(slow, SLOW_TIER)]
 WRAPPED = [PROGRAMS / "cancellable.c", "-static", "-Wl,--wrap=open,--wrap=read,--wrap=connect,--wrap=sendmsg"]
 FRAME_POINTERS = "-O2 -fno-omit-frame-pointer -mno-omit-leaf-frame-pointer -fcf-protection"
 

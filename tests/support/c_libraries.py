@@ -1,10 +1,14 @@
-"""Real C libraries, fetched by name from Debian and conda-forge, and kept in build/c-libraries/."""
+"""Real C libraries from Debian and conda-forge, kept in build/c-libraries/.
+
+Set-up fetches them with `python -m tests.support.c_libraries [NAME...]`, so that no test needs the network.
+"""
 
 from __future__ import annotations
 
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -13,12 +17,22 @@ import pytest
 from tests.support.paths import CHECKOUT
 
 LOADER, LIBRARY = "ld-linux-x86-64.so.2", "libc.so.6"
+FRAMED = "conda-2.39=hc4b9eeb_3"
+"""This build has frame pointers, and the latest one of its version has none."""
+SLOW_TIER = ("debian-bookworm", "debian-sid", "conda-2.34", "conda-2.39", FRAMED)
 _KEPT = CHECKOUT / "build" / "c-libraries"
 _SOURCE = "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian {} main\n"
 
 
 def fetched(name: str) -> Path:
-    """A directory with LOADER and LIBRARY.  `name`: debian-SUITE, or conda-VERSION[=BUILD] for a sysroot."""
+    """A directory with LOADER and LIBRARY.  Skips the test if set-up could not fetch them."""
+    if not (_KEPT / name).exists():
+        pytest.skip(f"needs a C library: python -m tests.support.c_libraries {name}")
+    return _KEPT / name
+
+
+def fetch(name: str) -> None:
+    """Download a library unless it is there.  `name`: debian-SUITE, or conda-VERSION[=BUILD] for a sysroot."""
     if not (kept := _KEPT / name).exists():
         origin, _, version = name.partition("-")
         _KEPT.mkdir(parents=True, exist_ok=True)
@@ -28,7 +42,6 @@ def fetched(name: str) -> Path:
             for file in (LOADER, LIBRARY):
                 shutil.copy(next(filter(Path.is_file, files.rglob(LIBRARY))).with_name(file), wanted)
             wanted.rename(kept)
-    return kept
 
 
 def _from_debian(suite: str, work: Path) -> Path:
@@ -52,10 +65,16 @@ def _from_debian(suite: str, work: Path) -> Path:
 
 
 def _from_conda(version: str, work: Path) -> Path:
-    if shutil.which("micromamba") is None:
-        pytest.skip("needs micromamba")
     places = ["--root-prefix", work / "cache", "--prefix", work / "files", "--override-channels", "-c", "conda-forge"]
     command = ["micromamba", "create", "-qy", "--no-deps", *places, f"sysroot_linux-64={version}"]
     # A sysroot asks for a machine whose own glibc is as new.
     subprocess.run(command, env=os.environ | {"CONDA_OVERRIDE_GLIBC": version.partition("=")[0]}, check=True)
     return work / "files"
+
+
+if __name__ == "__main__":
+    for library in sys.argv[1:] or SLOW_TIER:
+        if shutil.which(client := "micromamba" if library.startswith("conda") else "apt-get"):
+            fetch(library)
+        else:
+            print(f"The C library {library} is not fetched: that needs {client}.", file=sys.stderr)

@@ -1,12 +1,10 @@
-"""Probes for the pytest markers root, fuse, criu, lab, browser and history.
+"""Probes for the pytest markers root, fuse, criu, lab, browser, history and needs.
 
 Each probe returns None if this machine meets the requirement, or else the reason for skipping the test. Expensive
 probes are cached, and none leaves anything behind.
 """
 
-import ctypes
 import functools
-import os
 import re
 import shutil
 import subprocess
@@ -15,41 +13,33 @@ from pathlib import Path
 CHECKOUT = Path(__file__).resolve().parents[2]
 FIRST_RELEASE = "d6686b3"
 CRIU_MINIMUM = (4, 1)
-# unshare(2) flags: mount, UTS, IPC, PID and network namespaces, as a virtual node has them.
-_NODE_NAMESPACES = 0x00020000 | 0x04000000 | 0x08000000 | 0x20000000 | 0x40000000
+
+
+@functools.cache
+def _obstacle(function: str) -> str | None:
+    """What a function of setup/machine.sh prints, so that set-up and the tests agree."""
+    script = f". setup/machine.sh; {function}"
+    return subprocess.check_output(["sh", "-euc", script], cwd=CHECKOUT, text=True, timeout=60).strip() or None
+
+
+def missing_commands(*commands: str) -> str | None:
+    """Return a skip reason unless all commands are installed."""
+    return next((f"needs the command {command}" for command in commands if shutil.which(command) is None), None)
 
 
 def missing_root() -> str | None:
-    """Return a skip reason unless we run as root."""
-    return None if os.geteuid() == 0 else "needs root"
+    """Return a skip reason unless we run as root, with its capabilities, on a kernel that openMosix supports."""
+    return _obstacle("root_obstacle") or _obstacle("kernel_obstacle")
 
 
-@functools.cache
 def missing_fuse() -> str | None:
     """Return a skip reason unless /dev/fuse can be opened for mounting."""
-    if reason := missing_root():
-        return reason
-    try:
-        os.close(os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC))
-    except OSError as error:
-        return f"needs /dev/fuse: {error.strerror}"
-    return None
+    return missing_root() or _obstacle("device_obstacle /dev/fuse fuse")
 
 
-@functools.cache
 def missing_lab() -> str | None:
     """Return a skip reason unless a virtual node can be created here."""
-    if reason := missing_root():
-        return reason
-    for command in ("ip", "nsenter"):
-        if shutil.which(command) is None:
-            return f"needs the command {command}"
-    child = os.fork()
-    if child == 0:
-        libc = ctypes.CDLL(None, use_errno=True)
-        os._exit(0 if libc.unshare(_NODE_NAMESPACES) == 0 else 1)
-    _, status = os.waitpid(child, 0)
-    return None if status == 0 else "needs namespaces (unshare is refused here)"
+    return _obstacle("lab_obstacle") or missing_commands("ip", "nsenter")
 
 
 @functools.cache
@@ -91,6 +81,7 @@ MARKERS = {
     "criu": missing_criu,
     "browser": missing_browser,
     "history": missing_history,
+    "needs": missing_commands,
 }
 MAY_BE_MISSING = frozenset({"browser", "history"})
 """Requirements that setup cannot always provide. Their absence never fails a run."""

@@ -11,7 +11,7 @@ import pytest
 
 from migrated.resources.tty.unread_bytes import put_unread, take_unread
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="TIOCSTI needs root")
+pytestmark = pytest.mark.root  # for TIOCSTI
 Ends = tuple[int, int]
 ALL_BYTES = bytes(range(256))
 

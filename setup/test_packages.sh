@@ -1,11 +1,11 @@
 #!/bin/sh
-# The programs that rows of tests/conformance run, that make disks, or that --wide is tested with; only missing ones.
+# Installs the programs that the tests run, if they are missing.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/say.sh"
 . "$here/packages.sh"
 
-packages=$(missing_packages "
+install_missing "the tests" "
 /usr/bin/vim.tiny=vim-tiny
 /usr/bin/less=less
 /usr/bin/script=bsdutils
@@ -17,7 +17,9 @@ packages=$(missing_packages "
 /usr/bin/btrfs:/bin/btrfs=btrfs-progs
 /usr/sbin/mkfs.xfs:/sbin/mkfs.xfs=xfsprogs
 /usr/sbin/mkfs.ext4:/sbin/mkfs.ext4=e2fsprogs
-")
-# Without root no row is run.
-# shellcheck disable=SC2086
-[ -z "$packages" ] || [ "$(id -u)" != 0 ] || apt_install "the tests" $packages
+/usr/bin/javac=default-jdk-headless
+/usr/bin/cmake=cmake
+/usr/bin/ninja=ninja-build
+/usr/bin/groff=groff-base
+/usr/bin/fuser:/bin/fuser=psmisc
+"
