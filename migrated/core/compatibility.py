@@ -15,21 +15,25 @@ PROTOCOL: Final = 2
 Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
 REVISION: Final = 7
-"""Counts the additions to PROTOCOL that a shim may use only if its peer knows them.  Release 0.2.0 has revision 0."""
+"""Counts the additions to PROTOCOL that a shim may use only if its peer knows them.
+
+It rises at most once between two releases.  3726d46 has revision 0, c3951ee9 has 2, c0c5855f 6, and e5507c1e 7.
+"""
 POINTS_REVISION: Final = 2
 """The first revision with recovery points."""
-ORPHANS_REVISION: Final = 3
+ORPHANS_REVISION: Final = 6
 """The first revision that brings orphans home, and relays a tree's connection to its own listener for that."""
-MEMORY_REVISION: Final = 3
+MEMORY_REVISION: Final = 6
 """The first revision that recalls a guest whose host is short of memory."""
-COMPILERS_REVISION: Final = 4
+COMPILERS_REVISION: Final = 6
 """The first revision that brings a placed job home with a record lock, or with an unused TCP socket."""
-PATHS_REVISION: Final = 4
+PATHS_REVISION: Final = 6
 """The first revision that answers for a path below /dev, /proc or /sys without a recall."""
-QUEUES_REVISION: Final = 5
-"""The first revision that restores descriptors in flight and unaccepted data in place, and takes Captured in parts."""
-ATTACHMENTS_REVISION: Final = 6
-"""The first revision that takes a Captured of any size, with attachments, and restores System V objects in place."""
+QUEUES_REVISION: Final = 6
+"""The first revision that restores descriptors in flight, unaccepted data and System V objects in place.
+
+It takes a Captured of any size, in parts and with attachments.
+"""
 LISTENERS_REVISION: Final = 6
 """The first revision that restores in place a listener with clients from outside, and one that does not listen yet."""
 TERMINALS_REVISION: Final = 7

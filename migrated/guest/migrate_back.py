@@ -12,7 +12,7 @@ import socket
 import sys
 from functools import partial
 
-from migrated.core.compatibility import ATTACHMENTS_REVISION, QUEUES_REVISION, WATCHES_REVISION
+from migrated.core.compatibility import QUEUES_REVISION, WATCHES_REVISION
 from migrated.core.errors import ProcessGone
 from migrated.core.page_runs import Run, largest, union, within, without
 from migrated.core.reasons.losing import WhyLost
@@ -114,8 +114,8 @@ class GuestCapture:
         departure.takes_precautions = self._guest.recalls.takes_precautions
         if self._guest.home_revision >= QUEUES_REVISION:
             departure.room_bytes, departure.is_recalled = _ROOM_BYTES, self._guest.recalls.is_asking
-        if self._guest.home_revision >= ATTACHMENTS_REVISION and attachments is not None:
-            departure.room_bytes, departure.attachments = sys.maxsize, attachments
+            if attachments is not None:
+                departure.room_bytes, departure.attachments = sys.maxsize, attachments
         await self._guest.detach(departure)
         find_shared(states)
         terminal = self._guest.relays.slave if self._guest.home_revision >= WATCHES_REVISION else -1

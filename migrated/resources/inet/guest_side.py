@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from msgspec.structs import replace
 
-from migrated.core.compatibility import LISTENERS_REVISION, ORPHANS_REVISION
+from migrated.core.compatibility import LISTENERS_REVISION
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
 from migrated.images.tcp import uses_network
@@ -150,8 +150,7 @@ class GuestInet(GuestSide):
         if takes_all or departure.is_recalled:
             calls = await self._network.read_calls(departure.pids, with_others=takes_all)
         await self._network.pull_from_closed(departure.pids)
-        is_rerouted = self.guest.home_revision >= ORPHANS_REVISION
-        relayed = {relay.identity for relay in self.guest.relays if is_rerouted}
+        relayed = {relay.identity for relay in self.guest.relays if takes_all}
         has_pending = has_pending_connections(departure.pids, self._network.diag_socket, but=relayed)
         idle, options = (
             IdleSockets(calls=(len(calls) or self._network.count_unaccepted()) + has_pending),
