@@ -41,12 +41,14 @@ def recover(record: Record, journal: Journal, work_dir: Path) -> str:
     """
     lock = ProcessLock.take(work_dir, record.pid, _LOCK_TIMEOUT_S)
     try:
-        done = _recover_locked(record, lock.had_effect)
+        had_effect = lock.had_effect
+        done = _recover_locked(record, had_effect)
         journal.remove(record.pid)
     finally:
         clear_work_dir(work_dir)
         lock.release()
-    _log.warning("process.recovered", extra={"pid": record.pid, "state": str(record.state), "done": done})
+    event = "process.ended_with_shim" if _is_body_lost(record, had_effect) else "process.recovered"
+    _log.warning(event, extra={"pid": record.pid, "state": str(record.state), "done": done})
     return done
 
 
@@ -59,10 +61,15 @@ def clear_work_dir(work_dir: Path) -> None:
         (work_dir / "images").rmdir()
 
 
+def _is_body_lost(record: Record, had_effect: bool) -> bool:
+    action = recovery(record.state)
+    return action in _LOST or (action is Recovery.ASK_GUEST and had_effect)
+
+
 def _recover_locked(record: Record, had_effect: bool) -> str:
     pidfd = _open_pidfd(record.pid, record.start_ticks, record.boot_id)
     action = recovery(record.state)
-    if action in _LOST or (action is Recovery.ASK_GUEST and had_effect):
+    if _is_body_lost(record, had_effect):
         _kill_descendants(record)
     if pidfd is None:
         _release(record)
