@@ -179,7 +179,7 @@ def _prepare(options: Wishes) -> None:
         request("process.set", {"set": settings}, timeout_s=ANSWER_S)
         os.environ[JOB_VARIABLE] = str(os.getpid())
     if options.is_wide:
-        widen()
+        widen(options.program)
     starts_others = options.is_mpi or options.is_wide  # then the program itself is to stay
     if node is not None:
         request("process.place", {"to": node, "program": _loaded_file(options.program[0])}, timeout_s=ANSWER_S)

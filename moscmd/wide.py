@@ -10,30 +10,51 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from moscmd.mosctl_nproc import UsableProcessors, usable_processors
+from moscmd.no_io_uring import add_to_preloads, install_library
 from moscmd.placement_watch import warn
 
 WIDE_VARIABLE: Final = "OPENMOSIX_WIDE"
 """The result of `mosctl nproc`, the processors of the cluster, and those of home; separated by commas."""
+PRELOAD_VARIABLE: Final = "OPENMOSIX_WIDE_PRELOAD"
+"""The library that the wrappers of `_LIBUV_RUNTIMES` preload."""
 TOOLS: Final = Path(__file__).absolute().with_name("wide_tools")
-_WRAPPED: Final = ("nproc", "ninja", "cmake", "cargo", "parallel", "snakemake")
+_LIBUV_RUNTIMES: Final = ("node", "julia")
+_WRAPPED: Final = ("nproc", "ninja", "cmake", "meson", "cargo", "parallel", "snakemake", *_LIBUV_RUNTIMES)
 _START_UP_FILES: Final = {
     "R": ("R_PROFILE", "R/Rprofile.site"),
     "octave": ("OCTAVE_SITE_INITFILE", "octave/octaverc"),
 }
 
 
-def widen() -> None:
-    """Change the environment of this process, or say why not.  Raises MosixError."""
+def widen(command: Sequence[str] = ()) -> None:
+    """Change the environment of this process for `command`, or say why not.  Raises MosixError."""
     usable = usable_processors()
     if usable.hosts:
         os.environ.update(wide_variables(usable, os.environ))
+        _avoid_io_uring(command)
     else:
         warn(f"--wide counts only this node: {usable.why_alone}.")
+
+
+def _avoid_io_uring(command: Sequence[str]) -> None:
+    """Only the runtimes get the library: a 32-bit program or a sandbox cannot load it, and would print an error."""
+    has_path = any("/" in word and Path(word).name in _LIBUV_RUNTIMES and shutil.which(word) for word in command)
+    if not has_path and not any(map(shutil.which, _LIBUV_RUNTIMES)):
+        return
+    try:
+        library = install_library()
+    except OSError as error:
+        why = f"--wide cannot keep a library in {error.filename}: {error.strerror}"
+        warn(f"Node.js and Julia may stay at home. {why}. Set XDG_CACHE_HOME to another directory of yours.")
+        return
+    os.environ[PRELOAD_VARIABLE] = str(library)
+    if has_path:  # no wrapper is run then
+        add_to_preloads(library)
 
 
 def wide_variables(usable: UsableProcessors, environment: Mapping[str, str]) -> dict[str, str]:

@@ -23,13 +23,18 @@ COMPILE_EXECUTABLE = (
     "-fno-strict-aliasing -fno-ident -fcf-protection=none -fno-pie -mno-sse -static -nostdlib -no-pie -s "
     "-Wl,--build-id=none,-z,noseparate-code,-z,noexecstack"
 )
+COMPILE_LIBRARY = (
+    "gcc -Os -std=gnu11 -Wall -Wextra -Werror -ffreestanding -fno-stack-protector -fno-ident -fcf-protection=none "
+    "-fpic -fno-plt -shared -nostdlib -s -Wl,--build-id=none,-z,noseparate-code,-z,noexecstack,-z,norelro"
+)
 
 
 @dataclass(frozen=True)
 class Executable:
-    """A static executable.  The bytes of NAME.c are in NAME_program.py."""
+    """A static executable or a shared library.  The bytes of NAME.c are in NAME_program.py."""
 
     source: Path
+    command: str = COMPILE_EXECUTABLE
 
     @property
     def module(self) -> Path:
@@ -37,7 +42,7 @@ class Executable:
 
     def build(self, directory: Path) -> tuple[bytes, dict[str, int]]:
         """The ELF file, which has no symbols."""
-        _run(*COMPILE_EXECUTABLE.split(), self.source, "-o", directory / "program")
+        _run(*self.command.split(), self.source, "-o", directory / "program")
         return (directory / "program").read_bytes(), {}
 
 
@@ -66,6 +71,7 @@ class InjectedCode:
 
 PROGRAMS: tuple[Executable | InjectedCode, ...] = (
     Executable(CHECKOUT / "migrated/jail/standing/spawner.c"),
+    Executable(CHECKOUT / "moscmd/no_io_uring.c", COMPILE_LIBRARY),
     InjectedCode(CHECKOUT / "migrated/deputy/blob.c", room_bytes=4000),
     InjectedCode(CHECKOUT / "migrated/resources/cputime/amend.c", room_bytes=2900),
     InjectedCode(CHECKOUT / "migrated/resources/identity/translate.c", room_bytes=7168),

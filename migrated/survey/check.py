@@ -91,6 +91,11 @@ def survey(pid: int) -> Survey:
     )
 
 
+def inherited_reasons(pid: int) -> list[Reason]:
+    """The reasons that also hold for every program that `pid` starts, such as a sandbox.  Raises ProcessVanished."""
+    return [*_class_reasons(read_facts(pid)), *_namespace_reasons(pid)]
+
+
 def _relatives(pid: int) -> tuple[list[ProcessStatus], list[int]]:
     """The facts of the living descendants, parents first, and the PIDs of the zombies."""
     living, ended = [], []
@@ -109,6 +114,7 @@ def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> l
         return [_MAIN_THREAD_ENDED]
     descriptors = tables[facts.pid]
     return [
+        *_tracer_reasons(facts),
         *_class_reasons(facts),
         *sharing_reasons(facts),
         *_namespace_reasons(facts.pid),
@@ -119,13 +125,17 @@ def _own_reasons(facts: ProcessStatus, tables: Tables, checks: list[Check]) -> l
     ]
 
 
+def _tracer_reasons(facts: ProcessStatus) -> list[Reason]:
+    if not facts.tracer_pid:
+        return []
+    if facts.comm == PROXY_CHILD_NAME:
+        return [Why.PROXY_CHILD(parent=facts.ppid)]
+    is_ours = is_helper(facts.tracer_pid, "catcher", "placer")
+    return [Why.BEING_PLACED() if is_ours else Why.TRACED(tracer=facts.tracer_pid)]
+
+
 def _class_reasons(facts: ProcessStatus) -> list[Reason]:
     reasons = []
-    if facts.tracer_pid and facts.comm == PROXY_CHILD_NAME:
-        return [Why.PROXY_CHILD(parent=facts.ppid)]
-    if facts.tracer_pid:
-        is_ours = is_helper(facts.tracer_pid, "catcher", "placer")
-        reasons.append(Why.BEING_PLACED() if is_ours else Why.TRACED(tracer=facts.tracer_pid))
     if facts.policy in _REALTIME_POLICIES:
         reasons.append(Why.REAL_TIME(pid=facts.pid))
     if facts.seccomp:

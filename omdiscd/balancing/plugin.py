@@ -39,6 +39,8 @@ from balancer.load import local_load
 from balancer.node import BalancerCore
 from balancer.settings import Settings
 from balancer.slots import slowness_of
+from migrated.probe.status import ProcessVanished
+from migrated.survey.check import inherited_reasons
 from omdiscd.admin import process_facts
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.arrivals import guest_arrived
@@ -251,8 +253,10 @@ class Balancing:
             rules = self._admin.processes.rules(pid)
             if rules.lock or rules.decay == "iojob":
                 return LOCKED if rules.lock else "it is an I/O job (by mosrun -i or iojob)"
+            if reasons := inherited_reasons(pid):
+                return f"the programs of this process cannot move ({reasons[0].sentence})"
             return exemption_of_children(pid, self._lists)
-        except (MosixError, OSError):  # it has ended, or is in another PID namespace
+        except (MosixError, ProcessVanished, OSError):  # it has ended, or is in another PID namespace
             return ""
 
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:

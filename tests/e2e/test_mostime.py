@@ -104,7 +104,7 @@ def test_nproc_counts_no_host_for_jobs_that_would_stay(home):
 
     own = int(home.run(["nproc"]).stdout)
     assert nproc() == int(home.run(["mosrun", "--wide", "nproc"], user="om").stdout) == 4 * own
-    assert nproc("nomig") == nproc("iojob") == own
+    assert nproc("nomig") == nproc("iojob") == nproc("unshare", "-Urm") == own
     try:
         for setting in "automatic = false", 'exclude_users = ["om"]', 'policy = "none"':
             restart(home, f"[balancing]\n{setting}\n")

@@ -266,3 +266,14 @@ async def test_wide_says_when_it_counts_only_this_node(bench: CommandBench) -> N
     _, said = await sh("OPENMOSIX_RUN_DIR=/nonexistent mosrun --wide nproc")
     assert said.startswith("mosrun: warning: --wide counts only this node. No openMosix daemon runs")
     assert said.endswith(f"\n{own}\n")
+
+
+async def test_wide_preloads_a_library_only_for_a_runtime(bench: CommandBench, tmp_path: Path) -> None:
+    (tmp_path / "julia").symlink_to("/bin/sh")
+    wide, show = f"PATH={tmp_path}:$PATH mosrun --wide", "-c 'echo $LD_PRELOAD'"
+    await sh(f"XDG_CACHE_HOME={tmp_path} {wide} true")
+    (library,) = tmp_path.glob("openmosix/*.so")
+    for program, preloaded in ("sh", ""), ("julia", library), (f"{tmp_path}/julia", library):
+        assert await sh(f"XDG_CACHE_HOME={tmp_path} {wide} {program} {show}") == (0, f"{preloaded}\n")
+    status, said = await sh(f"XDG_CACHE_HOME=/dev/null {wide} julia {show}")
+    assert (status, "warning: Node.js and Julia may stay at home" in said) == (0, True)

@@ -1,5 +1,6 @@
 """What real tools count in the environment of `mosrun --wide`.  The slow tests install the tools that they need."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -9,7 +10,8 @@ import zipfile
 import pytest
 
 from moscmd.mosctl_nproc import UsableProcessors
-from moscmd.wide import TOOLS, WIDE_VARIABLE, wide_variables
+from moscmd.no_io_uring import install_library
+from moscmd.wide import PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, wide_variables
 from tests.real.__main__ import install
 from tests.support.paths import CHECKOUT
 
@@ -36,6 +38,12 @@ def wide(tmp_path):
     return run
 
 
+def write_script(path, text):
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+
+
 def installing(test):
     for mark in INSTALLS:
         test = mark(test)
@@ -45,11 +53,10 @@ def installing(test):
 @pytest.fixture(scope="module")
 def path_with_pypi_tools():
     venv = CHECKOUT / "build" / "wide-venv"
-    if not (venv / "bin" / "snakemake").exists():
+    if not (venv / "bin" / "meson").exists():
         subprocess.run([sys.executable, "-m", "venv", venv], check=True)
-        subprocess.run(
-            [venv / "bin" / "pip", "install", "-q", "joblib", "numpy", "threadpoolctl", "snakemake"], check=True
-        )
+        tools = "joblib", "numpy", "threadpoolctl", "snakemake", "numba", "numexpr", "pyarrow", "distributed", "meson"
+        subprocess.run([venv / "bin" / "pip", "install", "-q", *tools], check=True)
     return f"{venv}/bin:/usr/bin:/bin"
 
 
@@ -59,6 +66,7 @@ def test_nproc_counts_the_cluster_and_keeps_its_options_and_variables(wide):
     assert wide(f"{BOUND} nproc") == [1 if HOME > 1 else JOBS]
 
 
+@pytest.mark.needs("gcc")
 def test_openmp_counts_its_node(wide, tmp_path):
     source = '#include <omp.h>\n#include <stdio.h>\nint main(void) { printf("%d", omp_get_max_threads()); }\n'
     (tmp_path / "omp.c").write_text(source)
@@ -78,9 +86,47 @@ def test_openmp_counts_its_node(wide, tmp_path):
 def test_what_a_wrapper_passes_to_its_tool(wide, tmp_path, command, shown, expected):
     """A script shows it.  The slow tests show that the real tools obey."""
     for name in ("cargo", "parallel", "snakemake"):
-        (tmp_path / name).write_text(f"#!/bin/sh\necho {shown}\n")
-        (tmp_path / name).chmod(0o755)
+        write_script(tmp_path / name, f"echo {shown}")
     assert wide(command, PATH=f"{tmp_path}:/usr/bin:/bin") == expected
+
+
+@pytest.mark.parametrize("tool", [one.name for one in sorted(TOOLS.iterdir()) if (one / one.name).exists()])
+def test_a_shim_that_searches_the_path_again_finds_the_tool(wide, tmp_path, tool):
+    """pyenv, asdf and mise do that if the active version lacks the tool."""
+    search = f"$(PATH=$(echo $PATH | sed s,{tmp_path}/shims:,,) command -v {tool})"
+    write_script(tmp_path / "shims" / tool, f"mkdir visited && exec {search}")
+    write_script(tmp_path / "bin" / tool, "echo found")
+    assert wide(tool, PATH=f"{tmp_path}/shims:{tmp_path}/bin:/usr/bin:/bin") == ["found"]
+
+
+@pytest.mark.root
+@pytest.mark.needs("Rscript", "octave-cli")
+@pytest.mark.parametrize("sandbox", ["unshare -Urm", "unshare -U"])
+def test_a_sandbox_counts_its_node(wide, sandbox):
+    tools = "nproc", "octave-cli -q --eval 'disp(nproc)'", "python -c 'import os; print(os.cpu_count())'"
+    script = "; ".join(f"{sandbox} {tool}" for tool in (*tools, "Rscript -e 'cat(parallel::detectCores())'"))
+    assert wide(script) == [HOME, HOME, os.cpu_count(), os.cpu_count()]
+
+
+RING = """
+#include <errno.h>
+#include <stdio.h>
+#include <unistd.h>
+void uv_loop_init(void) {}
+int main(void) { puts(syscall(425, 0, 0) && errno == ENOSYS ? "refused" : "allowed"); }
+"""
+
+
+@pytest.mark.needs("gcc")
+def test_only_libuv_below_a_runtime_does_without_io_uring(wide, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    variables = {"PATH": f"{tmp_path}:/usr/bin:/bin", PRELOAD_VARIABLE: str(install_library())}
+    for runtime in "node", "julia":
+        write_script(tmp_path / runtime, 'exec "$@"')
+    (tmp_path / "ring.c").write_text(RING)
+    (plain,) = wide("gcc -rdynamic -o libuv ring.c; gcc -fsanitize=address -o other ring.c; ./libuv")
+    script = "node ./libuv; julia ./libuv; ./libuv; ASAN_OPTIONS=detect_leaks=0 node setarch -R ./other"
+    assert wide(script, **variables) == ["refused", "refused", plain, plain]
 
 
 def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
@@ -91,9 +137,8 @@ def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
     assert wide_variables(USABLE, once) == once
 
 
-@pytest.mark.root
+@pytest.mark.needs("ninja")
 def test_ninja_takes_the_count_unless_it_is_given_one(wide, tmp_path):
-    install(["ninja-build"])
     targets = "".join(f"build t{n}: meet\n" for n in range(JOBS))
     meet = f"touch $out; until [ $$(ls t* | wc -l) = {JOBS} ]; do sleep 0.1; done"  # ends only if all run at once
     (tmp_path / "build.ninja").write_text(f"rule meet\n  command = {meet}\n{targets}")
@@ -103,14 +148,49 @@ def test_ninja_takes_the_count_unless_it_is_given_one(wide, tmp_path):
     wide("ninja -j1")
 
 
-@pytest.mark.root
+@pytest.mark.needs("cmake", "make")
 def test_cmake_builds_with_the_count_unless_it_is_given_one(wide, tmp_path):
-    install(["cmake"])
     target = "add_custom_target(flags ALL COMMAND printenv MAKEFLAGS)"
     (tmp_path / "CMakeLists.txt").write_text(f"cmake_minimum_required(VERSION 3.12)\nproject(p NONE)\n{target}\n")
     builds = "cmake --build b; cmake --build b -j3; CMAKE_BUILD_PARALLEL_LEVEL=4 cmake --build b"
     words = wide(f"cmake -B b >/dev/null; {builds}; MAKEFLAGS=-j5 cmake --build b")
     assert [word for word in words if word.startswith("-j")] == [f"-j{JOBS}", "-j3", "-j4", "-j5"]
+
+
+@pytest.mark.needs("cmake", "ninja")
+def test_cmake_stores_no_wrapper_and_builds_a_preset_with_the_count(wide, tmp_path):
+    target = "add_custom_target(level ALL COMMAND env > variables)"
+    lines = "cmake_minimum_required(VERSION 3.21)", "project(p NONE)", "find_program(NPROC nproc)", target
+    (tmp_path / "CMakeLists.txt").write_text("\n".join(lines))
+    configure = {"name": "p", "generator": "Ninja", "binaryDir": "b"}
+    for jobs, expected in ({}, [JOBS]), ({"jobs": 3}, []):
+        build = {"name": "p", "configurePreset": "p"} | jobs
+        presets = {"version": 3, "configurePresets": [configure], "buildPresets": [build]}
+        (tmp_path / "CMakePresets.json").write_text(json.dumps(presets))
+        wide("cmake --preset p; cmake --build --preset p")
+        assert wide("sed -n s/^CMAKE_BUILD_PARALLEL_LEVEL=//p b/variables; rm b/variables") == expected
+    assert wide(f"! grep -rl {TOOLS.name} b") == []
+
+
+@installing
+def test_meson_stores_no_wrapper_and_tests_with_the_count(wide, tmp_path, path_with_pypi_tools):
+    install(["ninja-build"])
+    write_script(tmp_path / "meet", f"touch t$1; until [ $(ls t* | wc -l) = {CPUS} ]; do sleep 0.1; done")
+    tests = "".join(f"test('{n}', find_program('meet'), args: '{n}')\n" for n in range(CPUS))
+    (tmp_path / "meson.build").write_text(f"project('p')\n{tests}")
+    assert wide(f"meson setup b >&2; ! grep -rl {TOOLS.name} b", PATH=path_with_pypi_tools) == []
+    wide("meson test -C b", PATH=path_with_pypi_tools)
+
+
+@installing
+def test_jest_starts_a_worker_for_each_processor_unless_it_is_told_otherwise(wide, tmp_path):
+    if not shutil.which("npm"):
+        install(["npm"])
+    (tmp_path / "package.json").write_text('{"scripts": {"test": "jest --showConfig"}}')
+    subprocess.run(["npm", "install", "--no-audit", "jest@30"], cwd=tmp_path, check=True)
+    commands = "npm test; node_modules/.bin/jest --showConfig; npm test -- -w 3"
+    script = f"({commands}) | grep maxWorkers | tr -cd '0-9\n'; node -p 'os.availableParallelism()'"
+    assert wide(script, npm_config_update_notifier="false") == [CPUS, CPUS, 3, HOME]
 
 
 POOLS = """
@@ -130,6 +210,57 @@ def test_pools_of_processes_count_the_cluster_and_pools_of_threads_the_node(wide
     plain = wide(f"env -u {WIDE_VARIABLE} python pools.py", PYTHONPATH=str(packages))
     assert wide("python pools.py", PYTHONPATH=str(packages)) == [CPUS] * 4 + plain[4:]
     assert wide("PYTHON_CPU_COUNT=$(nproc --all) python pools.py", PYTHONPATH=str(packages))[2] == os.cpu_count()
+
+
+THREADS = """
+import multiprocessing, numba, numexpr, pickle, pyarrow, threadpoolctl
+threadpoolctl.threadpool_limits(multiprocessing.cpu_count())
+print(threadpoolctl.threadpool_info()[0]["num_threads"])
+for setter in numba.set_num_threads, numexpr.set_num_threads, pyarrow.set_cpu_count:
+    pickle.loads(pickle.dumps(setter))(multiprocessing.cpu_count())
+print(numba.get_num_threads(), numexpr.get_num_threads(), pyarrow.cpu_count())
+numba.njit(lambda: numba.set_num_threads(1))()
+print(numba.get_num_threads())
+"""
+
+
+@installing
+def test_libraries_keep_their_threads_within_the_node(wide, tmp_path, path_with_pypi_tools):
+    (tmp_path / "job.py").write_text(THREADS)
+    assert wide("python job.py", PATH=path_with_pypi_tools) == [HOME, HOME, HOME, HOME, 1]
+
+
+def test_only_numbers_of_threads_that_may_stem_from_the_count_are_limited(wide, tmp_path):
+    (tmp_path / "torch.py").write_text("set_num_threads = print")
+    (tmp_path / "job.py").write_text("""
+import os, torch
+torch.set_num_threads(999)
+torch.set_num_threads(os.cpu_count() - 1)
+os.environ["OMP_NUM_THREADS"] = str(os.cpu_count())
+import decimal
+print(os.environ["OMP_NUM_THREADS"], os.environ["MKL_NUM_THREADS"])
+""")
+    assert wide("python job.py", MKL_NUM_THREADS="999") == [999, HOME, HOME, 999]
+
+
+def test_binding_to_a_processor_of_another_node_fails_with_a_hint(wide):
+    assert "--wide," in wide("! python -c 'import os; os.sched_setaffinity(0, [1000 * os.cpu_count()])' 2>&1")
+
+
+DASK = """
+from distributed import LocalCluster
+for options in {}, {"threads_per_worker": 1}, {"n_workers": 1}, {"processes": False}:
+    with LocalCluster(host="127.0.0.1", protocol="tcp", dashboard_address=None, **options) as cluster:
+        worker = cluster.workers[0]
+        print(len(cluster.workers), cluster.new_spec["options"]["nthreads"], worker.memory_manager.memory_limit)
+"""
+
+
+@installing
+def test_dask_starts_more_workers_of_the_same_size(wide, path_with_pypi_tools):
+    command = f"unshare -n sh -c 'ip link set lo up; python -W ignore -c \"$0\"' '{DASK}'"
+    plain = wide(f"env -u {WIDE_VARIABLE} {command}", PATH=path_with_pypi_tools)
+    assert wide(command, PATH=path_with_pypi_tools) == [CPUS // plain[1], *plain[1:3], CPUS, *plain[4:]]
 
 
 def test_python_keeps_its_path_and_its_own_sitecustomize(wide, tmp_path):
@@ -215,14 +346,16 @@ def test_r_starts_workers_for_the_cluster_and_keeps_its_site_profile(wide, tmp_p
     assert wide("Rscript -e 'cat(1)'", R_PROFILE="mine.R") == ["mine", 1]
 
 
-@pytest.mark.root
+@pytest.mark.needs("Rscript")
 def test_debians_r_and_joblib_count_the_cluster(wide):
+    if subprocess.run(["sh", "-c", "/usr/bin/python3 -c 'import joblib'"], capture_output=True).returncode:
+        pytest.skip("needs python3-joblib")
     jobs = "import joblib, multiprocessing as m; joblib.Parallel(-1)([joblib.delayed(int)()])"
     assert wide(f"/usr/bin/python3 -c '{jobs}; print(len(m.active_children()))'") == [CPUS]
     assert wide("Rscript -e 'cat(parallel::detectCores())'") == [CPUS]
 
 
-@pytest.mark.root
+@pytest.mark.needs("octave-cli")
 def test_octave_counts_the_cluster(wide):
     script = """octave-cli -q --eval 'clear all; disp([nproc, nproc("current")])'"""
     assert wide(f"{script}; OMP_NUM_THREADS=1 {script}") == [CPUS, HOME, 1, HOME]
