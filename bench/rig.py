@@ -13,6 +13,7 @@ from pathlib import Path
 
 from bench.daemon_overhead import wait_for_map
 from bench.spread_jobs import SPEED, give_precedence
+from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
@@ -51,6 +52,18 @@ def daemons(cluster: Cluster, config: str) -> Iterator[None]:
     yield
     for node in nodes:
         node.kill_daemon()
+
+
+def used_cpu_s(cluster: Cluster, node: int = 0) -> float:
+    """The CPU time that the processes of a node, or of all nodes, have used so far."""
+    groups = [group / f"node{node}" if node else group for group in cgroups.lab_groups(cluster.name)]
+    for group in groups:
+        if (group / "cpuacct.usage").exists():
+            return int((group / "cpuacct.usage").read_text()) / 1e9
+    for group in groups:
+        if (group / "cgroup.controllers").exists():
+            return int((group / "cpu.stat").read_text().split("usage_usec")[1].split()[0]) / 1e6
+    raise RuntimeError("no cgroup of this machine counts CPU time")
 
 
 def use_gigabit_links(cluster: Cluster) -> None:

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench import tax_job
+from bench.rig import used_cpu_s
 from bench.spread_jobs import PYTHON, Bench, one_core_each
-from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
 from omlab.process import PIPE, NodeProcess
@@ -67,10 +67,10 @@ class Job:
 
     def run(self, measure: Measure, count: int) -> Cost:
         """Raises RuntimeError or ValueError if the result is wrong."""
-        before_s = _cpu_s(self._cluster)
+        before_s = used_cpu_s(self._cluster)
         self.process.stdin.write(f"{measure.operation} {count}\n".encode())
         elapsed_s = float(self._answer())
-        cost = Cost(elapsed_s / count, (_cpu_s(self._cluster) - before_s) / count)
+        cost = Cost(elapsed_s / count, (used_cpu_s(self._cluster) - before_s) / count)
         if measure.operation == "write_file":
             written = self._home.path_of(f"{ORDINARY_HOME}/{tax_job.WRITTEN}")
             with written.open("rb") as file:
@@ -113,18 +113,6 @@ def two_nodes(rate_mbit: float | None) -> Iterator[Cluster]:
             cluster.nodes[2].limit_rate(rate_mbit)
         cluster.nodes[1].path_of(_PROGRAM).write_bytes(Path(tax_job.__file__).read_bytes())
         yield cluster
-
-
-def _cpu_s(cluster: Cluster) -> float:
-    """The CPU time that all its processes have used so far."""
-    groups = cgroups.lab_groups(cluster.name)
-    for group in groups:
-        if (group / "cpuacct.usage").exists():
-            return int((group / "cpuacct.usage").read_text()) / 1e9
-    for group in groups:
-        if (group / "cgroup.controllers").exists():
-            return int((group / "cpu.stat").read_text().split("usage_usec")[1].split()[0]) / 1e6
-    raise RuntimeError("no cgroup of this machine counts CPU time")
 
 
 def measure_tax(rounds: int = 5, scale: float = 1.0, rate_mbit: float | None = None) -> str:
