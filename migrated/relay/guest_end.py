@@ -32,7 +32,7 @@ class GuestRelay:
 
     `body_fd`: the body's end, until it is handed over.  `identity`: CRIU's name for that end; a FIFO has none and is
     identified by `inode`.  `withheld`: unread input that was taken back from the body.  `is_filled`: whether the body's
-    named socket holds unread datagrams.  `size_bytes`: the capacity of a pipe or FIFO as home last knew it.
+    end holds input that cannot go back.  `size_bytes`: the capacity of a pipe or FIFO as home last knew it.
     """
 
     spec: RelaySpec

@@ -164,11 +164,11 @@ class GuestRelays:
     async def wait_for_reads(self) -> None:
         """Give the running body a moment to read the input that could not be put back at home.
 
-        That is the datagrams of named sockets, each of which carries its sender's address.
+        That is the datagrams of named sockets, each of which carries its sender's address, and a pool's tasks.
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_READ_TIMEOUT_S):
-                while any(map(_has_unread_datagrams, self)):
+                while any(map(_has_input_to_read, self)):
                     await asyncio.sleep(_POLL_S)
 
     def take_unread(self, pids: Collection[int]) -> dict[int, bytes]:
@@ -205,7 +205,7 @@ class GuestRelays:
         self.slave = self.master = -1
 
 
-def _has_unread_datagrams(relay: GuestRelay) -> bool:
+def _has_input_to_read(relay: GuestRelay) -> bool:
     if relay.is_filled is None:
         return False
     return (relay.sink is not None and not relay.sink.is_written) or relay.is_filled()

@@ -33,6 +33,5 @@ def test_busy_workers_move_and_no_message_is_damaged(home: Node, kind: str, move
         for worker, node in moves:
             home.run(["migrate", workers[worker], str(node or "home")], user="om")
             assert ask(pool, "progress") == "yes", home.path_of("/tmp/stderr-om").read_text()
-            # One that is stopped just as its input arrives comes home as a local guest.
-            assert where(home, workers[worker]) in ((node,) if node else (0, 1))
+            assert where(home, workers[worker]) == node
         assert ask(pool, "end") == "0 0 0"

@@ -76,6 +76,7 @@ class GuardedPipe:
         self._poller = self._held_polls = 0
         self._idle = asyncio.Event()
         self._idle.set()
+        relay.is_filled = self._has_unread_input
 
     @property
     def file(self) -> tuple[int, int]:
@@ -117,6 +118,10 @@ class GuardedPipe:
     def withdraw_copy(self) -> None:
         """Take back the unread part of the copy, and report the rest to home."""
         self._relay.set_peeked(b"")
+
+    def _has_unread_input(self) -> bool:
+        """With such input a worker could come home only as a local guest, which would go on slowing its pool."""
+        return not self._is_copy and not self._plain.is_over() and self._plain.is_filled()
 
     def _is_served(self) -> bool:
         return bool(self._held_polls) or not self._idle.is_set() or self._plain.is_filled()
