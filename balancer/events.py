@@ -13,6 +13,22 @@ from balancer.settings import Settings
 from balancer.vector import Aged
 
 
+class RecentTasks(msgspec.Struct, frozen=True, gc=False):
+    """The latest tasks of a pool's worker: their number, their size with that of their results, and their CPU time."""
+
+    tasks: float = 0.0
+    size_bytes: float = 0.0
+    cpu_s: float = 0.0
+
+
+class LockSample(msgspec.Struct, frozen=True, gc=False):
+    """How a process that is away has used locks of its home; see `migrated.core.lock_use.LockUse`."""
+
+    turns: int
+    held_s: float
+    cpu_s: float
+
+
 class ProcessSample(msgspec.Struct, gc=False):
     """One sample of a process on this node. CPU time, run delay and I/O are totals since it started or arrived."""
 
@@ -40,6 +56,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     is_freezable: bool = False  # in spite of its vetoes; only known while memory is running out
     asked_cpus: int = 0  # what its user has said that it needs; 0 if unknown
     asked_bytes: float = 0.0
+    recent_tasks: RecentTasks | None = None
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):
@@ -57,6 +74,7 @@ class AwaySample(msgspec.Struct, frozen=True, gc=False):
     age_s: float = 0.0  # since these values were read
     has_children: bool = False
     rss_bytes: float = 0.0
+    locks: LockSample | None = None
 
 
 class Tick(msgspec.Struct, frozen=True, gc=False):
@@ -277,6 +295,7 @@ class BringHome(msgspec.Struct, frozen=True, gc=False):
 
     pid: int
     why: str
+    program: str = ""  # if set, the other processes of this program stay here too
 
 
 class TickSoon(msgspec.Struct, frozen=True, gc=False):

@@ -29,6 +29,7 @@ class TrackedProcess:
         "came_from",
         "considered_cpu_s",
         "cpu_s",
+        "cpu_share",
         "demand",
         "growth_per_s",
         "held_until",
@@ -54,6 +55,7 @@ class TrackedProcess:
         self.base_cpu_s = 0.0
         self.base_age_s = 0.0
         self.cpu_s = 0.0
+        self.cpu_share = 0.0  # the processors that it used between its last two samples
         self.considered_cpu_s = 0.0
         self.demand = 1.0  # a new or newly arrived process usually wants a whole CPU
         self.growth_per_s = 0.0  # of its memory, in bytes; never negative
@@ -78,6 +80,8 @@ class TrackedProcess:
             if not self.came_from:
                 self.arrived_at = now - sample.age_s
         wanted = max(0.0, sample.cpu_s - self.local_cpu_s)
+        if elapsed > 0:
+            self.cpu_share = wanted / elapsed
         if not sample.yields:
             wanted += max(0.0, sample.run_delay_s - self.run_delay_s)
         elif first:

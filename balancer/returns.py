@@ -5,7 +5,8 @@ Both are measured, so every kind of call counts, and the loss is remembered for 
 also just have less to do than before, so the loss is forgotten again if it is no faster after its return.
 
 Processes that were moved by hand, or that have children away, are not judged. Nor is the start of a process: it loads
-its libraries from home then, which says nothing about the rest of its run.
+its libraries from home then, which says nothing about the rest of its run. The workers of a pool are also judged by
+what they cost their siblings; see `balancer.pool_workers`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from __future__ import annotations
 from balancer.core_state import CoreState
 from balancer.events import AwaySample, BringHome, Command
 from balancer.memory import fits
+from balancer.pool_workers import PoolWorkers
 from balancer.processes import TrackedProcess
 
 REPORT_S = 2.0  # a host's report of a process's CPU time may be this old
@@ -61,6 +63,7 @@ class Returns:
         self._core = core
         self._sent: dict[int, _Sent] = {}
         self._trials: dict[int, _Trial] = {}
+        self._workers = PoolWorkers(core)
 
     def sent(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
         """Follow a process that has left for `node`. `serving_s`: the CPU time of its home shim so far, if known."""
@@ -74,11 +77,14 @@ class Returns:
         return sent is not None
 
     def observe(self, away: tuple[AwaySample, ...], now: float) -> list[Command]:
-        """Take a tick's samples, and order home at most one process, so that the next is judged by the new load."""
+        """Take a tick's samples, and order home the workers that slow their pool down.
+
+        If there are none, order home at most one other process, so that the next is judged by the new load.
+        """
         if self._trials:
             self._follow_trials(now)
+        orders = self._bring_costly_workers(away, now)
         before, self._sent = self._sent, {}
-        orders: list[Command] = []
         for sample in away:
             if (sent := before.get(sample.pid)) is None:
                 continue
@@ -86,6 +92,22 @@ class Returns:
                 orders.append(order)
             else:
                 self._sent[sample.pid] = sent
+        return orders
+
+    def _bring_costly_workers(self, away: tuple[AwaySample, ...], now: float) -> list[Command]:
+        reasons = self._workers.too_costly(away, now)
+        programs = {self._sent[pid].program for pid in reasons.keys() & self._sent.keys()}
+        for pid in self._workers.held_up & self._sent.keys():
+            if self._sent[pid].program in programs:
+                reasons[pid] = f"it ran slower on node {self._sent[pid].node}, where it waited for its pool's locks"
+        orders: list[Command] = []
+        size_bytes = 0.0
+        for sample in away:
+            if sample.pid in reasons and (sent := self._sent.get(sample.pid)) is not None:
+                size_bytes += max(sent.rss_bytes, sample.rss_bytes)
+                if self._may_return(size_bytes):
+                    del self._sent[sample.pid]
+                    orders.append(BringHome(sample.pid, reasons[sample.pid], sent.program))
         return orders
 
     def _judge(self, sent: _Sent, sample: AwaySample, now: float) -> BringHome | None:
@@ -121,8 +143,8 @@ class Returns:
         self._trials[sample.pid] = _Trial(sent.program, net, now)
         core.history.measured(sent.program, loss, now)
         why = (
-            f"it ran slower on node {sample.node}, where it lost {loss:.1f} s per second of CPU time to calls served"
-            " at home"
+            f"it ran slower on node {sample.node}, where it lost {loss:.1f} s per second of CPU time, asleep or in"
+            " calls served at home"
         )
         return BringHome(sample.pid, why)
 

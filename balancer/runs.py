@@ -6,7 +6,7 @@ import msgspec
 
 from balancer.core_state import CoreState
 from balancer.decay import CPUJOB
-from balancer.events import ProcessSample
+from balancer.events import ProcessSample, RecentTasks
 from balancer.facts import ProcessFacts
 from balancer.gain import io_loss_s
 from balancer.history import Forecast, PastRun
@@ -23,6 +23,10 @@ LEAST_UNCOUNTED_S = 0.03  # the kernel divides CPU time into user and system tim
 UNCOUNTED_LOSS = 4.0
 TRIAL_AFTER_S = 20.0
 LEAST_MEASURED_S = 0.1
+# What a pool loses for each task of a worker that is away, and the speed of its messages.
+TASK_S = 0.02
+TASK_BYTES_PER_S = 40e6
+CLOCK_TICK_S = 0.01
 
 
 def is_held_for_system_time(sample: ProcessSample) -> bool:
@@ -32,6 +36,14 @@ def is_held_for_system_time(sample: ProcessSample) -> bool:
 
 def _uncounted_loss(sample: ProcessSample) -> float:
     return UNCOUNTED_LOSS if is_held_for_system_time(sample) else 0.0
+
+
+def _queue_loss(recent: RecentTasks | None, cpus: float) -> float:
+    """A worker that is away holds the lock of its queue during each transfer, which can stop all processors of home."""
+    if recent is None:
+        return 0.0
+    lost_s = recent.tasks * TASK_S + recent.size_bytes / TASK_BYTES_PER_S
+    return max(1.0, cpus) * lost_s / max(recent.cpu_s, CLOCK_TICK_S)
 
 
 class Runs:
@@ -59,7 +71,8 @@ class Runs:
         if sample is None or not sample.program:
             return process
         forecast = self._forecast(sample, self._cpu_s(tracked, now), now)
-        loss = 0.0 if process.decay_class == CPUJOB else max(_uncounted_loss(sample), forecast.loss if forecast else 0)
+        own_loss = max(_uncounted_loss(sample), _queue_loss(sample.recent_tasks, self._core.settings.cpus))
+        loss = 0.0 if process.decay_class == CPUJOB else max(own_loss, forecast.loss if forecast else 0)
         if forecast is None:
             return msgspec.structs.replace(process, program_loss=loss)
         return msgspec.structs.replace(

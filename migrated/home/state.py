@@ -19,6 +19,7 @@ import msgspec
 from migrated.core.commit_states import State, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
+from migrated.core.lock_use import LockUse
 from migrated.core.processor_history import ProcessorHistory
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
@@ -163,6 +164,7 @@ class HomeState:
     holding: KindContexts = field(default_factory=KindContexts)
     job_control: JobControl = field(init=False)
     recall_judges: dict[Cause, RecallJudge] = field(default_factory=dict)
+    lock_use: LockUse | None = None
     lingering: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     tree_locks: TreeLocks = field(init=False)
     session: HostSession | None = None

@@ -7,11 +7,17 @@ from pathlib import Path
 from typing import Final
 
 CLONE_NEWTIME: Final = 0x80
+_RUN_TIME_CLOCK: Final = 2
 
 
 def now() -> float:
     """Seconds on a clock that counts suspended time too."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+def cpu_time_ns(pid: int) -> int:
+    """The CPU time of all threads of a process; see clock_getcpuclockid(3).  Raises OSError if it has ended."""
+    return time.clock_gettime_ns(~pid << 3 | _RUN_TIME_CLOCK)
 
 
 def uptimes_ns() -> tuple[int, int]:

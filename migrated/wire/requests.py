@@ -13,6 +13,7 @@ import msgspec
 
 from migrated.core.compatibility import FIRST_PROTOCOL
 from migrated.core.hints import NO_HINTS, Hints
+from migrated.core.lock_use import LockUse
 from migrated.core.processor import Processor
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import MosixError
@@ -156,6 +157,7 @@ class ShimStatus(msgspec.Struct):
     `node` is 0 before the first commit.  `members`: as in MoveReport.  `member_uses`: the CPU seconds and resident
     bytes of each.  `waiting`: the body is frozen by an outage.  `migrations`: the ids of the guests that home serves.
     `kept_for_s`: see HomeLease; None from a shim of an earlier release.  `outlook`: if its host were lost.
+    `locks`: None unless it shares semaphores with processes at home.
     """
 
     state: str
@@ -176,6 +178,7 @@ class ShimStatus(msgspec.Struct):
     migrations: list[str] = []
     kept_for_s: float | None = None
     outlook: LossOutlook = LossOutlook()
+    locks: LockUse | None = None
 
 
 class NoResult(msgspec.Struct, frozen=True):

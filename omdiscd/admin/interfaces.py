@@ -11,6 +11,7 @@ from typing import Any, Literal, Protocol
 
 from balancer.allowance import Allowance
 from migrated.core.hints import NO_HINTS, Hints
+from migrated.core.lock_use import LockUse
 from migrated.core.recovery.outlook import LossOutlook
 from omprotocol.errors import EXIT_FAILED, MosixError
 
@@ -70,6 +71,7 @@ class Usage:
     outlook: LossOutlook = field(default_factory=LossOutlook)
     has_children: bool = False
     """True for the root of a tree, also if the others were forked on the host."""
+    locks: LockUse | None = None
 
 
 class MigrationControl(Protocol):

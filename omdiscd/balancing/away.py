@@ -1,5 +1,6 @@
 """Polls the shims of migrated processes every few seconds for the CPU time they get on their hosts.
 
+The workers of pools are polled more often, because one of them can hold up all the others.
 Queries are bounded in number and duration; a shim that does not answer is skipped.
 """
 
@@ -11,10 +12,13 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from balancer.events import AwaySample
+from balancer.events import AwaySample, LockSample
+from migrated.core.lock_use import LockUse
 from omdiscd.admin.interfaces import MigrationControl, ProcessAway
+from omprotocol.rhythm import next_beat
 
 EVERY_S = 3.0
+WORKERS_EVERY_S = 0.5
 MAX_ASKED = 64
 """Processes queried per round; any others get their turn in later rounds."""
 MAX_AT_ONCE = 8
@@ -33,6 +37,7 @@ class AwayWatch:
         self._read_at: dict[int, float] = {}
         self._migration = migration
         self._known: dict[int, AwaySample] = {}
+        self._workers: set[int] = set()
         self._last_pid = 0
 
     def samples(self) -> tuple[AwaySample, ...]:
@@ -40,6 +45,7 @@ class AwayWatch:
         there = {entry.pid: entry.node for entry in self._migrated()}
         self._known = {pid: known for pid, known in self._known.items() if there.get(pid) == known.node}
         self._read_at = {pid: self._read_at[pid] for pid in self._known}
+        self._workers &= self._known.keys()
         now = time.monotonic()
         return tuple(
             msgspec.structs.replace(self._known[pid], age_s=now - self._read_at[pid])
@@ -52,14 +58,22 @@ class AwayWatch:
         """Poll until cancelled."""
         while True:
             await self.ask()
-            await asyncio.sleep(EVERY_S)
+            for _ in range(round(EVERY_S / WORKERS_EVERY_S) - 1):
+                await next_beat(WORKERS_EVERY_S)
+                await self._ask_all([entry for entry in self._migrated() if self._may_be_worker(entry.pid)][:MAX_ASKED])
+            await next_beat(WORKERS_EVERY_S)
 
     async def ask(self) -> None:
         """Poll one round. A shim that does not answer delays it by at most its timeout."""
         away = sorted(self._migrated(), key=lambda entry: (entry.pid <= self._last_pid, entry.pid))[:MAX_ASKED]
-        if not away:
-            return
-        self._last_pid = away[-1].pid
+        if away:
+            self._last_pid = away[-1].pid
+            await self._ask_all(away)
+
+    def _may_be_worker(self, pid: int) -> bool:
+        return pid in self._workers or pid not in self._known
+
+    async def _ask_all(self, away: list[ProcessAway]) -> None:
         slots = asyncio.Semaphore(MAX_AT_ONCE)
         async with asyncio.TaskGroup() as asking:
             for entry in away:
@@ -84,4 +98,11 @@ class AwayWatch:
                 serving_s=serving_s or 0.0,
                 has_children=bool(entry.members) or usage.has_children,
                 rss_bytes=usage.rss_bytes,
+                locks=_lock_sample(usage.locks) if serving_s is not None else None,
             )
+            if usage.locks is not None:
+                self._workers.add(entry.pid)
+
+
+def _lock_sample(use: LockUse | None) -> LockSample | None:
+    return None if use is None or use.cpu_s is None else LockSample(use.turns, use.held_s, use.cpu_s)

@@ -29,6 +29,7 @@ from omdiscd.balancing.automatic import (
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.local_calls import LocalCalls
+from omdiscd.balancing.pool_tasks import PoolTasks
 from omdiscd.balancing.programs import DesktopClients, control_group
 from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
 from omdiscd.balancing.slurm_tasks import shares_of, slurm_tasks_of
@@ -86,6 +87,7 @@ class ProcessFactsOfHere:
         self._migration = migration
         self._sampler = Sampler()
         self._local_calls = LocalCalls()
+        self._pool_tasks = PoolTasks()
         self._reasons: dict[tuple[int, int, str], tuple[float, tuple[str, ...], str]] = {}
         self._failed = FailedMoves(REFUSED_FOR_S)
         self._guests: dict[int, GuestHere] = {}
@@ -163,6 +165,7 @@ class ProcessFactsOfHere:
                 spawner = spawner_arguments(entry.pid, arguments)
                 sample.program = program_key(entry.uid, entry.command, names, arguments, spawner)
                 sample.arguments = arguments_key(arguments)
+                sample.recent_tasks = self._pool_tasks.recent(entry)
                 sample.avoided = self.avoided((entry.pid, entry.start_ticks))
                 if self.portable_only and is_portable_process(entry.pid):
                     sample.also_allowed = self.portable_only
@@ -184,6 +187,7 @@ class ProcessFactsOfHere:
                 surveys -= asked
             samples.append(sample)
         self._local_calls.keep_only(in_the_kernel)
+        self._pool_tasks.keep_only({entry.pid for entry in seen})
         self._add_asked(samples)
         return samples
 
@@ -234,7 +238,7 @@ class ProcessFactsOfHere:
             return TOO_SHORT
         if entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
             return STARTING_WORKER
-        if sample.program and _is_importing(entry, names):
+        if sample.program and sample.recent_tasks is None and _is_importing(entry, names):
             return IMPORTING
         return PASS_OF_PLACEABLE if entry.cpu_s < PASS_S and self._is_of_placed_program(entry, sample) else ""
 

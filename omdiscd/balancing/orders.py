@@ -169,7 +169,8 @@ class Orders:
         try:
             if not reason:
                 # Noted first, so that the balancer does not send it away again as soon as it is back.
-                self._migration.recalls.note(pid, read_facts(pid).start_ticks, command.why, time.monotonic())
+                start_ticks = read_facts(pid).start_ticks
+                self._migration.recalls.note(pid, start_ticks, command.why, time.monotonic(), command.program)
                 await self._migration.move(pid, "home", _no_progress, NO_HINTS)
                 self._migration.recalls.on_recall(pid, RecallOrder(command.why, pid))
         except (MosixError, OSError) as error:

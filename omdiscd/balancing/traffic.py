@@ -40,10 +40,15 @@ class Traffic(NamedTuple):
     last_reads: int = 0
 
 
+def io_counters(pid: int) -> tuple[int, ...]:
+    """The kernel's rchar, wchar, syscr and syscw of a process.  Raises OSError."""
+    return tuple(map(int, read_proc(pid, "io", 256).split()[1:8:2]))
+
+
 def traffic_of(pid: int, before: Traffic) -> Traffic:
     """Return `before` plus the I/O since then; unchanged if /proc/PID/io cannot be read."""
     try:
-        counters = tuple(map(int, read_proc(pid, "io", 256).split()[1:8:2]))
+        counters = io_counters(pid)
     except OSError:
         return before
     calls, size_bytes, known, waits_before, _ = before

@@ -253,7 +253,7 @@ class Migration:
         else:
             return None
         has_children = root == pid and bool(status.member_uses)
-        return Usage(*used, status.waiting, status.kept_for_s, status.outlook, has_children)
+        return Usage(*used, status.waiting, status.kept_for_s, status.outlook, has_children, status.locks)
 
     async def move(
         self,

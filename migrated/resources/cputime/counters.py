@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from collections.abc import Collection, Mapping
 from typing import Final
 
 from migrated.core.errors import ProcessGone
+from migrated.linux.clock import cpu_time_ns
 from migrated.probe.maps import read_stat, read_threads
 from migrated.probe.status import ProcessVanished, descendants, read_schedstat
 from migrated.probe.timed_waits import innermost_tid
@@ -22,7 +22,6 @@ from migrated.resources.cputime.times import NO_TIME, Account, CpuUsage, Times
 
 _TICK_NS: Final = 10**9 // os.sysconf("SC_CLK_TCK")
 _STATE, _PARENT, _FAULTS_OF_CHILDREN, _OWN, _CHILDREN = 0, 1, 8, slice(11, 13), slice(13, 15)
-_RUN_TIME_CLOCK: Final = 2
 _GONE: Final = (ProcessGone, ProcessVanished, OSError)
 """A process that is killed meanwhile is skipped.  The move notices its death elsewhere."""
 
@@ -103,7 +102,7 @@ def _counted(pid: int, *, rounded_up: bool) -> CpuUsage:
             clock_ns = read_schedstat(tid)[0]
             threads[innermost_tid(f"/proc/{tid}")] = times(read_stat(pid, tid)[_OWN], clock_ns)
     fields = read_stat(pid)
-    own = times(fields[_OWN], time.clock_gettime_ns(~pid << 3 | _RUN_TIME_CLOCK))
+    own = times(fields[_OWN], cpu_time_ns(pid))
     # Reaped children have no CPU clock.  Any child that has run has had a page fault.
     most_ns = (sum(map(int, fields[_CHILDREN])) + bool(int(fields[_FAULTS_OF_CHILDREN]))) * _TICK_NS
     return CpuUsage(own, times(fields[_CHILDREN], most_ns), threads)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from migrated.core.lock_use import LockUse
 from migrated.core.recall import Cause
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
@@ -88,6 +89,8 @@ class Home(Protocol):
 
     job_control: JobControl
     recall_judges: dict[Cause, RecallJudge]
+    lock_use: LockUse | None
+    """Set by the kind that serves locks which the tree shares with processes at home."""
 
     @property
     def pid(self) -> int:

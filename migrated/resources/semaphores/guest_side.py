@@ -12,6 +12,7 @@ from functools import partial
 from migrated.core.errors import ProcessGone
 from migrated.core.reasons.staying import Why
 from migrated.criu.syscall_overrides import restricted_ids
+from migrated.linux.clock import cpu_time_ns
 from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, InterceptedCall, answer, answer_with
 from migrated.probe.blocked_reads import awaited_files
 from migrated.ptrace.tracee import Tracee
@@ -112,7 +113,7 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
         sleeper = call.tid, Operation.WAIT if operation is Operation.LAST_TRY else operation
         self._sleepers[number][sleeper] = call.words[2]
         arrived = self._results[call.tid] = asyncio.get_running_loop().create_future()
-        self.guest.link.post(SemaphoreCall(call.tid, number, operation))
+        self.guest.link.post(SemaphoreCall(call.tid, number, operation, self._cpu_s()))
         result = await arrived
         if result != -errno.EAGAIN or operation not in (Operation.WAIT, Operation.POST):
             self._sleepers[number].pop(sleeper, None)
@@ -126,6 +127,11 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
                 await pipe.show_contents(call.tid)
         finally:
             answer(listener, call, None)
+
+    def _cpu_s(self) -> float | None:
+        with contextlib.suppress(OSError):  # only orphans are left
+            return cpu_time_ns(self.guest.body) / 1e9
+        return None
 
     def _substitutes(self) -> list[tuple[int, int]]:
         found = []

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.lock_use import LockMeter
 from migrated.core.reasons.staying import Why
 from migrated.core.x86 import Call
 from migrated.deputy.inject_fd import inject_descriptor
@@ -23,6 +24,7 @@ from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.seize import release_all, seize_tree
 from migrated.relay.ends import reading_end
 from migrated.relay.home_end import HomeRelay
+from migrated.relay.messages import Data
 from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
@@ -55,7 +57,7 @@ _STALLED_S: Final = scaled(2.0)
 
 
 class HomeSemaphores(HomeSide):
-    handles = (SemaphoreCall, PipeWanted)
+    handles = (SemaphoreCall, PipeWanted, Data)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -64,6 +66,7 @@ class HomeSemaphores(HomeSide):
         self._session: Session | None = None
         self._stalled_since: dict[int, float] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._meter = LockMeter()
 
     async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
         if source is not None:
@@ -107,6 +110,8 @@ class HomeSemaphores(HomeSide):
     def switching(self, session: Session, move: Move | None) -> Iterator[None]:
         self._session = session
         self._stalled_since.clear()
+        self._meter = LockMeter()
+        self.home.lock_use = self._meter.use if self.semaphores else None
         for relay in self._guarded():
             if relay.source is not None:
                 relay.source.close()
@@ -115,9 +120,11 @@ class HomeSemaphores(HomeSide):
 
     def handle(self, message: Message, session: Session) -> None:
         is_current = session is self._session
+        self._meter.note_message(now())
         match message:
             case SemaphoreCall(thread=thread) if is_current:
                 result = self._call(message)
+                self._measure(message, result)
                 sources = (relay.source for relay in self.home.relays.relays)
                 outdated = [one.relay for one in sources if isinstance(one, GuardedSource) and one.is_copy_outdated()]
                 session.link.post(SemaphoreResult(thread, result, outdated))
@@ -204,6 +211,15 @@ class HomeSemaphores(HomeSide):
         self._tasks.add(task := asyncio.create_task(self._when_written(call), name="post"))
         task.add_done_callback(self._tasks.discard)
         return -errno.EAGAIN
+
+    def _measure(self, call: SemaphoreCall, result: int) -> None:
+        self._meter.use.cpu_s = call.cpu_s
+        if result or call.operation is Operation.GETVALUE:
+            return
+        if call.operation is Operation.POST:
+            self._meter.note_released(call.semaphore)
+        elif not self.semaphores[call.semaphore].value:
+            self._meter.note_taken(call.semaphore)
 
     async def _when_written(self, call: SemaphoreCall) -> None:
         """Have a post repeated once the output before it is written, since the semaphore may guard that pipe.

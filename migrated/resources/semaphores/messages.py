@@ -37,12 +37,16 @@ class SemaphoresAtHome(Section):
 
 
 class SemaphoreCall(Message, tag="SemaphoreCall"):
-    """From the host: a thread, which has at most one call in progress, operates on a semaphore."""
+    """From the host: a thread, which has at most one call in progress, operates on a semaphore.
+
+    `cpu_s`: the CPU time of the root on this host.
+    """
 
     is_observable = True
     thread: int
     semaphore: int
     operation: Operation
+    cpu_s: float | None = None
 
 
 class SemaphoreResult(Message, tag="SemaphoreResult"):

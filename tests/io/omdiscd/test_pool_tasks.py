@@ -1,0 +1,33 @@
+"""The tasks of a real pool's worker are counted from outside."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from omdiscd.balancing.pool_tasks import PoolTasks
+from omdiscd.balancing.sampler import Sampler
+
+_POOL = r"""
+import multiprocessing, sys
+OTHER_IO = "import os; r, w = os.pipe(); [(os.write(w, b'xy'), os.read(r, 1), os.read(r, 1)) for _ in range(5000)]"
+with multiprocessing.get_context(sys.argv[1]).Pool(1) as pool:
+    pool.apply(exec, (OTHER_IO, {}))
+    pool.map(abs, range(200), 1)
+    pool.apply_async(exec, ("import os; print(os.getpid(), flush=True)\nwhile True: pass",))
+    sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver"])
+def test_the_other_reads_and_writes_of_a_worker_are_not_tasks(method: str) -> None:
+    argv = [sys.executable, "-B", "-c", _POOL, method]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as pool:
+        assert pool.stdout is not None
+        worker = Sampler().look_at(int(pool.stdout.readline()), 0.0)
+        assert worker is not None
+        recent = PoolTasks().recent(worker)
+    assert recent is not None
+    assert 200 <= recent.tasks < 250
