@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 import uvloop
 
+from migrated.clusterfs.entry_link import unlisted_mount_point
 from migrated.clusterfs.router import Router
 from migrated.linux import fs_syscalls
 from migrated.linux.spawn import RELOAD_SIGNAL, tell_pid
@@ -63,13 +64,15 @@ async def _serve(spec: ClientSpec, identity: Identity) -> None:
     os.makedirs(spec.mount_point, 0o755, exist_ok=True)
     fd = open_device()
     mount_fuse(fd, spec.mount_point, fsname="mfs", subtype="mfs", flags=fs_syscalls.MS_NOSUID | fs_syscalls.MS_NODEV)
-    router = Router(fd, spec.node, spec.port, client_context(identity), Path(spec.run_dir))
+    run_dir = Path(spec.run_dir)
+    is_plain = Path(spec.mount_point) != unlisted_mount_point(run_dir)
+    router = Router(fd, spec.node, spec.port, client_context(identity), run_dir, is_plain)
     serving = asyncio.create_task(router.run(), name="requests")
     watching = asyncio.create_task(_watch_nodes_file(router, spec), name="nodes")
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, serving.cancel)
     try:
         await asyncio.to_thread(show_inner_root, spec.mount_point)
-        record_mount_point(Path(spec.run_dir), spec.mount_point)
+        record_mount_point(run_dir, spec.mount_point)
         if not tell_pid():
             return
         await asyncio.wait({serving, watching}, return_when=asyncio.FIRST_COMPLETED)

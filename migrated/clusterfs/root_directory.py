@@ -1,7 +1,7 @@
 """The directory /mfs itself: one subdirectory per live node, named by its number, and the magic links.  Pure.
 
 The kernel looks these names up again on every use.  It may cache the attributes, which never change and which every
-path lookup needs.
+path lookup needs.  Unless the mount is plain, it shows a parent directory that lists nothing: see entry_link.py.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, d
 
 _INNER_ID: Final = ROOT_ID + 1
 _LINKS: Final = {name: _INNER_ID + 1 + index for index, name in enumerate(NAMES)}
+PARENT_ID: Final = max(_LINKS.values()) + 1
 _TARGET_SHIFT: Final = 8
 """The kernel caches a link's target per inode, so a magic link has a separate ID for each node that it can point to."""
 _DT_DIR, _DT_LNK = 4, 10
@@ -49,7 +50,8 @@ class RootDirectory:
                 return OPEN_OUT.pack(0, 0, 0)
             case Opcode.READDIR | Opcode.READDIRPLUS:
                 read_in = READ_IN.unpack(body)
-                return self._entries(read_in.offset, read_in.size, plus=header.opcode == Opcode.READDIRPLUS)
+                plus = header.opcode == Opcode.READDIRPLUS
+                return self._entries(header.nodeid, read_in.offset, read_in.size, plus=plus)
             case Opcode.STATFS:
                 return STATFS_OUT.pack(0, 0, 0, 0, 0, 4096, 255, 4096)
             case opcode if opcode in _NO_OPS:
@@ -59,10 +61,11 @@ class RootDirectory:
             case _:
                 raise OSError(errno.EROFS, "the nodes are what they are")
 
-    def _entries(self, offset: int, space: int, *, plus: bool) -> bytes:
-        listed = [(_INNER_ID, _DT_DIR, b"."), (_INNER_ID, _DT_DIR, b"..")]
-        listed += [(_FIRST_NODE_INO + node, _DT_DIR, b"%d" % node) for node in sorted(self._nodes())]
-        listed += [(number, _DT_LNK, name.encode()) for name, number in _LINKS.items()]
+    def _entries(self, directory: int, offset: int, space: int, *, plus: bool) -> bytes:
+        listed = [(directory, _DT_DIR, b"."), (directory, _DT_DIR, b"..")]
+        if directory == _INNER_ID:
+            listed += [(_FIRST_NODE_INO + node, _DT_DIR, b"%d" % node) for node in sorted(self._nodes())]
+            listed += [(number, _DT_LNK, name.encode()) for name, number in _LINKS.items()]
         parts = []
         for position, (ino, kind, name) in enumerate(listed[offset:], offset + 1):
             space -= dirent_bytes(name) + (ENTRY_BYTES if plus else 0)
@@ -73,8 +76,17 @@ class RootDirectory:
 
 
 def inner_root() -> bytes:
-    """Return the LOOKUP reply for the directory that is shown in place of the mount's root (core/fuse_root.py)."""
-    return ENTRY_HEAD.pack(_INNER_ID, 0, _CACHE_S, _CACHE_S, 0, 0) + _attributes(_INNER_ID)
+    """Return the LOOKUP reply for the directory with the nodes."""
+    return _directory(_INNER_ID)
+
+
+def empty_parent() -> bytes:
+    """Return the LOOKUP reply for the directory that lists nothing."""
+    return _directory(PARENT_ID)
+
+
+def _directory(node_id: int) -> bytes:
+    return ENTRY_HEAD.pack(node_id, 0, _CACHE_S, _CACHE_S, 0, 0) + _attributes(node_id)
 
 
 def link(name: str, node: int) -> bytes:
@@ -88,7 +100,7 @@ def _target(node_id: int) -> bytes:
 
 
 def _attributes(node_id: int) -> bytes:
-    if node_id in (ROOT_ID, _INNER_ID):
+    if node_id in (ROOT_ID, _INNER_ID, PARENT_ID):
         size, mode, links = 0, stat.S_IFDIR | 0o555, 2
     else:
         size, mode, links = len(_target(node_id)), stat.S_IFLNK | 0o777, 1

@@ -16,10 +16,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from migrated.clusterfs.entry_link import UNLISTED_NAME
 from migrated.clusterfs.inode_numbers import MAX_WRITE_BYTES, branch_of, crosses_branches, first_id
 from migrated.clusterfs.magic_links import NAMES, resolve_link
 from migrated.clusterfs.node_connection import Branch
-from migrated.clusterfs.root_directory import RootDirectory, inner_root, link
+from migrated.clusterfs.root_directory import PARENT_ID, RootDirectory, empty_parent, inner_root, link
 from migrated.core.fuse_root import INNER_ROOT
 from migrated.jail.cluster_changes import ask_for_recall, connect_to_shim
 from migrated.mfs.client.blocking_notifications import BlockingNotifier
@@ -47,7 +48,10 @@ _CHOICE: Final = InitChoice(FLAGS | InitFlag.POSIX_ACL, max_write=MAX_WRITE_BYTE
 class Router:
     """Serves the mount on `fd` for node `own`.  Call `set_nodes` whenever the set of live nodes changes."""
 
-    def __init__(self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path) -> None:
+    def __init__(
+        self, fd: int, own: int, port: int, context: ssl.SSLContext, run_dir: Path, is_plain: bool = True
+    ) -> None:
+        self._top = inner_root() if is_plain else empty_parent()
         self._device = FuseDevice(fd, _LIMIT_BYTES, self._route)
         self._notifications = BlockingNotifier(fd)
         self._init = b""
@@ -135,6 +139,10 @@ class Router:
     def _look_up(self, header: Header, name: bytes) -> bytes | None:
         word = name.decode("ascii", "replace")
         if word == INNER_ROOT and header.nodeid == ROOT_ID:
+            return reply(header.unique, self._top)
+        if header.nodeid == PARENT_ID:
+            if word != UNLISTED_NAME:
+                return error_reply(header.unique, errno.ENOENT)
             return reply(header.unique, inner_root())
         if word in NAMES:
             assert self._tasks is not None

@@ -56,8 +56,8 @@ class ClusterChanges:
         self._on_change = on_change
         self._opened = contextlib.ExitStack()
 
-    async def listen(self, run_dir: Path, init_pid: int, mount_point: str) -> None:
-        """Call this before anything runs in the jail of `init_pid`, which has /mfs at that path.  Raises OSError."""
+    async def listen(self, run_dir: Path, init_pid: int) -> None:
+        """Call this before anything runs in the jail of `init_pid`.  Raises OSError."""
 
         async def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             def end(error: int) -> None:
@@ -69,7 +69,7 @@ class ClusterChanges:
             except (OSError, asyncio.IncompleteReadError):  # the client has ended
                 writer.close()
             else:
-                self._on_change(tid, end, f"{mount_point}/{node} for writing")
+                self._on_change(tid, end, f"/mfs/{node} for writing")
 
         # While it is open, no other namespace gets its number.
         self._opened.callback(os.close, namespace := os.open(f"/proc/{init_pid}/ns/uts", os.O_RDONLY | os.O_CLOEXEC))

@@ -6,13 +6,16 @@ its server may be dead.
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path
 from typing import Final
 
-from migrated.linux.procfs import read_mounts
+from migrated.linux import fs_syscalls
+from migrated.linux.procfs import Mount, read_mounts
 from migrated.mfs.protocol.content_digests import recorded_trees
 from migrated.mfs.protocol.mount import detach
+from omprotocol.atomic_file import replace_file
 
 KIND: Final = "fuse.mfs"
 _STACKED_MOUNTS: Final = 64
@@ -20,9 +23,7 @@ _STACKED_MOUNTS: Final = 64
 
 def record_mount_point(run_dir: Path, mount_point: str) -> None:
     """Record where this node mounts /mfs; "" if it does not."""
-    draft = run_dir / "mfs" / f"mount_point.{os.getpid()}"
-    draft.write_text(mount_point)
-    draft.rename(draft.with_suffix(""))
+    replace_file(run_dir / "mfs" / "mount_point", os.fsencode(mount_point), sync=False)
 
 
 def recorded_mount_point(run_dir: Path) -> str:
@@ -41,7 +42,8 @@ def recorded_settings(run_dir: Path) -> tuple[str, list[str]]:
 def mounted_here(run_dir: Path) -> str | None:
     """The mount point of /mfs, or None if it is not mounted."""
     path = recorded_mount_point(run_dir)
-    return path if device_at(path) is not None else None
+    mount = _mount_at(path)
+    return path if mount is not None and mount.root != "/" else None  # a new mount is replaced by its inner root
 
 
 def mounted_for(run_dir: Path, at_home: str | None) -> str | None:
@@ -52,8 +54,13 @@ def mounted_for(run_dir: Path, at_home: str | None) -> str | None:
 
 def device_at(mount_point: str) -> int | None:
     """The device number of the uppermost mount there, or None unless that is /mfs."""
+    mount = _mount_at(mount_point)
+    return None if mount is None else mount.device
+
+
+def _mount_at(mount_point: str) -> Mount | None:
     top = next((mount for mount in reversed(read_mounts("self")) if mount.point == mount_point), None)
-    return top.device if top is not None and top.kind == KIND else None
+    return top if top is not None and top.kind == KIND else None
 
 
 def detach_ours(mount_point: str) -> None:
@@ -61,3 +68,15 @@ def detach_ours(mount_point: str) -> None:
     for _ in range(_STACKED_MOUNTS):
         if device_at(mount_point) is None or not detach(mount_point):
             return
+
+
+def unmount_unused(mount_point: str) -> bool:
+    """Unmount the /mfs at `mount_point`, if there is one.  Returns False if a process is using it.  Raises OSError."""
+    try:
+        if device_at(mount_point) is not None:
+            fs_syscalls.umount(mount_point, fs_syscalls.UMOUNT_NOFOLLOW)
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        return False
+    return True

@@ -94,8 +94,10 @@ class FilesForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [mfs]: whether and where the files of all nodes are mounted.
 
     `identical` lists the directories, besides /usr, whose large files a guest reads from its host if they are equal.
+    `mount_point` is a symbolic link to the mount, unless `plain_mount` is set.
     """
 
     enabled: bool = True
     mount_point: Annotated[str, msgspec.Meta(pattern="^/[^/]")] = "/mfs"
     identical: tuple[Annotated[str, msgspec.Meta(pattern="^/[^/]")], ...] = ("/usr",)
+    plain_mount: bool = False

@@ -18,9 +18,13 @@ from typing import Any
 import msgspec
 
 from migrated.clusterfs.client_main import ClientSpec
+from migrated.clusterfs.entry_link import make_link, remove_link, unlisted_mount_point
 from migrated.clusterfs.server_main import ServerSpec
+from migrated.home.journal import Journal
+from migrated.jail.guest_records import known_guests
+from migrated.jail.placed_processes import placed_away, placed_guests
 from migrated.linux.spawn import RELOAD_SIGNAL, Shims
-from migrated.mfs.mount_point import record_mount_point
+from migrated.mfs.mount_point import record_mount_point, recorded_mount_point, unmount_unused
 from migrated.mfs.protocol.content_digests import record_trees
 from migrated.probe.status import ProcessVanished, read_facts
 from omdiscd.admin.service import AdminService
@@ -29,7 +33,9 @@ from omdiscd.configuration.config import section
 from omdiscd.configuration.sections import FilesForm
 from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerRegistry
+from omprotocol.atomic_file import replace_file
 from omprotocol.errors import MosixError
+from omprotocol.paths import Paths
 from omprotocol.rhythm import PACE, next_beat
 
 log = logging.getLogger(__name__)
@@ -67,6 +73,7 @@ class ClusterFiles:
         self._published_as: int | None = None
         self._published_until_s = 0.0
         self._running: dict[str, int] = {}
+        self._mount_point = recorded_mount_point(node.paths.run_dir)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
         """Do nothing: /mfs has no verbs."""
@@ -80,16 +87,17 @@ class ClusterFiles:
     async def run(self) -> None:
         """Keep both processes running, as the settings want it, until cancelled."""
         self._directory.mkdir(mode=0o755, parents=True, exist_ok=True)
-        record_mount_point(self._node.paths.run_dir, self._form.mount_point if self._form.enabled else "")
         record_trees(self._node.paths.run_dir, self._form.identical if self._form.enabled else ())
         self._end(IDENTICAL)  # a helper that a killed daemon of an earlier release may have left
         if not self._form.enabled:
+            record_mount_point(self._node.paths.run_dir, "")
             return
         self._admin.end_files_with(lambda: self._end(SERVER))
-        with contextlib.suppress(OSError):  # it exists, or the client reports why it cannot
-            os.mkdir(self._form.mount_point, 0o755)  # jails of jobs that leave before the client runs need it
+        if not (is_settled := self._settle_mount_point()):
+            log.warning("mfs.old_mount_in_use", extra={"path": self._mount_point})
         try:
             while True:
+                is_settled = is_settled or self._settle_mount_point()
                 self._publish_nodes()
                 if self._published:
                     await self._ensure_running(CLIENT, self._client())
@@ -103,12 +111,36 @@ class ClusterFiles:
             if not self._admin.migration.guests():
                 self._end(CLIENT)
 
+    def _settle_mount_point(self) -> bool:
+        """Prepare the mount point that the settings ask for.  Returns False while an earlier one must stay.
+
+        A change takes /mfs away from the jails of this node's guests, and from those of its jobs on other nodes.
+        """
+        paths, entry = self._node.paths, self._form.mount_point
+        wanted = entry if self._form.plain_mount else str(unlisted_mount_point(paths.run_dir))
+        try:
+            if self._mount_point not in ("", wanted):
+                if _has_jobs(paths) or not unmount_unused(self._mount_point):
+                    return False
+                self._end(CLIENT)
+            if self._form.plain_mount:
+                remove_link(Path(entry), paths.run_dir)
+            else:
+                make_link(Path(entry), paths.run_dir)
+            os.makedirs(wanted, 0o755, exist_ok=True)  # jails of jobs that leave before the client runs need it
+        except OSError as error:
+            log.warning("mfs.plain_mount", extra={"path": entry, "why": str(error)})
+            wanted = entry
+        self._mount_point = wanted
+        record_mount_point(paths.run_dir, wanted)
+        return True
+
     def _client(self) -> ClientSpec:
         paths, network = self._node.paths, self._node.config.network
         return ClientSpec(
             node=self._node.number,
             port=network.mfs_port,
-            mount_point=self._form.mount_point,
+            mount_point=self._mount_point,
             run_dir=str(paths.run_dir),
             etc_dir=str(paths.etc_dir),
         )
@@ -132,7 +164,7 @@ class ClusterFiles:
         if node.own_node:
             nodes[node.own_node] = node.address
         if nodes != self._published:
-            _write(self._directory / "nodes.json", msgspec.json.encode(nodes))
+            replace_file(self._directory / "nodes.json", msgspec.json.encode(nodes), sync=False)
             self._published = nodes
             self._shims.tell(self._running.get(CLIENT, 0), RELOAD_SIGNAL)
 
@@ -155,7 +187,7 @@ class ClusterFiles:
             log.warning("mfs.not_started", extra={"shim": name, "why": str(error)})
             return
         self._running[name] = pid
-        _write(self._directory / f"{name}.json", msgspec.json.encode(record))
+        replace_file(self._directory / f"{name}.json", msgspec.json.encode(record), sync=False)
 
     def _recorded(self, name: str) -> _Record | None:
         try:
@@ -177,7 +209,7 @@ class ClusterFiles:
             log.info("mfs.ended", extra={"shim": name})
 
 
-def _write(path: Path, content: bytes) -> None:
-    draft = path.with_suffix(".new")
-    draft.write_bytes(content)
-    draft.rename(path)
+def _has_jobs(paths: Paths) -> bool:
+    """Whether this node has guests or jobs away.  Reads the records, which a new daemon may not have adopted yet."""
+    has_moved_jobs = any(Journal(paths.journal_dir).scan())
+    return has_moved_jobs or any(listed(paths.run_dir) for listed in (known_guests, placed_away, placed_guests))

@@ -369,7 +369,7 @@ def test_a_file_has_its_time_of_birth(home, shell):
     os.utime(home.path_of("/tmp/recalled.py"), (-1000, -2000))
     command = "stat -c '%w %x %y %z %d %i %s %a %h %u' /tmp/recalled.py /usr/bin/tac"
     assert ask(shell, command) == at_home(home, command)
-    assert ask(shell, "stat -c %F/%w /mfs") == "directory/-"
+    assert ask(shell, "stat -c %F/%w /mfs/") == "directory/-"
     assert ask(shell, WHERE) == "away"
 
 

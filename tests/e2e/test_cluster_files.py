@@ -17,6 +17,7 @@ from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 CONFIG = "/etc/openmosix/openmosix.toml"
+MOUNT_POINT = "/run/openmosix/mnt/mfs"
 NAMES = ["here", "home", "lastexec", "magic", "selected"]
 
 
@@ -60,7 +61,20 @@ def test_a_user_has_only_the_permissions_of_the_remote_account(everywhere: Clust
     assert says(home, "mv /mfs/2/home/user/made /mfs/3/home/user/moved && cat /mfs/3/home/user/moved", "om") == "text"
     assert not other.path_of("/home/user/made").exists()
     assert says(home, "rmdir /mfs/2/home/user/inner && ls /mfs/2/home/user", "om") == "of-root"
-    assert says(home, "ls /mfs/2/proc /mfs/2/mfs", "om") == "/mfs/2/mfs:\n\n/mfs/2/proc:"
+    assert says(home, f"find /mfs/2/proc /mfs/2{MOUNT_POINT} -mindepth 1", "om") == ""
+    assert "No such file" in says(home, f"ls /mfs/2{MOUNT_POINT}/nodes")
+
+
+def test_a_program_that_walks_the_root_stays_on_its_node(everywhere: Cluster) -> None:
+    home, host = everywhere.nodes[1], everywhere.nodes[2]
+    # Of the directories that the nodes share with this machine, which are large, none is entered.
+    walk = "find / -regextype egrep ! -regex '/|/(mfs|run|tmp|var)(/.*)?' -prune -o -name which -print 2>/dev/null"
+    with start(home, PYTHON, "/tmp/answers.py", user="om") as guest:
+        migrate(home, guest, 2, "om")
+        assert [says(node, walk) for node in (home, host)] == ["/tmp/which"] * 2
+        assert ask(guest, f"run find /mfs {MOUNT_POINT} -mindepth 1 -maxdepth 1") == ""
+        assert ask(guest, "read /mfs/here/tmp/which") == "node 2"
+    assert says(home, "find /mfs/[0-9] -maxdepth 2 -name which").split() == [f"/mfs/{n}/tmp/which" for n in (1, 2, 3)]
 
 
 def test_concurrent_writes_are_there_after_close(everywhere: Cluster) -> None:
@@ -219,3 +233,31 @@ def test_the_daemons_restart_leaves_no_dead_mount(everywhere: Cluster, number: i
         home.wait_for(lambda: ask(process, "run cat /mfs/home/tmp/which") == "node 1", "the files of node 1 away")
         assert says(home, "grep -c fuse.mfs /proc/mounts") == "1"
         assert says(host, "grep -c fuse.mfs /proc/mounts") == "1"
+
+
+def test_a_plain_mount_becomes_a_link_once_no_job_needs_it(everywhere: Cluster) -> None:
+    """The second change of the settings is what an upgrade does."""
+    home, host = everywhere.nodes[1], everywhere.nodes[2]
+    usual = {node: node.path_of(CONFIG).read_text() for node in (home, host)}
+
+    def restart(added: str) -> None:
+        for node, settings in usual.items():
+            node.path_of(CONFIG).write_text(settings + added)
+            node.kill_daemon(signal.SIGTERM)
+            node.start_daemon()
+
+    def wait_until_mounted_at(path: str) -> None:
+        def is_mounted(node: Node) -> bool:
+            return says(node, "findmnt -nt fuse.mfs -o target") == path and shows_all(node)
+
+        for node in usual:
+            node.wait_for(partial(is_mounted, node), f"the mount at {path}")
+
+    restart("[mfs]\nplain_mount = true\n")
+    wait_until_mounted_at("/mfs")
+    with start(home, PYTHON, "/tmp/answers.py", user="om") as guest:
+        migrate(home, guest, 2, "om")
+        restart("")
+        wait_until_mounted_at("/mfs")
+        assert ask(guest, "read /mfs/here/tmp/which") == "node 2"
+    wait_until_mounted_at(MOUNT_POINT)

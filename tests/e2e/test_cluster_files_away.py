@@ -9,7 +9,7 @@ import pytest
 
 from omlab.process import PIPE
 from tests.support.clusters import configure
-from tests.support.placed_lab import PLACING, PlacedLab, placed_lab, processes_named
+from tests.support.placed_lab import PLACING, PlacedLab, placed_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 WHICH = "/mfs/here/tmp/which"
@@ -37,30 +37,35 @@ def placed_shell_says(lab: PlacedLab, script: str, directory: str = "/tmp") -> s
         return shell.stdout.read().decode().strip()
 
 
-def until_jail_has_mount(lab: PlacedLab) -> None:
-    """A jail that was built before the host's mount never gets it, so have home ask for new ones."""
+def test_the_first_jail_of_a_new_host_has_its_mount(lab: PlacedLab) -> None:
+    assert placed_shell_says(lab, f"cat {WHICH}") == "node 2"
 
-    def is_mounted() -> bool:
-        if placed_shell_says(lab, f"cat {WHICH}") == "node 2":
-            return True
-        for pid in processes_named(lab.host, "om-standing"):
-            lab.host.run(["kill", "-KILL", str(pid)], check=False)
-        return False
 
-    lab.home.wait_for(is_mounted, "the host's /mfs in the jail")
+def test_a_placed_walker_finds_no_node(lab: PlacedLab) -> None:
+    found = placed_shell_says(lab, f"find /mfs /run/openmosix/mnt -maxdepth 3; cat {WHICH}")
+    assert found.splitlines() == ["/mfs", "/run/openmosix/mnt", "/run/openmosix/mnt/mfs", "node 2"]
 
 
 def test_a_job_placed_after_a_restart_of_the_host_s_daemon_gets_no_dead_mount(lab: PlacedLab) -> None:
-    until_jail_has_mount(lab)
     restart_host(lab, "")
-    assert placed_shell_says(lab, "cat /mfs/1/tmp/which") == "node 1"
+    assert placed_shell_says(lab, f"cat /mfs/1/tmp/which {WHICH}") == "node 1\nnode 2"
 
 
 def test_a_placed_job_changes_the_files_of_its_host_there_and_all_others_at_home(lab: PlacedLab) -> None:
-    until_jail_has_mount(lab)
     script = f"echo a > /mfs/here/tmp/own; cat /mfs/1/tmp/which {WHICH}; echo b > /mfs/home/tmp/other; cat {WHICH}"
     assert placed_shell_says(lab, script) == "node 1\nnode 2\nnode 1"
     assert (lab.host.path_of("/tmp/own").read_text(), lab.home.path_of("/tmp/other").read_text()) == ("a\n", "b\n")
+
+
+@pytest.mark.slow
+def test_a_jail_is_replaced_when_its_host_s_mount_comes_late(lab: PlacedLab) -> None:
+    mount_point = "/run/openmosix/mnt/mfs"
+    lab.host.run(["mount", "--bind", "/mnt", mount_point])  # to a new jail, this looks like no mount
+    lab.wait_until_placing()
+    assert placed_shell_says(lab, f"cat {WHICH}") == "node 1"
+    lab.host.run(["umount", mount_point])
+    lab.wait_until_placing()
+    assert placed_shell_says(lab, f"cat {WHICH}") == "node 2"
 
 
 def test_a_job_that_uses_mfs_comes_home_from_a_host_without_it(lab: PlacedLab) -> None:

@@ -32,11 +32,8 @@ class PlacedLab:
         self.home, self.host = cluster.nodes.values()
         self.daemons: dict[Node, NodeProcess] = {}
 
-    def start_daemons(self, *, with_mfs: bool = False) -> None:
-        """Start those that do not run, and wait until a program can be placed.
-
-        `with_mfs`: first wait for the host's /mfs, since a jail that is built earlier has none.
-        """
+    def start_daemons(self) -> None:
+        """Start those that do not run, and wait until a program can be placed."""
         for node in (self.home, self.host):
             if node in self.daemons and self.daemons[node].poll() is not None:
                 self.daemons.pop(node).close()
@@ -44,8 +41,6 @@ class PlacedLab:
                 command = [*PLACING_DAEMON, "-n", "-i", "eth1"]
                 self.daemons[node] = node.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG)
         wait_for_map(self.cluster)
-        if with_mfs:
-            self.host.wait_for(lambda: " /mfs " in self.host.run(["cat", "/proc/mounts"]).stdout, "/mfs")
         self.wait_until_placing()
 
     def wait_until_placing(self) -> None:
@@ -106,7 +101,7 @@ def placed_lab(name: str, migration_settings: str = "", *, is_scaled: bool = Tru
         for node in cluster.nodes.values():
             configure(node, f'{PLACING if is_scaled else _ALL}policy = "none"\n[migration]\n{migration_settings}')
         try:
-            lab.start_daemons(with_mfs=True)
+            lab.start_daemons()
             yield lab
         finally:
             for daemon in lab.daemons.values():

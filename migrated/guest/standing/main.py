@@ -20,7 +20,7 @@ from migrated.guest.standing.shim import StandingShim
 from migrated.jail.guest_records import GuestSpec
 from migrated.linux.process_title import set_title
 from migrated.mfs.client.job_numbers import JobNumbers
-from migrated.mfs.mount_point import mounted_here
+from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.sequence import Order
 from migrated.wire.placed_records import StandingRecords
 from migrated.wire.standing_offer import StandingSpec
@@ -43,7 +43,7 @@ def main() -> int:
     )
     listeners = open_ports(spec)
     server_context(spec.identity)  # cached before the fork, so that the child inherits it
-    root, order = fork_fuse_proxy(spec, listeners.files, JobNumbers(mounted_here(run_dir)))
+    root, order = fork_fuse_proxy(spec, listeners.files, JobNumbers(recorded_mount_point(run_dir)))
     listeners.files.close()
     asyncio.run(_serve(standing, spec, records, listeners, root, order))
     return 0

@@ -36,7 +36,7 @@ from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
 from migrated.mfs.client.held_requests import HeldRequests
-from migrated.mfs.mount_point import device_at, mounted_for, recorded_settings
+from migrated.mfs.mount_point import device_at, mounted_here, recorded_mount_point, recorded_settings
 from migrated.probe.maps import read_status
 from migrated.registry.table import NOT_FOR_COMPILERS, RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite
@@ -52,6 +52,7 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 _CLOSE_TIMEOUT_S = scaled(3.0)
 _LOOK_AGAIN_S = 0.5
+_MOUNT_TIMEOUT_S, _MOUNT_POLL_S = scaled(5.0), 0.05
 
 
 class StandingShim:
@@ -81,6 +82,7 @@ class StandingShim:
         self._mfs = RecallMount(partial(self._enter_mount, Cause.CLUSTER_FILES))
         self._mfs_changes = ClusterChanges(partial(self._enter_mount, Cause.SYSTEM_CALL))
         self._kernel = KernelMounts(partial(self._enter_mount, Cause.SYSTEM_CALL))
+        self._may_have_mfs = False
         self._mfs_device: int | None = None
         self._mfs_settings = recorded_settings(Path(spec.run_dir))
         self._shared: StandingSite | None = None
@@ -106,6 +108,8 @@ class StandingShim:
     async def _build(self, order: BuildJail) -> StandingJail | None:
         """Build the jail.  If that fails, tell home and return None."""
         run_dir, here_ns = Path(self._spec.run_dir), uptimes_ns()
+        is_same_path = bool(order.mfs_at_home) and order.mfs_at_home == recorded_mount_point(run_dir)
+        self._may_have_mfs = is_same_path and not self._spec.has_other_account
         spec = StandingJailSpec(
             mid=self._spec.migration_id,
             work_dir=str(self._records.directory / "jail"),
@@ -113,7 +117,7 @@ class StandingShim:
             hostname=order.hostname,
             domainname=order.domainname,
             clocks_ahead_ns=(order.clocks_ns[0] - here_ns[0], order.clocks_ns[1] - here_ns[1]),
-            mfs=None if self._spec.has_other_account else mounted_for(run_dir, order.mfs_at_home),
+            mfs=await _until_mounted(run_dir) if self._may_have_mfs else None,
             for_compilers=order.for_compilers,
         )
         self._mfs_device = device_at(spec.mfs) if spec.mfs else None
@@ -132,7 +136,7 @@ class StandingShim:
             await self._kernel.cover(jail.init_pid, has_proc=False)
             jail.proc_covers = proc_covers()
             if spec.mfs is not None:
-                await self._mfs_changes.listen(run_dir, jail.init_pid, spec.mfs)
+                await self._mfs_changes.listen(run_dir, jail.init_pid)
             elif order.mfs_at_home:
                 await self._mfs.cover(jail.init_pid, Path(order.mfs_at_home))
             self._shared = site = StandingSite(jail, enclosed_prepare(order.prepare))
@@ -169,7 +173,7 @@ class StandingShim:
 
         def handle(message: Message) -> bool:
             if isinstance(message, StartJob):
-                if why := self._why_outdated(jail):
+                if why := self._why_outdated():
                     self._refuse(message, why)
                 else:
                     self._start(StandingJob(site, message, self._links.open(message.job)))
@@ -210,14 +214,16 @@ class StandingShim:
             return False
         return True
 
-    def _why_outdated(self, jail: StandingJail) -> str:
-        """Why the next job needs a new jail, or "".  /mfs is dead after a restart of the daemon."""
+    def _why_outdated(self) -> str:
+        """Why the next job needs a new jail, or "".  A jail does not get a mount of /mfs that is made later."""
         if self._account.change:
             return self._account.change
-        if recorded_settings(Path(self._spec.run_dir)) != self._mfs_settings:
+        run_dir = Path(self._spec.run_dir)
+        if recorded_settings(run_dir) != self._mfs_settings:
             return "its [mfs] settings have changed"
-        is_dead = not self._jobs and jail.spec.mfs is not None and device_at(jail.spec.mfs) != self._mfs_device
-        return "its jail has an old /mfs" if is_dead else ""
+        if self._may_have_mfs and not self._jobs and device_at(recorded_mount_point(run_dir)) != self._mfs_device:
+            return "its /mfs has been mounted or unmounted since the jail was built"
+        return ""
 
     def _for_each_job(self, act: Callable[[StandingJob], None]) -> None:
         """A job for which `act` fails is killed, since it might run without a lease.  The others are not affected."""
@@ -260,6 +266,14 @@ class StandingShim:
             self._shared.close()
         if self._temporaries is not None:
             self._temporaries.close()
+
+
+async def _until_mounted(run_dir: Path) -> str | None:
+    """The mount point of /mfs, or None if it is not mounted in time.  A new daemon takes jobs before it mounts /mfs."""
+    deadline = now() + _MOUNT_TIMEOUT_S
+    while (mount_point := mounted_here(run_dir)) is None and now() < deadline:
+        await asyncio.sleep(_MOUNT_POLL_S)
+    return mount_point
 
 
 def _look_up(path: bytes) -> None:

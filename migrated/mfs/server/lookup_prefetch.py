@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 JAIL_PATHS: Final = (
     "/proc", "/sys", "/dev/shm", "/usr", "/mfs", "/run/criu.kdat", "/selinux", "/etc/ld.so.preload",
-    "/run/openmosix/hpc",
+    "/run/openmosix/hpc", "/run/openmosix/mnt/mfs",
 )  # fmt: skip
 """The paths that are looked up while a jail is built and CRIU starts in it."""
 _PATHS_MAX: Final = 256
