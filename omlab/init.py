@@ -159,6 +159,7 @@ def _exec_program(request: dict[str, Any], passed: list[int], terminal: int) -> 
             home = entry.pw_dir
             if terminal >= 0:
                 os.fchown(terminal, entry.pw_uid, 5)
+            kernel.inherit_wake_alarm()
             os.initgroups(user, entry.pw_gid)
             os.setresgid(entry.pw_gid, entry.pw_gid, entry.pw_gid)
             os.setresuid(entry.pw_uid, entry.pw_uid, entry.pw_uid)

@@ -31,6 +31,8 @@ _PR_SET_CHILD_SUBREAPER = 36
 # System call numbers of pivot_root, which glibc does not wrap, and rt_sigaction, whose wrapper rejects some signals.
 _NUMBERS = {"x86_64": (155, 13), "aarch64": (41, 134)}
 _SIGNALS_MAX = 64
+_CAPABILITY_VERSION_3 = 0x20080522
+_CAP_WAKE_ALARM = 35
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -82,6 +84,16 @@ def adopt_orphans() -> None:
 def set_process_name(name: str) -> None:
     """Set the name that ps shows, truncated to 15 bytes."""
     _check(_libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0), "prctl NAME")
+
+
+def inherit_wake_alarm() -> None:
+    """Make CAP_WAKE_ALARM inheritable, as pam_systemd does for a desktop's login, unless this process lacks it."""
+    header, halves = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 3 * 2)()
+    _check(_libc.capget(header, halves), "capget")
+    half, bit = divmod(_CAP_WAKE_ALARM, 32)
+    effective, permitted, inheritable = halves[half]
+    halves[half][:] = [effective, permitted, inheritable | permitted & 1 << bit]
+    _check(_libc.capset(header, halves), "capset")
 
 
 def reset_signals() -> None:

@@ -16,6 +16,7 @@ from typing import Final
 
 from migrated.catch.command import read_exec_call
 from migrated.catch.description import JobOwner, ProgramStart
+from migrated.core.login_rights import LOGIN_CAPABILITIES, is_privileged
 from migrated.core.processor import native_argument
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.x86 import WORD
@@ -32,7 +33,6 @@ from migrated.probe.status import ProcessVanished, children_of_thread, confining
 DESCRIPTORS_MAX: Final = 64
 _KINDS: Final = frozenset({"file", "deleted", "pipe", "fifo", "tty", "null", "socket"})
 _NAMESPACES: Final = ("pid", "pid_for_children", "mnt", "net", "ipc", "uts", "user", "time", "cgroup")
-_CAPABILITIES: Final = ("CapInh", "CapPrm", "CapEff", "CapAmb")
 _POLICIES: Final = (os.SCHED_OTHER, os.SCHED_BATCH, os.SCHED_IDLE)
 _PERSONALITY: Final = 0x0020000 | 0x0040000 | 0x0200000  # UNAME26, ADDR_NO_RANDOMIZE, ADDR_COMPAT_LAYOUT
 _SYS_KCMP, _KCMP_FILE, _KCMP_FS = 312, 0, 3
@@ -110,6 +110,8 @@ def _describe(pid: int) -> ProgramStart:
         ignored_signals=int(status["SigIgn"], 16),
         rlimits=[(_signed(soft), _signed(hard)) for soft, hard in rlimits.values()],
         no_new_privileges=status["NoNewPrivs"] != "0",
+        inheritable_capabilities=int(status["CapInh"], 16) & LOGIN_CAPABILITIES,
+        ambient_capabilities=int(status["CapAmb"], 16) & LOGIN_CAPABILITIES,
         attributes=_attributes(pid),
         limits=_limits(pid),
     )
@@ -119,8 +121,10 @@ def _check_privileges(pid: int, owner: JobOwner, status: dict[str, str]) -> None
     if owner.uid == 0:
         is_plain = int(status["CapPrm"], 16) == int(status["CapBnd"], 16) >= int(_own_status()["CapBnd"], 16)
     else:
+        # After an exec, the permitted set differs from the ambient set only if the file has capabilities.
+        has_capabilities = is_privileged(int(status["CapInh"], 16)) or status["CapPrm"] != status["CapAmb"]
         # The files in /proc belong to root if the program may be executed but not read.
-        is_plain = not any(int(status[name], 16) for name in _CAPABILITIES) and os.stat(f"/proc/{pid}/mem").st_uid != 0
+        is_plain = not has_capabilities and os.stat(f"/proc/{pid}/mem").st_uid != 0
     if not is_plain:
         raise StaysHome(NotPlaced.START_PRIVILEGED())
 

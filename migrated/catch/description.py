@@ -71,5 +71,7 @@ class ProgramStart(msgspec.Struct, frozen=True, kw_only=True):
     ignored_signals: int = 0
     rlimits: list[tuple[int, int]] = []  # soft and hard, by RLIMIT_ number; -1: unlimited
     no_new_privileges: bool = False
+    inheritable_capabilities: int = 0  # at most LOGIN_CAPABILITIES
+    ambient_capabilities: int = 0
     attributes: Attributes = msgspec.field(default_factory=Attributes)
     limits: JobLimits = JobLimits()

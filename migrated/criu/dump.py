@@ -35,6 +35,7 @@ from migrated.images.ghost_files import name_ghost_directories, randomize_ghost_
 from migrated.images.hard_links import use_hard_links
 from migrated.images.posix_timers import fire_lost_timers
 from migrated.images.seccomp import forget_filter
+from migrated.images.security_labels import forget_profiles
 from migrated.images.split_pipes import renumber_write_ends
 from migrated.images.syscall_restart import forget_finished_calls, interrupt_calls, restart_calls
 from migrated.images.tcp import correct_windows, mark_established
@@ -42,7 +43,7 @@ from migrated.images.timerfd import rearm_timerfds
 from migrated.linux import syscalls
 from migrated.linux.process_title import set_title
 from migrated.linux.seccomp_notify import is_jail_filter
-from migrated.probe.status import ProcessVanished, descendants
+from migrated.probe.status import ProcessVanished, descendants, security_label
 
 DEFAULT_GHOST_LIMIT_BYTES = 256 << 20
 _DIED = {"ret": -1, "errno": 0, "function": "criu_local_dump"}
@@ -114,6 +115,7 @@ class RunningDump:
             rearm_timerfds(self.request.images_dir)
             mark_semaphores(self.request.images_dir)
             forget_filter(self.request.images_dir, is_jail_filter)
+            forget_profiles(self.request.images_dir, map(security_label, _process_tree(self.request.pid)))
             fired = fire_lost_timers(self.request.images_dir, self.request.pid)
             interrupt_calls(self.request.images_dir, fired)
             return DumpOutcome(images_dir=self.request.images_dir, duration_s=time.monotonic() - self._started_s)

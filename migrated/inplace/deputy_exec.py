@@ -19,6 +19,7 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
+from migrated.core.login_rights import HARMLESS_MODES
 from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
 from migrated.deputy.blob import CODE, SITE_OFFSET
 from migrated.deputy.create import Deputy
@@ -117,7 +118,7 @@ def _restore_rights(process: Tracee, before: ThreadCredentials, label: str) -> N
     process.close()  # its /proc/PID/mem is that of the old program
     if not process.is_64_bit:
         raise OSError(errno.ENOEXEC, "its program is not a 64-bit one")
-    if (now := security_label(process.tid)) not in (label, "unconfined") and not now.endswith("(unconfined)"):
+    if (now := security_label(process.tid)) not in (label, "unconfined") and not now.endswith(HARMLESS_MODES):
         raise OSError(errno.EACCES, f"a security module at home gives its program another label ({now})")
     process.prepare()
     with scratch_in(process) as scratch:

@@ -92,6 +92,7 @@ class StandingHost:
         self.settings = JobSettings()
         self.recalls: set[Callable[[Cause], None]] = set()
         """For each running job, the function that recalls it."""
+        self.sets_capabilities = False
         self._mfs = recorded_mount_point(Path(spec.run_dir))
         self.undo = UndoControl(Path(spec.state_dir), self._mfs)
         self._pages_lock = asyncio.Lock()
@@ -165,6 +166,7 @@ class StandingHost:
             raise GuestFailed(answer)
         if not isinstance(answer, JailBuilt):
             raise BadMessage(f"{type(answer).__name__} out of turn")
+        self.sets_capabilities = answer.sets_capabilities
         self.lease.answered(now())
         there, port = self._reservation.destination, self._reservation.ports.control
         self._link.survive_outages(partial(restore_link, self._link, there, port, spec.identity, self.lease, 0))

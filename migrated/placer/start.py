@@ -68,6 +68,8 @@ async def take_resources(home: JobState, session: HostSession, profile: ProgramP
 
 async def until_ready(home: JobState, session: HostSession, host: StandingHost, timeout_s: float) -> None:
     """Send the order, and wait until the program needs only Go.  Raises StaysHome."""
+    if home.placement.order.program.ambient_capabilities and not host.sets_capabilities:
+        raise StaysHome(NotPlaced.START_HOST_FAILED(node=host.node, error="its release would drop CAP_WAKE_ALARM"))
     try:
         async with asyncio.timeout(timeout_s):
             host.start(home.placement.order)

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from migrated.core.login_rights import is_enforcing
 from migrated.core.watched_threads import WATCHED
 from migrated.linux.procfs import TaskPath, read_proc, read_stat_line, status_field, status_fields
 from omprotocol.errors import MosixError
@@ -186,7 +187,7 @@ def sigill_tracer_of(pid: int) -> int:
 def confining_label(pid: int) -> str:
     """The AppArmor profile or SELinux context that confines the process, unless it is the caller's too; else ""."""
     label = security_label(pid)
-    return "" if "unconfined" in label or label == security_label("self") else label
+    return label if is_enforcing(label) and label != security_label("self") else ""
 
 
 def security_label(task: TaskPath) -> str:

@@ -7,13 +7,17 @@ error: it must never run at home with different credentials. Source: credentials
 
 from __future__ import annotations
 
+import ctypes
 import errno
+import os
 import struct
 from collections.abc import Iterator
 
 import msgspec
 
+from migrated.core.login_rights import is_privileged
 from migrated.core.x86 import WORD, Call
+from migrated.linux.libc import libc
 from migrated.probe.maps import read_status
 from migrated.ptrace.tracee import Tracee
 
@@ -43,6 +47,10 @@ class ThreadCredentials(msgspec.Struct, array_like=True, frozen=True):
     ambient: int
     securebits: int
     no_new_privs: int
+
+    def belong_to(self, uid: int, gid: int) -> bool:
+        """Whether the thread has only these IDs, and no more capabilities than a login of that user."""
+        return (set(self.uids), set(self.gids)) == ({uid}, {gid}) and not (uid and is_privileged(self.permitted))
 
 
 def read_thread_credentials(tracee: Tracee) -> ThreadCredentials:
@@ -90,6 +98,14 @@ def set_thread_credentials(tracee: Tracee, wanted: ThreadCredentials, scratch: i
         tracee.call(number, *words)
     if (reached := read_thread_credentials(tracee)) != wanted:
         raise OSError(errno.EPERM, f"thread {tracee.tid} would have other rights: {reached} instead of {wanted}")
+
+
+def set_own_credentials(wanted: ThreadCredentials) -> None:
+    """Give this process, which has one thread, the credentials `wanted`. Raises OSError."""
+    for number, *arguments in credential_calls(credentials_of(os.getpid(), 0), wanted):
+        words = (one if isinstance(one, bytes) else ctypes.c_long(one) for one in (*arguments, 0, 0, 0))
+        if libc.syscall(number, *words) < 0:
+            raise OSError(ctypes.get_errno(), f"{number.name.lower()}: {os.strerror(ctypes.get_errno())}")
 
 
 def remains_after_exec(before: ThreadCredentials, after: ThreadCredentials) -> ThreadCredentials:

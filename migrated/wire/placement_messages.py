@@ -43,7 +43,9 @@ class BuildJail(Message, tag="BuildJail"):
 
 
 class JailBuilt(Message, tag="JailBuilt"):
-    """From the host: jobs can start."""
+    """From the host: jobs can start.  Hosts up to release e5507c1e ignore the capabilities in a ProgramStart."""
+
+    sets_capabilities: bool = False
 
 
 class StartJob(Message, tag="StartJob"):

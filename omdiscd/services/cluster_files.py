@@ -108,7 +108,7 @@ class ClusterFiles:
                 await next_beat(PACE.of(LOOK_S))
         finally:
             self._end(SERVER)
-            if not self._admin.migration.guests():
+            if not (self._admin.migration.guests() or self._admin.migration.away()):  # their jails would lose /mfs
                 self._end(CLIENT)
 
     def _settle_mount_point(self) -> bool:

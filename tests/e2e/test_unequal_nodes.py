@@ -162,8 +162,9 @@ def test_a_job_on_a_host_of_the_second_release_outlives_its_upgrade(nodes: list[
 
 def placed_job(home: Node, host: Node, user: str, *options: str) -> NodeProcess:
     """Start jobs until one is placed: the first ones may come before the catcher or the link is ready."""
+    as_by_ssh = "setpriv", "--inh-caps=-all"  # earlier releases place nothing from a desktop's login
     for _ in range(20):
-        process = start(home, "mosrun", *options, f"-{host.number}", PYTHON, "/tmp/answers.py", user=user)
+        process = start(home, *as_by_ssh, "mosrun", *options, f"-{host.number}", PYTHON, "/tmp/answers.py", user=user)
         if is_placed(home, process.pid):
             return process
         process.close()

@@ -145,6 +145,8 @@ def _adopt(job: SavedJob) -> None:
             was = thread.rights
             thread.rights = replace(
                 own,
+                inheritable=own.inheritable & was.inheritable,
+                ambient=own.ambient & was.ambient,
                 permitted=own.permitted & was.permitted,
                 effective=own.effective & was.effective,
                 bounding=own.bounding & was.bounding,

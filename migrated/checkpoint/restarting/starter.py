@@ -28,13 +28,14 @@ from migrated.checkpoint.restarting.id_server import is_any_taken, serve_ids
 from migrated.checkpoint.restarting.needs import JobNeeds, NoRestart, read_needs
 from migrated.checkpoint.restarting.order import StartOrder
 from migrated.checkpoint.restarting.restarter_title import ROLE
+from migrated.core.login_rights import LOGIN_CAPABILITIES
 from migrated.linux import fs_syscalls, syscalls
 from migrated.linux.cgroups import groups_of
 from migrated.linux.clock import CLONE_NEWTIME, advance_clocks, uptimes_ns
 from migrated.linux.process_title import set_title
 from migrated.probe.sched_attributes import add_process_attributes, attributes_of_thread
-from migrated.probe.status import read_facts, read_rlimits
-from migrated.ptrace.capabilities import credentials_of
+from migrated.probe.status import read_rlimits
+from migrated.ptrace.capabilities import ThreadCredentials, credentials_of, set_own_credentials
 from migrated.ptrace.tracee import raw_syscall
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -54,8 +55,8 @@ class _Inheritance:
     """What a child of the caller would get from it."""
 
     def __init__(self, order: StartOrder) -> None:
-        pid, self._uid, self._gid = order.caller.pid, order.caller.uid, order.caller.gid
-        self._groups, self._limits = read_facts(pid).groups, read_rlimits(pid)
+        pid = order.caller.pid
+        self._rights, self._limits = _rights_of_child(pid), read_rlimits(pid)
         self._cgroups = {one.path for one in groups_of(pid)} - {one.path for one in groups_of()}
         self._nice, self._processors = os.getpriority(os.PRIO_PROCESS, pid), os.sched_getaffinity(pid)
         self._attributes = attributes_of_thread(pid)
@@ -84,16 +85,26 @@ class _Inheritance:
         for number, limits in self._limits.items():
             soft, hard = (one if may_raise else min(one, own[number][1]) for one in limits)
             resource.setrlimit(number, (_as_rlimit(soft), _as_rlimit(hard)))
-        os.setgroups(self._groups)
-        os.setresgid(self._gid, self._gid, self._gid)
-        os.setresuid(self._uid, self._uid, self._uid)
-        if self._uid and credentials_of(os.getpid(), 0).permitted:
-            raise PermissionError("the daemon's secure bits would leave it capabilities")
+        set_own_credentials(self._rights)
         with contextlib.suppress(OSError):  # then no process here can use a keyring
             raw_syscall(_SYS_KEYCTL, _JOIN_SESSION_KEYRING, 0)  # or it would possess the daemon's
         if (child := os.fork()) == 0:  # setresuid(2) does not enforce RLIMIT_NPROC
             os._exit(0)
         os.waitpid(child, 0)
+
+
+def _rights_of_child(pid: int) -> ThreadCredentials:
+    """The ids of a checked caller.  Of an ordinary user's capabilities, only those of a login are passed on."""
+    caller, own = credentials_of(pid, 0), credentials_of(os.getpid(), 0)
+    passed_on = LOGIN_CAPABILITIES & own.permitted
+    permitted = caller.ambient & passed_on if caller.uids[0] else own.permitted
+    return msgspec.structs.replace(
+        caller,
+        inheritable=caller.inheritable & passed_on,
+        ambient=caller.ambient & passed_on,
+        permitted=permitted,
+        effective=permitted,
+    )
 
 
 def main() -> None:

@@ -49,7 +49,11 @@ class CopyRules:
 
 def _limit_mib(pid: int) -> int:
     """The setting of the saving command, or else that of the job, which keeps it across restarts."""
-    entries = (os.fsdecode(entry).partition("=") for entry in read_proc(pid, "environ").split(b"\0"))
+    try:
+        environment = read_proc(pid, "environ")
+    except PermissionError:  # the job has a desktop's CAP_WAKE_ALARM, and this command has not
+        environment = b""
+    entries = (os.fsdecode(entry).partition("=") for entry in environment.split(b"\0"))
     text = os.environ.get(LIMIT_VARIABLE) or next((value for name, _, value in entries if name == LIMIT_VARIABLE), "")
     if text and not text.isdecimal():
         raise MosixError("usage", f"{LIMIT_VARIABLE} must be a number of MiB, not {text!r}")

@@ -15,6 +15,7 @@ from pathlib import Path
 from migrated.checkpoint.file.records import IDS_MAX, OuterDescriptor, SavedJob
 from migrated.checkpoint.restarting.restarter_title import is_restarter_as_init
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.login_rights import is_privileged
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import listed
 from migrated.inplace.fd_diff import plan_descriptors
@@ -92,8 +93,8 @@ def _check_rights(state: BodyState, job: SavedJob) -> None:
     if state.dumpable != 1:
         raise Unsavable(f"process {state.pid} has closed its memory to its user")
     for rights in (thread.rights for thread in state.threads):
-        usual = {job.uid}, {job.gid}, 0 if job.uid else rights.bounding, 0
-        if (set(rights.uids), set(rights.gids), rights.permitted, rights.securebits) != usual:
+        is_unusual = is_privileged(rights.permitted) if job.uid else rights.permitted != rights.bounding
+        if is_unusual or (set(rights.uids), set(rights.gids), rights.securebits) != ({job.uid}, {job.gid}, 0):
             raise Unsavable(f"process {state.pid} has other ids or capabilities than its user")
 
 
@@ -105,8 +106,7 @@ def _obstacles(found: Survey, user: Credentials, outer_links: set[str]) -> Itera
     pairs = {inode for inode, one in unix_sockets().items() if not one.name} if has_sockets else set()
     for one in found.all_processes:
         pid = one.facts.pid
-        rights = credentials_of(pid, 0)
-        if (set(rights.uids), set(rights.gids)) != ({user.uid}, {user.gid}) or (user.uid and rights.permitted):
+        if not credentials_of(pid, 0).belong_to(user.uid, user.gid):
             yield f"process {pid} has other ids or capabilities than this command"
         if read_path(f"/proc/{pid}/cwd").endswith(DELETED):
             yield f"the working directory of process {pid} has been removed"

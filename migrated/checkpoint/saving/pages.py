@@ -95,9 +95,7 @@ class PageSender:
 
 def _is_open_to(user: Credentials, pid: int) -> bool:
     """Whether the kernel would let the user read its memory.  The file belongs to root if it is not dumpable."""
-    rights = credentials_of(pid, 0)
-    is_own = (set(rights.uids), set(rights.gids)) == ({user.uid}, {user.gid}) and not (user.uid and rights.permitted)
-    return is_own and os.stat(f"/proc/{pid}/mem").st_uid == user.uid
+    return credentials_of(pid, 0).belong_to(user.uid, user.gid) and os.stat(f"/proc/{pid}/mem").st_uid == user.uid
 
 
 def _own_runs(pid: int, state: BodyState) -> Iterator[Run]:

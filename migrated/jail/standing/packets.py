@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from migrated.catch.description import FileVersion, ProgramStart
+from migrated.core.login_rights import is_privileged
 from migrated.mfs.protocol.inherited_paths import inherited_number
 from migrated.probe.fds import Descriptor
 
@@ -27,7 +28,7 @@ DESCRIPTORS_MAX: Final = 64
 SIGINFO_BYTES: Final = 128
 _WORDS_MAX, _RLIMITS, _NONE = (1 << 17) - 2, 16, -1
 _PID_MAX, _ID_MAX, _GROUPS_MAX, _FD_MAX, _NAME_BYTES_MAX = 1 << 22, (1 << 32) - 2, 65536, 1 << 20, 4096
-_REQUEST: Final = struct.Struct(f"=13q2Q5q3q14q8q{2 * _RLIMITS}q")
+_REQUEST: Final = struct.Struct(f"=13q4Q5q3q14q8q{2 * _RLIMITS}q")
 _DESCRIPTOR: Final = struct.Struct("=6qQ")
 _COVER: Final = struct.Struct("=4q")
 _COMMAND: Final = struct.Struct(f"=5q{SIGINFO_BYTES}s")
@@ -170,6 +171,7 @@ def _check(start: ProgramStart, children: range) -> None:
     _require(1 < children.start < children.stop <= _PID_MAX, "the range of PIDs for its children is invalid")
     _require(not any(one in children for one in ids), "the range of PIDs for its children is in use")
     _require(all(0 <= one <= _ID_MAX for one in (owner.uid, owner.gid, *owner.groups)), "a user id is out of range")
+    _require(not is_privileged(start.inheritable_capabilities | start.ambient_capabilities), "it has capabilities")
     _require(len(owner.groups) <= _GROUPS_MAX, "it has too many groups")
     _require(len(start.arguments) + len(start.environment) <= _WORDS_MAX, "it has too many arguments")
     _require(len(start.rlimits) == _RLIMITS, "its resource limits are incomplete")
@@ -194,7 +196,7 @@ def _header(start: ProgramStart, setting: JobSetting, request: _Request) -> list
         *(start.umask, start.nice, start.attributes.personality, start.no_new_privileges),
         is_controlling and start.foreground_pgid == start.pgid,
         max((one.fd + 1 for one in start.descriptors), default=0),
-        *(start.blocked_signals, start.ignored_signals),
+        *(start.blocked_signals, start.ignored_signals, start.inheritable_capabilities, start.ambient_capabilities),
         *slots,
         request.string(start.directory),
         request.string(start.path),

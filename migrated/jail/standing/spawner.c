@@ -12,6 +12,7 @@
 #include <asm/ioctls.h>
 #include <asm/stat.h>
 #include <asm/unistd.h>
+#include <linux/capability.h>
 #include <linux/errno.h>
 #include <linux/fcntl.h>
 #include <linux/filter.h>
@@ -42,7 +43,7 @@ struct descriptor { long number; slot given; long copy_of; place path; long flag
 struct cover { place file, target; struct span text; };
 struct request {
     long pid, ppid, pgid, sid, parent, uid, gid, umask, nice, personality, no_new_privileges, is_foreground, spare_fd;
-    unsigned long blocked, ignored;
+    unsigned long blocked, ignored, inheritable, ambient;
     slot go, cgroup, devpts, first_tasks_file, tasks_files_end;
     place directory, path, terminal;
     struct span last_pid, groups, filter, arguments, environment, descriptors, covers;
@@ -152,12 +153,28 @@ static void arrange_descriptors(void) {
     }
 }
 
+/* After a change of user that has kept the permitted set.  Only root keeps more than the ambient set. */
+static void set_capabilities(void) {
+    struct __user_cap_header_struct header = {.version = _LINUX_CAPABILITY_VERSION_3};
+    struct __user_cap_data_struct halves[2];
+    must("read the capabilities", CALL(capget, &header, halves));
+    for (int half = 0; half < 2; half++) {
+        halves[half].inheritable = job.inheritable >> 32 * half;
+        if (job.uid) halves[half].permitted = halves[half].effective = job.ambient >> 32 * half;
+    }
+    must("set the capabilities", CALL(capset, &header, halves));
+    for (int number = 0; number < 64; number++)
+        if (job.ambient >> number & 1) must("set the capabilities", CALL(prctl, PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, number));
+}
+
 static void become_user(void) {
     for (int resource = 0; resource < RLIMITS; resource++)
         must("set a resource limit", CALL(setrlimit, resource, &job.rlimits[resource]));
     must("set the groups", CALL(setgroups, job.groups.count, AT(job.groups.start)));
     must("set the group", CALL(setresgid, job.gid, job.gid, job.gid));
+    must("keep the capabilities", CALL(prctl, PR_SET_KEEPCAPS, 1)); /* until the execve */
     must("set the user", CALL(setresuid, job.uid, job.uid, job.uid));
+    set_capabilities();
     if (job.no_new_privileges) must("set no_new_privs", CALL(prctl, PR_SET_NO_NEW_PRIVS, 1));
     CALL(umask, job.umask);
 }

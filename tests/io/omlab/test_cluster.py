@@ -67,8 +67,8 @@ def test_nodes_have_their_own_namespaces_and_a_common_key(cluster: Cluster) -> N
 
 def test_the_ordinary_user_has_a_home_and_no_rights(cluster: Cluster) -> None:
     node = cluster.nodes[2]
-    told = node.run(["sh", "-c", "id -u; id -un; pwd; touch mine; grep CapEff /proc/self/status"], user="om").stdout
-    assert told.split() == ["1000", "om", "/home/user", "CapEff:", "0000000000000000"]
+    told = node.run(["sh", "-c", "id -u; id -un; pwd; touch mine; grep 'Cap[IE]' /proc/self/status"], user="om").stdout
+    assert told.split() == ["1000", "om", "/home/user", "CapInh:", "0000000800000000", "CapEff:", "0000000000000000"]
     assert node.path_of("/home/user/mine").stat().st_uid == 1000
     assert node.run(["cat", "/etc/openmosix/cluster.key"], user="om", check=False).returncode != 0
 

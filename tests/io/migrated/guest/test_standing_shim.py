@@ -173,7 +173,7 @@ async def home(tmp_path: Path) -> AsyncIterator[Home]:
         try:
             (shared := Prepare({}, [])).add(describe_home(tmp_path))
             link.post(BuildJail("homenode", "", uptimes_ns(), LEASE_S, LIMIT_S, enclose(shared)))
-            assert await link.receive() == JailBuilt()
+            assert await link.receive() == JailBuilt(sets_capabilities=True)
             serving = asyncio.create_task((one := Home(link, records, Path(directory), gate.fileno())).serve())
             yield one
             serving.cancel()

@@ -1,0 +1,21 @@
+"""Remove AppArmor profiles that enforce nothing from the images.
+
+CRIU stores only the name of a profile.  Its restore fails on a node that has no profile of that name, and on another
+node the name may belong to a profile that does enforce something.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from migrated.core.login_rights import HARMLESS_MODES
+from migrated.images.image import edit_core, images_of
+
+
+def forget_profiles(images_dir: str, labels: Iterable[str]) -> None:
+    """`labels`: those of the dumped processes, such as "name (complain)".  Raises ValueError, OSError."""
+    names = {label.partition(" ")[0] for label in labels if label.endswith(HARMLESS_MODES)}
+    for image in images_of(images_dir, "core-") if names else ():
+        with edit_core(image) as core:
+            if core.thread_core.creds.lsm_profile in names:
+                core.thread_core.creds.ClearField("lsm_profile")
