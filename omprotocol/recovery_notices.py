@@ -23,6 +23,18 @@ def why_waiting(pid: int, why_lost: str, why_lost_code: str) -> str:
     return f"It cannot be recovered{' unasked' if advice else ''}: {why_lost}.{advice}"
 
 
+def stuck_pool_notice(group: int) -> str:
+    """For a worker in this process group that waits for its host, and cannot be recovered.  Has no final full stop."""
+    return f"Its whole pool is stuck meanwhile, and killing only the worker may leave it so. {pool_end_advice(group)}"
+
+
+def pool_end_advice(group: int) -> str:
+    """A pool replaces its workers, so a list of PIDs would not do.  Has no final full stop."""
+    if group <= 1:  # kill(1) gives -0 and -1 other meanings
+        return "To end the pool, kill its main process and then all its workers"
+    return f"To end the pool and the rest of its process group, run `kill -9 -{group}`"
+
+
 def kept_files_notice(pid: int, directory: str) -> str:
     """Where the files are that a rollback has taken away."""
     return f"What process {pid} had written since its recovery point is kept in {directory} for {SET_ASIDE_DAYS} days."

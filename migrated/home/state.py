@@ -74,6 +74,7 @@ from migrated.wire.requests import Destination
 from omprotocol.certificates import Identity
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
+from omprotocol.recovery_notices import stuck_pool_notice
 
 _log = logging.getLogger(__name__)
 BodyEvent = BodyEnded | DescendantGone | DescendantStopped | BodyStopped | BodyContinued | EndOfInput | Broken | Closed
@@ -245,9 +246,16 @@ class HomeState:
         return self.session is not None and self.lease.has_lapsed(now())
 
     @property
+    def shares_semaphores(self) -> bool:
+        """Whether the tree shares semaphores with processes at home, as a pool's worker does."""
+        return self.lock_use is not None
+
+    @property
     def outlook(self) -> LossOutlook:
         """What the loss of its host would mean for the tree now."""
-        return self.points.outlook(self.worked_until_s)
+        outlook = self.points.outlook(self.worked_until_s)
+        is_stuck = self.shares_semaphores and self.is_waiting and self.points.point is None
+        return outlook.with_remark(stuck_pool_notice(self.tree.facts.pgid)) if is_stuck else outlook
 
     @property
     def worked_until_s(self) -> float:

@@ -57,6 +57,11 @@ class Message(msgspec.Struct, tag_field="t"):
     holds_packets: ClassVar[bool] = False
     """Later network packets must not overtake it."""
 
+    @property
+    def is_harmless(self) -> bool:
+        """Whether it takes nothing from home and changes nothing there, so that a recovery point stays valid."""
+        return not self.is_effect
+
 
 class Section(msgspec.Struct):
     """Fields that one resource kind adds to the message classes in `carriers`.  Every field needs a default.

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from omlab.process import PIPE, TERMINAL, NodeProcess
+from tests.e2e.conftest import PROGRAMS
 from tests.support.clusters import ask
 from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
 from tests.support.fault_lab import PYTHON, FaultLab, Mover, held
@@ -393,6 +394,39 @@ def test_the_user_of_a_waiting_job_is_told_on_the_controlling_terminal(lab: Faul
             assert re.search(rb"cannot be recovered: .*socket.* if the node returns within 23 h 59 min", notice)
             lab.home.run(["kill", "-9", str(pid)], user="om")
             assert process.wait() == 128 + signal.SIGKILL
+
+
+@pytest.mark.parametrize("kind", ["pool", slow("executor"), slow("joblib")])
+def test_the_workers_of_a_pool_are_recovered_in_a_task_and_between_tasks(lab: FaultLab, kind: str) -> None:
+    with _pool_with_workers_away(lab, kind) as (pool, workers):
+        lab.home.wait_for(lambda: not any(outlook(lab.home, pid)["why_lost"] for pid in workers), "their points")
+        with silent_host(lab):
+            os.write(pool.terminal, b"more tasks\n")
+            assert b"[0, 1, 4, 9, 16, 25]" in _read_until(pool.terminal, b"done")
+        assert pool.wait() == 0
+
+
+def test_the_user_of_a_stuck_pool_is_told_how_to_end_it(rare: FaultLab) -> None:
+    with _pool_with_workers_away(rare, "pool") as (pool, workers):
+        command = f"kill -9 -{pool.pid}"
+        with silent_host(rare):
+            rare.home.wait_for(lambda: outlook(rare.home, workers[0]).get("waiting"), "the end of its lease")
+            assert command in rare.home.run(["mosctl", "explain", str(workers[0])]).stdout
+            crash_guests(rare.host)
+        assert b"whole pool" in _read_until(pool.terminal, command.encode())
+        rare.home.run(["sh", "-c", command], user="om")
+        assert pool.wait() == -signal.SIGKILL
+
+
+@contextlib.contextmanager
+def _pool_with_workers_away(lab: FaultLab, kind: str) -> Iterator[tuple[NodeProcess, list[int]]]:
+    lab.home.path_of("/tmp/long_task.py").write_bytes((PROGRAMS / "long_task.py").read_bytes())
+    argv = [PYTHON, "/tmp/long_task.py", kind]
+    with lab.home.popen(argv, user="om", stdin=TERMINAL, stdout=TERMINAL, stderr=TERMINAL) as pool:
+        workers = [int(pid) for pid in re.findall(rb"\d+", _read_until(pool.terminal, b"."))]
+        for pid in workers:
+            ask(lab.home, "migrate", pid=pid, to=2)
+        yield pool, workers
 
 
 def test_an_attempt_at_a_point_does_not_show_in_a_fifo(lab: FaultLab) -> None:

@@ -28,6 +28,10 @@ class LossOutlook(msgspec.Struct, frozen=True):
     def losing(cls, why: Reason) -> LossOutlook:
         return cls(None, str(why.to_wire()["sentence"]), why.code)
 
+    def with_remark(self, sentence: str) -> LossOutlook:
+        """A copy in which `sentence` follows the reason."""
+        return msgspec.structs.replace(self, why_lost=f"{self.why_lost}. {sentence}")
+
     def as_fields(self) -> dict[str, Any]:
         """Its part of a row in the control protocol."""
         return msgspec.structs.asdict(self)

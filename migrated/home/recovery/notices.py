@@ -11,7 +11,7 @@ from migrated.mfs.server.undo.control import Undone
 from migrated.wire.loss_records import LossRecord, report_loss
 from omprotocol.durations import rough_duration
 from omprotocol.reason import Reason, as_utf8
-from omprotocol.recovery_notices import kept_files_notice, why_waiting
+from omprotocol.recovery_notices import kept_files_notice, pool_end_advice, stuck_pool_notice, why_waiting
 
 _log = logging.getLogger(__name__)
 
@@ -66,6 +66,10 @@ def announce_loss(home: HomeState, why: Reason, how: str = "no sign of life") ->
     report_loss(home.run_dir, LossRecord(home.record.uid, node, is_recovered=False))
     cause = "cannot be recovered" if home.is_given_up else f"was lost with node {node}"
     show(home, f"process {home.pid} {cause}, and is killed: {why}.")
+    if home.shares_semaphores:
+        advice = pool_end_advice(home.tree.facts.pgid)
+        _log.error("process.pool_stuck", extra={"pid": home.pid, "advice": advice})
+        show(home, f"the whole pool of process {home.pid} is now stuck, unless it reports an error. {advice}.")
 
 
 def announce_end_of_children(home: HomeState) -> None:
@@ -85,6 +89,8 @@ def announce_wait(home: HomeState, why: Reason) -> None:
     else:
         state, outlook = f"waits for node {node}, which is silent", f"It goes on if the node returns within {kept_for}."
     obstacle, ending = why_waiting(home.pid, str(why), why.code), f"To end it now and keep its files: kill -9 {pids}"
+    if home.shares_semaphores:
+        ending = f"{stuck_pool_notice(home.tree.facts.pgid)}."
     show(home, f"process {home.pid} ({home.tree.facts.comm}) {state}. {obstacle} {outlook} {ending}")
 
 

@@ -68,8 +68,7 @@ def treatment_to_body(message: Message, relays: HomeRelays) -> Treatment | Reaso
 
 
 def _is_harmless(message: Message) -> bool:
-    """Whether it takes nothing from home, and changes nothing there."""
-    return type(message) in _ORDERS or not message.is_effect
+    return type(message) in _ORDERS or message.is_harmless
 
 
 def _unknown(message: Message) -> Reason:

@@ -1,11 +1,13 @@
 """The messages and the section of semaphores that stay at home.  Pure.
 
-Answers are urgent: a move waits for the calls in progress, and so for them.
+Answers are urgent: a move waits for the calls in progress, and so for them.  Waiting is harmless, so a worker keeps its
+recovery point until it gets a lock or data.
 """
 
 from __future__ import annotations
 
 import enum
+import errno
 from typing import Final
 
 from migrated.wire.messages import Delivery, Message, Prepare, Section
@@ -48,6 +50,10 @@ class SemaphoreCall(Message, tag="SemaphoreCall"):
     operation: Operation
     cpu_s: float | None = None
 
+    @property
+    def is_harmless(self) -> bool:
+        return self.operation is Operation.WAIT
+
 
 class SemaphoreResult(Message, tag="SemaphoreResult"):
     """From home: the value, or 0, or a negative errno.  After EAGAIN for WAIT or POST, a SemaphoreReady follows.
@@ -61,11 +67,16 @@ class SemaphoreResult(Message, tag="SemaphoreResult"):
     result: int
     outdated: list[int] = []
 
+    @property
+    def is_harmless(self) -> bool:
+        return self.result == -errno.EAGAIN
+
 
 class SemaphoreReady(Message, tag="SemaphoreReady"):
     """From home: the threads that wait at this semaphore are to repeat their calls."""
 
     delivery = Delivery.URGENT
+    is_harmless = True
     semaphore: int
 
 
@@ -73,6 +84,7 @@ class PipeFilled(Message, tag="GuardedPipeFilled"):
     """From home: a guarded pipe has data.  Not repeated until the next PipeWanted."""
 
     delivery = Delivery.STREAM
+    is_harmless = True
     relay: int
 
 
@@ -82,6 +94,7 @@ class PipeWanted(Message, tag="GuardedPipeWanted"):
     `is_awaited`: an intercepted call waits for the answer.  Other requests get no data during a move.
     """
 
+    is_harmless = True
     relay: int
     count: int
     is_awaited: bool = False
@@ -94,3 +107,7 @@ class PipeData(Message, tag="GuardedPipeData"):
     is_observable = True
     relay: int
     data: bytes
+
+    @property
+    def is_harmless(self) -> bool:
+        return not self.data

@@ -1,0 +1,52 @@
+"""A pool with one worker in a long task, one that holds the empty queue's lock, and one that waits for that lock.
+
+The argument is "pool", "executor" or "joblib".  It prints the workers' PIDs.  After a line of input it adds more tasks,
+lets the long task end, and prints all results.
+"""
+
+import concurrent.futures
+import multiprocessing
+import os
+import sys
+import tempfile
+import time
+
+WORKERS = 3
+
+
+def pid():
+    time.sleep(0.1)
+    return os.getpid()
+
+
+def square(number, flag):
+    while not os.path.exists(flag):
+        time.sleep(0.2)
+    return number * number
+
+
+def submitter(kind):
+    """Returns a function that starts a task, and that in turn returns a function which waits for the result."""
+    if kind == "pool":
+        pool = multiprocessing.Pool(WORKERS)
+        return lambda function, *arguments: pool.apply_async(function, arguments).get
+    if kind == "joblib":
+        from joblib.externals.loky import get_reusable_executor
+
+        executor = get_reusable_executor(WORKERS, timeout=300)
+    else:
+        executor = concurrent.futures.ProcessPoolExecutor(WORKERS)
+    return lambda *task: executor.submit(*task).result
+
+
+if __name__ == "__main__":
+    submit, workers = submitter(sys.argv[1]), set()
+    while len(workers) < WORKERS:
+        workers |= {wait() for wait in [submit(pid) for _ in range(WORKERS)]}
+    with tempfile.TemporaryDirectory() as directory:
+        waits = [submit(square, 0, f"{directory}/flag")]
+        print(*workers, ".", flush=True)
+        input()
+        waits += [submit(square, number, directory) for number in range(1, 6)]
+        os.mkdir(f"{directory}/flag")
+        print([wait() for wait in waits], "done", flush=True)
