@@ -17,6 +17,7 @@ from migrated.core.inet_options import MULTICAST, OF_IP, OF_IPV6, OF_SOCKET, OF_
 
 Option = tuple[int, int, bytes]
 """Level, number and value."""
+RESET_AT_CLOSE: Option = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
 _Name = tuple[int, int]
 
 _PEEK_OFFSET, _LOCKED_BUFFERS = 42, 72

@@ -37,6 +37,7 @@ class UnixSocket(msgspec.Struct, frozen=True):
     `name`: the address to which it is bound, or b"".
     `shutdown`: 1 if it no longer receives, 2 if it no longer sends, 3 for both.
     `file`: the lower 32 bits of the inode number of its socket file; 0 if it has none.
+    `backlog`: for a listener, what listen(2) has given it.
     """
 
     inode: int
@@ -47,6 +48,7 @@ class UnixSocket(msgspec.Struct, frozen=True):
     name: bytes = b""
     shutdown: int = 0
     file: int = 0
+    backlog: int = 0
 
     @property
     def listens(self) -> bool:
@@ -95,8 +97,8 @@ def parse_socket(payload: bytes) -> UnixSocket:
     _, kind, state, _, inode, _, _ = _SOCKET.unpack_from(payload)
     values = attributes(payload[_SOCKET.size :])
 
-    def number(attribute: int) -> int:
-        return int.from_bytes(values.get(attribute, b"")[:4], sys.byteorder)
+    def number(attribute: int, at: int = 0) -> int:
+        return int.from_bytes(values.get(attribute, b"")[at : at + 4], sys.byteorder)
 
     name = values.get(_NAME, b"")
     return UnixSocket(
@@ -108,4 +110,5 @@ def parse_socket(payload: bytes) -> UnixSocket:
         name if name.startswith(b"\0") else name.removesuffix(b"\0"),
         number(_SHUTDOWN),
         number(_FILE),
+        number(_QUEUES, 4) if state == LISTENS else 0,
     )

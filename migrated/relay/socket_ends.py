@@ -290,8 +290,10 @@ def unread_in(sock: socket.socket, *, with_sender: bool = False, keep: bool = Fa
 
 def enlarge_send_buffer(sock: socket.socket) -> None:
     """Enlarge the send buffer, so that the socket can forward whatever another socket could send."""
-    with contextlib.suppress(PermissionError):
+    try:
         sock.setsockopt(socket.SOL_SOCKET, _SEND_BYTES_FORCED, _SEND_BUFFER_BYTES)
+    except PermissionError:  # a user gets as much as net.core.wmem_max allows
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
 
 
 def attach_descriptors(channel: DescriptorChannel, sink: Sink | None) -> list[int]:

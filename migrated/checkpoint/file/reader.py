@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from migrated.checkpoint.file import frames
+from migrated.checkpoint.file.channels import JobChannels
 from migrated.checkpoint.file.contents import copy_range
 from migrated.checkpoint.file.frames import PLACE, CheckpointFrame, damaged, read_frames
 from migrated.checkpoint.file.records import ID_LIMIT, IDS_MAX, JobFate, SavedFile, SavedFiles, SavedJob
@@ -20,6 +21,7 @@ from migrated.core.msgpack_paths import decode
 
 _Record = TypeVar("_Record")
 _JOB: Final = msgspec.msgpack.Decoder(SavedJob)
+_CHANNELS: Final = msgspec.msgpack.Decoder(JobChannels)
 _FILES: Final[msgspec.msgpack.Decoder[list[SavedFile]]] = msgspec.msgpack.Decoder(SavedFiles)
 
 
@@ -33,6 +35,7 @@ class CheckpointFile:
     source: BufferedIOBase
     fate: JobFate
     job: SavedJob
+    channels: JobChannels
     files: list[SavedFile]
     pieces: dict[int, list[tuple[int, int, int]]]
     memory_bytes: int
@@ -77,11 +80,14 @@ def read_checkpoint(source: BufferedIOBase, *, checks_pages: bool = True) -> Che
     fate, job = read_beginning(rest)
     files: list[SavedFile] | None = None
     pieces: dict[int, list[tuple[int, int, int]]] = {}
+    channels = JobChannels()
     pids, memory_bytes = {state.pid for state in job.states}, 0
     for frame in rest:
         length = frame.length - PLACE.size
         if frame.tag == frames.PAGES and _place_of(frame)[0] in pids:
             memory_bytes += length
+        elif frame.tag == frames.CHANNELS:
+            channels = _decoded(frame, _CHANNELS)
         elif frame.tag == frames.DATA:
             copy, at = _place_of(frame)
             pieces.setdefault(copy, []).append((at, frame.offset + PLACE.size, length))
@@ -93,7 +99,7 @@ def read_checkpoint(source: BufferedIOBase, *, checks_pages: bool = True) -> Che
         raise damaged("its end is out of place")
     if not all(one.path.startswith("/") and "\0" not in one.path for one in files):
         raise damaged("a path is invalid")
-    return CheckpointFile(source, fate, job, files, pieces, memory_bytes)
+    return CheckpointFile(source, fate, job, channels, files, pieces, memory_bytes)
 
 
 def read_beginning(rest: Iterator[CheckpointFrame]) -> tuple[JobFate, SavedJob]:

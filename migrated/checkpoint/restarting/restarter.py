@@ -109,7 +109,7 @@ def _restart(
         try:
             stand_ins.provide(assessment.outdated)
             outputs.create_missing()
-            restore_job(checkpoint, streams, command.show_pages, commit)
+            restore_job(checkpoint, streams, outputs.new_paths, command.show_pages, commit)
         finally:
             outputs.undo()
             for notice in outputs.notices:

@@ -20,6 +20,8 @@ from msgspec.structs import replace
 from migrated.checkpoint.file.frames import damaged
 from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import SavedJob
+from migrated.checkpoint.restarting.new_channels import NewChannels
+from migrated.checkpoint.restarting.new_paths import NewPaths
 from migrated.core.file_locks import FileLock
 from migrated.core.refusals import listed
 from migrated.deputy.create import Deputy, make_deputies
@@ -45,7 +47,7 @@ from omprotocol.errors import MosixError
 _AS_WE_ARE: Final = Credentials(0, 0)
 """For these, `acting_as` changes nothing."""
 _NO_DIRECTORY: Final = Path(os.devnull, "none")
-"""No socket of a checkpoint has a name to bind."""
+"""The sockets that have a name to bind are left to `NewChannels`."""
 _FORKS: Final = 20
 _THREADS_MAX: Final = 4
 """For the memory.  They read the file in turns, which is about a quarter of their work."""
@@ -69,7 +71,11 @@ class _LockingRestore(InPlaceRestore):
 
 
 def restore_job(
-    checkpoint: CheckpointFile, streams: Sequence[int], on_pages: Callable[[int], None], commit: Callable[[], None]
+    checkpoint: CheckpointFile,
+    streams: Sequence[int],
+    new_paths: NewPaths,
+    on_pages: Callable[[int], None],
+    commit: Callable[[], None],
 ) -> None:
     """Restore the job, with `streams` as its standard descriptors, and let it run.
 
@@ -85,7 +91,9 @@ def restore_job(
             deputies = make_deputies([job.pid], None)
             children.create_deputies(job.states[0].kin.keys() - {job.pid}, job.states[0].kin, deputies)
             with contextlib.ExitStack() as ends:
-                restore = _plan(job, deputies | children.deputies, children, _injected_fds(job, streams, ends))
+                restore = _plan(
+                    job, deputies | children.deputies, children, _injected_fds(checkpoint, streams, new_paths, ends)
+                )
                 restore.begin()
                 _write_pages(checkpoint, restore, on_pages)
                 children.end_stand_ins(restore.held)
@@ -184,8 +192,13 @@ def _wait_as_root(pid: int, *, leads_session: bool) -> None:
         os._exit(0)
 
 
-def _injected_fds(job: SavedJob, streams: Sequence[int], ends: contextlib.ExitStack) -> dict[int, dict[int, int]]:
+def _injected_fds(
+    checkpoint: CheckpointFile, streams: Sequence[int], new_paths: NewPaths, ends: contextlib.ExitStack
+) -> dict[int, dict[int, int]]:
     """By PID and descriptor, what to put there of this process's descriptors."""
+    job = checkpoint.job
+    channels = ends.enter_context(contextlib.closing(NewChannels(checkpoint.channels, new_paths)))
+    channels.create()
     pipes = ends.enter_context(contextlib.closing(RecreatedPipes(job.pipes, _AS_WE_ARE)))
     sockets = ends.enter_context(contextlib.closing(RecreatedSockets(job.sockets, _AS_WE_ARE, _NO_DIRECTORY)))
     outer = {(one.pid, one.fd): streams[one.stream] for one in job.outer}
@@ -196,8 +209,10 @@ def _injected_fds(job: SavedJob, streams: Sequence[int], ends: contextlib.ExitSt
             if (stream := outer.get((state.pid, file.fd))) is not None:
                 injected_fds[file.fd] = stream
                 file.flags = fcntl.fcntl(stream, fcntl.F_GETFL) | file.flags & _OF_THE_JOB
-            elif (end := pipes.end_of(file)) is not None or (end := sockets.end_of(file)) is not None:
-                injected_fds[file.fd] = end
+            else:
+                for end in (pipes.end_of(file), sockets.end_of(file), channels.end_of(state.pid, file)):
+                    if end is not None:
+                        injected_fds[file.fd] = end
         return injected_fds
 
     return {state.pid: injected_fds_of(state) for state in job.states}

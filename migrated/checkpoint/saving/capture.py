@@ -12,17 +12,18 @@ import os
 import socket
 import stat
 import time
-from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from migrated.checkpoint.file import frames
+from migrated.checkpoint.file.channels import JobChannels
 from migrated.checkpoint.file.frames import PLACE, FrameWriter
 from migrated.checkpoint.file.records import FILES_MAX, JobFate, NamelessFile, SavedJob
+from migrated.checkpoint.saving.channels import capture_channels
+from migrated.checkpoint.saving.linked_files import nameless_uses, unify_names
 from migrated.checkpoint.saving.obstacles import SavableTree, Unsavable, check_captured
 from migrated.checkpoint.saving.pages import PageSender
-from migrated.core.deleted_suffix import DELETED
 from migrated.core.msgpack_paths import encode
 from migrated.deputy.file_locks import read_file_locks
 from migrated.inplace.displaced_watches import find_displaced
@@ -70,13 +71,15 @@ class CapturedTree:
     def __init__(
         self, tree: SavableTree, freezer: Freezer, waits: list[Wait], user: Credentials, *, with_cpu_time: bool
     ) -> None:
+        self._channels = capture_channels(tree)
         _refuse_hidden_state(tree, freezer)
         snapshots = _take_snapshots(tree.pids, freezer)
         set_remaining_timeouts(snapshots, waits)
         self.states = states = {pid: snapshot.state for pid, snapshot in snapshots.items()}
-        self.job = _describe(tree, states, user)
+        unify_names(states, user)
+        self.job = _describe(tree, states, user, self._channels.links)
         self.job.cpu = tree_usage(tree.pids[0], {}) if with_cpu_time else {}
-        check_captured(self.job)
+        check_captured(self.job, self._channels.links)
         self._nameless: list[int] = []
         try:
             self._open_nameless(states, user)
@@ -88,6 +91,8 @@ class CapturedTree:
         """Write all that only root can read.  Blocks for as long as that takes."""
         out.add(frames.FATE, JobFate.RAN_ON.value)
         out.add(frames.JOB, encode(self.job))
+        if self._channels != JobChannels():  # earlier releases can read a file without this frame
+            out.add(frames.CHANNELS, encode(self._channels))
         pages.send_rest(out)
         for file, fd in zip(self.job.nameless, self._nameless, strict=True):
             for offset, data in data_in(fd, 0, file.size):
@@ -100,8 +105,8 @@ class CapturedTree:
             os.close(self._nameless.pop())
 
     def _open_nameless(self, states: dict[int, BodyState], user: Credentials) -> None:
-        links = {(name, inode): link for name, inode, link, _ in _nameless_uses(states)}
-        writable = {(name, inode) for name, inode, _, may_write in _nameless_uses(states) if may_write}
+        links = {(name, inode): link for name, inode, link, _ in nameless_uses(states)}
+        writable = {(name, inode) for name, inode, _, may_write in nameless_uses(states) if may_write}
         if len(links) > FILES_MAX:
             raise Unsavable(f"it has more than {FILES_MAX} deleted files")
         for (name, inode), link in links.items():
@@ -149,7 +154,7 @@ def _until_frozen(pids: list[int], freezer: Freezer) -> None:
     until_asleep(pids)
 
 
-def _describe(tree: SavableTree, states: dict[int, BodyState], user: Credentials) -> SavedJob:
+def _describe(tree: SavableTree, states: dict[int, BodyState], user: Credentials, channel_links: set[str]) -> SavedJob:
     found, files = tree.survey, {pid: state.files for pid, state in states.items()}
     states[found.facts.pid].kin = read_relations([*states, *found.zombies])
     find_shared(states)
@@ -168,23 +173,11 @@ def _describe(tree: SavableTree, states: dict[int, BodyState], user: Credentials
         states=list(states.values()),
         zombies={innermost_id(pid): int(read_stat(pid)[EXIT_CODE]) for pid in found.zombies},
         pipes=read_pipes(files, tree.outer_links),
-        sockets=read_sockets(files, tree.outer_links, unix_sockets()) if has_sockets else [],
+        sockets=read_sockets(files, tree.outer_links | channel_links, unix_sockets()) if has_sockets else [],
         outer=tree.outer,
         reads_stream=tree.reads_stream,
         locks=[replace(lock, pid=state.pid) for pid, state in states.items() for lock in read_file_locks(pid)],
     )
-
-
-def _nameless_uses(states: dict[int, BodyState]) -> Iterator[tuple[str, int, str, bool]]:
-    """For each use of a file without a name: its name and inode number, a link to it, and whether it may write."""
-    for pid, state in states.items():
-        for one in state.mappings:
-            if one.is_file and one.name.endswith(DELETED):
-                may_write = one.is_shared and ("w" in one.flags or state.wishes.may_write(one.start))
-                yield one.name, one.inode, f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}", may_write
-        for file in state.files:
-            if file.kind == "file" and file.link.endswith(DELETED):
-                yield file.link, file.inode, f"/proc/{pid}/fd/{file.fd}", bool(file.flags & os.O_ACCMODE)
 
 
 def _open_as(user: Credentials, link: str, name: str) -> int:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -31,12 +32,16 @@ from migrated.probe.tree import Survey
 from migrated.probe.unix_diag import unix_sockets
 from migrated.ptrace.capabilities import credentials_of
 from migrated.ptrace.process_state import BodyState
+from migrated.resources.semaphores.mappings import file_id, mapped_elsewhere, semaphores_of
 from migrated.survey.check import survey
 from omprotocol.errors import MosixError
 
 _EVENTS = frozenset({COUNTER, SET, SIGNALS, TIMER, "anon_inode:[pidfd]"})
 _PAIRED = "pipe", "unix"
-_WORDS = {"fifo": "a named pipe", "master": "a pseudo terminal", "device": "a device"}
+_ONLY_AGAINST_MOVES = {
+    one.code
+    for one in (Why.ABSTRACT_SELF_CONNECTION, Why.ABSTRACT_PEER, Why.DATAGRAM_SELF_CONNECTION, Why.ABOUT_TO_LISTEN)
+}
 _YAMA, _ADMIN_ONLY = Path("/proc/sys/kernel/yama/ptrace_scope"), 2
 
 
@@ -57,24 +62,25 @@ class SavableTree:
         """Whether a restart has given it a PID namespace."""
         known = {Why.NAMESPACE(namespaces="PID and mount")} if self.has_pid_namespace else set()
         reasons = [reason for one in found.all_processes for reason in one.reasons if reason not in known]
+        reasons = [reason for reason in reasons if reason.code not in _ONLY_AGAINST_MOVES]
         if reasons := list(dict.fromkeys(reasons)) or flag_reasons(self.pids):
             raise Unsavable(listed(reasons))
         self.outer_links = {
-            entry.target for pid, entry in found.relayed if entry.kind not in _PAIRED or not _is_alone(pid, entry)
-        }
+            entry.target for pid, entry in found.relayed if entry.kind not in _PAIRED or not is_hung_up(pid, entry)
+        } - _named_channels(found)
         if why := next(_obstacles(found, user, self.outer_links), ""):
             raise Unsavable(why)
         self.outer, self.reads_stream = _standard_streams(found, self.outer_links)
 
 
-def check_captured(job: SavedJob) -> None:
-    """Raise Unsavable for what shows only in the state of a stopped tree."""
+def check_captured(job: SavedJob, channel_links: set[str]) -> None:
+    """Raise Unsavable for what shows only in the state of a stopped tree.  `channel_links`: see `JobChannels`."""
     if len(job.ids) > IDS_MAX:
         raise Unsavable(f"it has more than {IDS_MAX} processes and threads")
     kin, inherited = job.states[0].kin, first_holders(job.states, {state.pid for state in job.states[1:]})
     if any(one.has_terminal and one.session != kin[job.pid].session for one in kin.values()):
         raise Unsavable("one of its processes has a terminal of its own")
-    held = {*(one.link for one in job.pipes), *(one.link for one in job.sockets if not one.name)}
+    held = {*(one.link for one in job.pipes), *(one.link for one in job.sockets), *channel_links}
     outer = {(one.pid, one.fd) for one in job.outer}
     for state in job.states:
         _check_rights(state, job)
@@ -102,8 +108,9 @@ def _obstacles(found: Survey, user: Credentials, outer_links: set[str]) -> Itera
     with contextlib.suppress(FileNotFoundError):
         if user.uid and int(_YAMA.read_text()) >= _ADMIN_ONLY:
             yield "kernel.yama.ptrace_scope closes the memory of processes to their users"
-    has_sockets = any(entry.kind == "socket" for one in found.all_processes for entry in one.descriptors)
-    pairs = {inode for inode, one in unix_sockets().items() if not one.name} if has_sockets else set()
+    pids = {one.facts.pid for one in found.all_processes}
+    if mapped_elsewhere(pids, {file_id(line) for pid in pids for line in semaphores_of(pid)}, found.facts.ppid):
+        yield "it shares a named semaphore with a process outside the job"
     for one in found.all_processes:
         pid = one.facts.pid
         if not credentials_of(pid, 0).belong_to(user.uid, user.gid):
@@ -113,17 +120,14 @@ def _obstacles(found: Survey, user: Credentials, outer_links: set[str]) -> Itera
         if any(mapping.name.startswith("/SYSV") for mapping in read_layout(pid)):
             yield f"process {pid} has System V shared memory"
         for entry in one.descriptors:
-            is_outer = entry.target in outer_links and entry.kind != "fifo"
-            if not is_outer and (what := _lacking(pid, entry, user, pairs)):
+            if entry.target not in outer_links and (what := _lacking(pid, entry, user)):
                 yield f"descriptor {entry.fd} of process {pid} is {what}"
 
 
-def _lacking(pid: int, entry: Descriptor, user: Credentials, pairs: set[int]) -> str:
+def _lacking(pid: int, entry: Descriptor, user: Credentials) -> str:
     if entry.flags & os.O_ASYNC:
         return "set to raise SIGIO"
     match entry.kind:
-        case "socket" if entry.inode not in pairs:
-            return "a network socket, or a socket with a name"
         case "anon" if entry.target not in _EVENTS:
             return entry.target
         case "directory" if entry.target.endswith(DELETED):
@@ -132,7 +136,11 @@ def _lacking(pid: int, entry: Descriptor, user: Credentials, pairs: set[int]) ->
             return "a file with a lease"
         case "file" | "directory" if not entry.target.startswith("/proc/") and not _may_reopen(entry, user):
             return f"{entry.target}, which its user may not open"
-    return _WORDS.get(entry.kind, "")
+        case "device":
+            return "a device"
+        case "fifo" if os.stat(f"/proc/{pid}/fd/{entry.fd}").st_uid != user.uid:
+            return "a named pipe of another user"
+    return ""
 
 
 def _may_reopen(entry: Descriptor, user: Credentials) -> bool:
@@ -140,7 +148,16 @@ def _may_reopen(entry: Descriptor, user: Credentials) -> bool:
         return os.access(entry.target, os.R_OK | (os.W_OK if entry.access else 0), effective_ids=True)
 
 
-def _is_alone(pid: int, entry: Descriptor) -> bool:
+def _named_channels(found: Survey) -> set[str]:
+    """The links of the FIFOs and unix sockets that a move relays because other processes could reach them by name."""
+    links = {entry.inode: entry.target for _, entry in found.relayed if entry.kind == "unix"}
+    sockets = {inode: one for inode, one in unix_sockets().items() if inode in links} if links else {}
+    named = {inode for inode, one in sockets.items() if one.listens or (one.name and one.type == socket.SOCK_DGRAM)}
+    fifos = {entry.target for _, entry in found.relayed if entry.kind == "fifo"}
+    return fifos | {links[inode] for inode, one in sockets.items() if inode in named or one.peer in named}
+
+
+def is_hung_up(pid: int, entry: Descriptor) -> bool:
     """Whether the other end of a pipe or socket pair has been closed, as by an earlier program of a pipeline."""
     end, events = copy_descriptor(pid, entry.fd), select.poll()
     try:

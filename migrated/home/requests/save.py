@@ -11,6 +11,7 @@ from typing import Final
 
 from migrated.checkpoint.callers import checked_caller
 from migrated.checkpoint.file.frames import FrameWriter
+from migrated.checkpoint.saving.bound_sockets import reset_connections_at_close
 from migrated.checkpoint.saving.capture import CapturedTree
 from migrated.checkpoint.saving.handshake import DONE, STORED
 from migrated.checkpoint.saving.hidden_end import hide_end, is_shutting_down
@@ -112,6 +113,8 @@ async def _attempt(
         await home.at("home-saved")
         if request.then == "exit" and is_shutting_down(home.run_dir):
             await asyncio.to_thread(hide_end, home.pid, home.run_dir)
+        if request.then == "exit":
+            reset_connections_at_close(tree.pids)
         for pid in tree.pids if request.then in _SIGNALS else ():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, _SIGNALS[request.then])

@@ -21,7 +21,7 @@ from migrated.relay.termios import EXTPROC, take_input
 from migrated.resources.tty.messages import UnreadBytes
 from omprotocol.timeouts import scaled
 
-_TIOCPKT, _TIOCGPKT = 0x5420, 0x80045438
+_TIOCPKT, TIOCGPKT = 0x5420, 0x80045438
 _LFLAG, _CC = 3, 6
 _QUOTE, _END = b"\x16", b"\x04"
 _BUFFER_BYTES: Final = 4095
@@ -97,7 +97,7 @@ def _write(fd: int, data: bytes) -> None:
 @contextlib.contextmanager
 def _borrowed(master: int, slave: int) -> Iterator[None]:
     """Neither end blocks, and the master is not in packet mode."""
-    packets, blocking = fcntl.ioctl(master, _TIOCGPKT, bytes(4)), {fd: os.get_blocking(fd) for fd in (master, slave)}
+    packets, blocking = fcntl.ioctl(master, TIOCGPKT, bytes(4)), {fd: os.get_blocking(fd) for fd in (master, slave)}
     fcntl.ioctl(master, _TIOCPKT, struct.pack("i", 0))
     try:
         for fd in blocking:

@@ -33,8 +33,8 @@ from migrated.resources.unix.unreachable_names import UnreachableNames
 if TYPE_CHECKING:  # it imports both sides of a move, which the restart of a checkpoint would wait for
     from migrated.resources.unix.in_flight import PassingQueue
 
-_ENDS_RECEIVING, _ENDS_SENDING = 1, 2
-_ENDED = _ENDS_RECEIVING | _ENDS_SENDING
+ENDS_RECEIVING, ENDS_SENDING = 1, 2
+_ENDED = ENDS_RECEIVING | ENDS_SENDING
 
 
 def read_sockets(
@@ -103,7 +103,7 @@ def _send_again(sock: socket.socket, pid: int, peer_fd: int, datagrams: list[byt
         with contextlib.suppress(BlockingIOError):
             while True:
                 sock.recv(1, socket.MSG_DONTWAIT)
-        _fill(peer, datagrams, {})
+        send_unread(peer, datagrams, {})
 
 
 class RecreatedSockets:
@@ -194,7 +194,7 @@ def _fill_pair(
     """Give `first` the state of `one`, and `second` that of `other`."""
     for sender, spec in ((second, one), (first, other)):
         if spec is not None:
-            _fill(sender, spec.parts, {at: [fds[file.fd] for file in files] for at, files in spec.passed.items()})
+            send_unread(sender, spec.parts, {at: [fds[file.fd] for file in files] for at, files in spec.passed.items()})
     _set(first, one)
     if other is None:
         second.close()
@@ -213,7 +213,7 @@ def _pair(kind: int, names: tuple[bytes, bytes], user: Credentials) -> tuple[soc
             return socket.socketpair(socket.AF_UNIX, kind)
 
 
-def _fill(sender: socket.socket, parts: Iterable[bytes], passed: Mapping[int, list[int]]) -> None:
+def send_unread(sender: socket.socket, parts: Iterable[bytes], passed: Mapping[int, list[int]]) -> None:
     """Send the data that the other end had not read.  `passed`: the descriptors of a part, by its index."""
     usual_bytes = sender.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
     enlarge_send_buffer(sender)
@@ -225,7 +225,7 @@ def _fill(sender: socket.socket, parts: Iterable[bytes], passed: Mapping[int, li
 
 def _set(sock: socket.socket, spec: InternalSocket) -> None:
     set_options(sock, spec.options)
-    if spec.peer and spec.shutdown & _ENDS_SENDING:
+    if spec.peer and spec.shutdown & ENDS_SENDING:
         sock.shutdown(socket.SHUT_WR)
-    if spec.peer and spec.shutdown & _ENDS_RECEIVING:
+    if spec.peer and spec.shutdown & ENDS_RECEIVING:
         sock.shutdown(socket.SHUT_RD)

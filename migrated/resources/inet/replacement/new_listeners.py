@@ -72,7 +72,7 @@ class NewListeners:
             sock.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
             sock.bind(found.local)
             sock.setsockopt(socket.SOL_IP, IP_FREEBIND, 0)
-            sock.listen(len(self.clients) + sum(_backlog_of(one) for one, _ in self._network.listeners(found.local)))
+            sock.listen(len(self.clients) + sum(backlog_of(one) for one, _ in self._network.listeners(found.local)))
             self._made[link] = found.local, sock
         return self._made[link][1]
 
@@ -103,7 +103,8 @@ class NewListeners:
         self._opened.close()
 
 
-def _backlog_of(listener: socket.socket) -> int:
+def backlog_of(listener: socket.socket) -> int:
+    """The backlog that listen(2) has given a TCP socket."""
     return int(_BACKLOG.unpack(listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BACKLOG.size))[0])
 
 
