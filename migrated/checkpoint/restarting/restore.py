@@ -22,7 +22,9 @@ from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import SavedJob
 from migrated.checkpoint.restarting.new_channels import NewChannels
 from migrated.checkpoint.restarting.new_paths import NewPaths
+from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.file_locks import FileLock
+from migrated.core.reasons.returning import WhyNotBack
 from migrated.core.refusals import listed
 from migrated.deputy.create import Deputy, make_deputies
 from migrated.deputy.file_locks import set_lock
@@ -89,7 +91,10 @@ def restore_job(
         children = held.enter_context(contextlib.closing(NewChildren()))
         try:
             deputies = make_deputies([job.pid], None)
-            children.create_deputies(job.states[0].kin.keys() - {job.pid}, job.states[0].kin, deputies)
+            try:
+                children.create_deputies(job.states[0].kin.keys() - {job.pid}, job.states[0].kin, deputies)
+            except InPlaceRestoreFailed as error:
+                raise _id_taken(error.why) from None
             with contextlib.ExitStack() as ends:
                 restore = _plan(
                     job, deputies | children.deputies, children, _injected_fds(checkpoint, streams, new_paths, ends)
@@ -106,11 +111,18 @@ def restore_job(
                     commit()
 
                 restore.finish(before_running)
-        except BaseException:
+        except BaseException as error:
             for pid in (job.pid, *children.deputies):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
+            if isinstance(error, InPlaceRestoreFailed) and WhyNotBack.THREAD_ID_TAKEN.is_among([error.why]):
+                raise _id_taken(error.why) from None
             raise
+
+
+def _id_taken(why: str) -> MosixError:
+    """After this error `mosrun` tries again, and the job gets a PID namespace if the id is still taken."""
+    return MosixError("id-taken", f"{why}; try again")
 
 
 def _write_pages(checkpoint: CheckpointFile, restore: TreeRestore, on_pages: Callable[[int], None]) -> None:
@@ -175,7 +187,7 @@ def _fork_root(pid: int, *, leads_session: bool) -> None:
         if child == pid:
             return
         os.waitpid(child, 0)
-    raise MosixError("id-taken", f"its process id {pid} has just been taken; try again")
+    raise _id_taken(f"its process id {pid} has just been taken")
 
 
 def _wait_as_root(pid: int, *, leads_session: bool) -> None:
@@ -232,5 +244,7 @@ def _plan(
     stops = {state.pid: BodyStop(state.stop_signal, kin[state.pid].is_stop_told, False) for state in job.states}
     restore = TreeRestore(restores, ended, kin, children.ancestors, stops)
     if reasons := restore.plan():
+        if WhyNotBack.THREAD_ID_TAKEN.is_among(reasons):
+            raise _id_taken(listed(reasons))
         raise MosixError("not-restarted", listed(reasons))
     return restore
