@@ -13,11 +13,11 @@ _Show = Callable[[dict[str, Any]], None]
 
 
 def save(pid: int, path: str, then: str, on_progress: _Show = lambda _: None) -> dict[str, Any]:
-    """Save the tree of `pid`.  `then`: "run", "stop" or "exit".  Blocks.  Raises MosixError."""
+    """Save the tree of `pid`.  `then`: "run", "stop", "exit" or "check".  Blocks.  Raises MosixError."""
     return run_program(["save", str(pid), path, then], None, on_progress)
 
 
-def run_program(words: list[str], stdin: int | None, on_progress: _Show = lambda _: None) -> dict[str, Any]:
+def run_program(words: list[str], stdin: int | None = None, on_progress: _Show = lambda _: None) -> dict[str, Any]:
     """Return its result, or raise its error.  Blocks."""
     import subprocess
 

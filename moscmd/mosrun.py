@@ -144,7 +144,7 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if options.checkpoint is not None:
         from moscmd.mosrun_checkpoints import save_own_program
 
-        save_own_program(options.program[0], options.checkpoint, options.every_s, as_json=options.as_json)
+        save_own_program(options.program, options.checkpoint, options.every_s, as_json=options.as_json)
     if options.is_mpi:
         os.environ.update(MPI_ENVIRONMENT | os.environ)
     if not options.has_io_uring:

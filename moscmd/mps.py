@@ -6,6 +6,7 @@ unchanged, so mps supports whatever the installed ps does.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import subprocess
@@ -17,6 +18,8 @@ from moscmd.command import VERSION, print_json, printable, run
 from moscmd.process_places import Places, ProcessPlace, ask_places
 from moscmd.process_use import use_of, with_true_use
 from omprotocol.at_home import require_home
+from omprotocol.checkpoint_list import protection_notice
+from omprotocol.control import request
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.recovery_notices import kept_files_notice
 
@@ -93,11 +96,20 @@ def _print_notices(places: Places, *, with_ended: bool) -> None:
         for pid, place in places.by_pid.items()
         if place.is_paused
     ]
+    notices += [f"process {pid} is {notice}" for pid, notice in _unprotected_jobs(places).items()]
     for kept in places.kept_files:
         if with_ended or places.of(kept.pid).kept_in == kept.path:
             notices.append(kept_files_notice(kept.pid, kept.path))
     for notice in notices:
         print(f"mps: {printable(notice)}", file=sys.stderr)
+
+
+def _unprotected_jobs(places: Places) -> dict[int, str]:
+    """By PID, why each job of `mosrun --checkpoint` is not protected."""
+    with contextlib.suppress(MosixError):  # the list of processes is still worth showing
+        jobs = [] if places.failure else request("checkpoint.list")["jobs"]
+        return {job["pid"]: notice for job in jobs if (notice := protection_notice(job))}
+    return {}
 
 
 def with_column(text: str, places: Places, order: str = "") -> str:
@@ -184,7 +196,8 @@ def _ominfo(arguments: list[str], is_long: bool, as_json: bool, *, with_recovery
     if own_sort:
         rows.sort(key=lambda row: _sort_value(row, own_sort.lstrip("+-")), reverse=own_sort.startswith("-"))
     if as_json:
-        print_json("processes", rows)
+        unprotected = {str(pid): notice for pid, notice in _unprotected_jobs(places).items()}
+        print_json("processes", [row | {"unprotected": unprotected.get(row["pid"], "")} for row in rows])
     else:
         print(_table(rows, names, with_recovery=with_recovery), flush=True)
         _print_notices(places, with_ended=with_recovery)

@@ -1,4 +1,4 @@
-"""`mosrun --restart`: has a keeper restart the job, and then stands for it.
+"""`mosrun --restart`: has the helper om-restart restart the job, and then stands for it.
 
 The job cannot be a child of the command; see docs/dev/checkpoints.md.  So the command passes its signals on, and ends
 as the job does.
@@ -42,21 +42,22 @@ class RestartedJob:
     def __init__(self, path: str, *, is_forced: bool, has_new_input: bool, as_json: bool) -> None:
         self._progress = ProgressDisplay()
         self._notices: list[str] = []
+        self.saver: dict[str, Any] = {}
+        """The `every_s` and `tmpdir` with which it was saved."""
         options = json.dumps({"is_forced": is_forced, "has_new_input": has_new_input}).encode()
         try:
             require_home()
             with open(path, "r+b", buffering=0) as file:
                 _lock(file.fileno())
-                self.command, (self._pidfd,) = self._start(options, file.fileno())
+                self.command, (self.pidfd,) = self._start(options, file.fileno())
         except (MosixError, OSError) as error:
             code, why = (error.code, error.message) if isinstance(error, MosixError) else ("failed", error.strerror)
             text = " ".join([f"{path} was not restarted: {str(why).rstrip('.')}.", *self._notices])
             raise MosixError(code, text, EXIT_OWN_FAULT) from None
         finally:
             self._progress.clear()
-        self._signals = {signo for signo in _PASSED_ON if signal.getsignal(signo) != signal.SIG_IGN}  # as after nohup
-        signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
-        self.pid = _pid_of(self._pidfd)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _PASSED_ON)
+        self.pid = _pid_of(self.pidfd)
         """As this node sees it."""
         if as_json:
             say_json("restart", {"pid": self.pid, "command": self.command, "notices": self._notices})
@@ -98,22 +99,27 @@ class RestartedJob:
     def _receive(self, wanted: str) -> tuple[Any, list[int]]:
         while True:
             data, fds, _, _ = socket.recv_fds(self._line, _MESSAGE_BYTES, 1)
-            message: dict[str, Any] = json.loads(data) if data else {"error": {"message": "its keeper has been killed"}}
+            message: dict[str, Any] = (
+                json.loads(data) if data else {"error": {"message": "its restarter has been killed"}}
+            )
             if wanted in message:
                 return message[wanted], fds
             if "error" in message:
                 raise MosixError.from_wire(message["error"])
             if "progress" in message:
                 self._progress.show(message["progress"])
+            elif "saver" in message:
+                self.saver = message["saver"]
             elif "notice" in message:
                 self._notices.append(message["notice"])
 
     def _pass_signals(self) -> None:
         """What a terminal or job control sends is for the job's process group, and the rest for its root."""
+        signals = {signo for signo in _PASSED_ON if signal.getsignal(signo) != signal.SIG_IGN}  # as after nohup
         with contextlib.suppress(ProcessLookupError):
-            while info := signal.sigwaitinfo(self._signals):
+            while info := signal.sigwaitinfo(signals):
                 is_for_group = info.si_code == _SI_KERNEL or info.si_signo in _OF_JOB_CONTROL
-                signal.pidfd_send_signal(self._pidfd, 0 if is_for_group else info.si_signo)
+                signal.pidfd_send_signal(self.pidfd, 0 if is_for_group else info.si_signo)
                 if is_for_group:
                     os.killpg(os.getpgid(self.pid), info.si_signo)
                 if info.si_signo == signal.SIGTSTP:

@@ -136,7 +136,7 @@ class Daemon:
             ClusterVerbs(self.node, self.membership, self.peers, self.control, settings),
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,
-            Checkpoints(migration, paths),
+            Checkpoints(self.node, migration),
             UsersElsewhere(self.node),
             recorder := ActivityRecorder(administration.service, migration),
             refused := RefusedUsers(self.node, migration.refusal_of_user),

@@ -183,7 +183,7 @@ class Page:
             return "object" if parts[1] is Any else f"{{{self._type(parts[1])}}}"
         if origin is tuple and parts[-1] is not ...:
             return f"[{', '.join(map(self._type, parts))}]"
-        if origin in (list, tuple, frozenset):
+        if origin in (list, tuple, set, frozenset):
             return f"{self._type(parts[0])}[]"
         if is_record(kind):
             self._records[kind.__name__] = kind

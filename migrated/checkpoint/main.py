@@ -1,7 +1,10 @@
 """The program through which `migrate` and `mosrun` use checkpoints, since a command cannot import this package.
 
     save PID FILE run|stop|exit     write a checkpoint
-    inspect                         describe the one at standard input, and say whether it could be restarted
+    save PID FILE check             find out whether that would succeed
+    finish FILE                     note that its job has finished
+    make-way FILE                   rename it if its job has finished
+    inspect                         describe the checkpoint at standard input, and say whether it can restart
 
 It runs as the user, and prints the lines of the control protocol: progress, and then a result or an error.
 """
@@ -17,16 +20,17 @@ from typing import Any
 
 import msgspec
 
+from migrated.checkpoint.file.finished import make_way, mark_finished
 from migrated.checkpoint.file.reader import read_checkpoint
 from migrated.checkpoint.restarting.assessment import assess, owner_reason, running_reason
-from migrated.checkpoint.saving.writer import save
+from migrated.checkpoint.saving.writer import check, save
 from migrated.wire.requests import AfterSave
 from omprotocol.at_home import require_home
 from omprotocol.errors import MosixError
 
 
 def main() -> None:
-    """Carry out one of the two."""
+    """Carry out one of these."""
     for signo in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(signo, signal.default_int_handler)  # so that a draft with a name is removed
     try:
@@ -42,6 +46,12 @@ def main() -> None:
 
 def _carry_out(words: list[str]) -> dict[str, Any]:
     match words:
+        case ["finish", path]:
+            return {"is_done": mark_finished(path)}
+        case ["make-way", path]:
+            return {"is_done": make_way(path)}
+        case ["save", pid, path, "check"]:
+            return check(int(pid), path)
         case ["save", pid, path, then]:
             return save(int(pid), path, msgspec.convert(then, AfterSave), lambda step: _print(progress=step))
         case ["inspect"]:
@@ -70,6 +80,8 @@ def _inspect(source: BufferedIOBase) -> dict[str, Any]:
         "files": [{"path": one.path, "role": one.role, "is_stored": one.copy is not None} for one in checkpoint.files],
         "obstacles": [*filter(None, (owner_reason(source.fileno(), job), running_reason(job))), *assessment.obstacles],
         "doubts": assessment.doubts,
+        "remarks": assessment.remarks,
+        "temporary": [one.path for one in checkpoint.surroundings.temporary],
         "needs_new_input": job.reads_stream,
     }
 

@@ -99,7 +99,7 @@ class CallerSocket(msgspec.Struct, frozen=True):
     fd: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
 
 
-AfterSave = Literal["run", "stop", "exit"]
+AfterSave = Literal["run", "stop", "exit", "check"]
 
 
 class SaveRequest(msgspec.Struct, frozen=True, tag_field="op", tag="save"):

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import os
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
 import msgspec
 
-from migrated.checkpoint.file.contents import sync_path
 from migrated.probe.status import ProcessVanished, boot_id, read_facts
+from omprotocol.atomic_file import replace_file, sync_path
+from omprotocol.checkpoint_list import PROBLEM_MAX
 from omprotocol.errors import MosixError
 
 log = logging.getLogger(__name__)
@@ -31,19 +31,26 @@ class SaverNote(msgspec.Struct, kw_only=True, frozen=True):
     command: Annotated[str, msgspec.Meta(max_length=256)]
     every_s: Annotated[int, msgspec.Meta(gt=0)]
     saved_s: float = 0.0
-    problem: Annotated[str, msgspec.Meta(max_length=1024)] = ""
+    problem: Annotated[str, msgspec.Meta(max_length=PROBLEM_MAX)] = ""
     refusals: int = 0
     is_batch_job: bool = False
+    tmpdir: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    is_hung_up: bool = False
+    logs: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=1024)] = []
 
 
 class ListedJob(SaverNote, kw_only=True, frozen=True):
-    """A stored format: it may only gain fields with defaults.  `is_due`: it is to be restarted at the next boot."""
+    """A stored format: it may only gain fields with defaults.
+
+    `is_due`: a boot is to restart it.  `restarter_pid`: the `omdiscd --restart-jobs` that has last taken that on.
+    """
 
     uid: int
     boot_id: str
     saver_pid: int
     saver_ticks: int
     is_due: bool = False
+    restarter_pid: int = 0
 
     def has_saver(self) -> bool:
         """Whether its saver runs."""
@@ -53,6 +60,10 @@ class ListedJob(SaverNote, kw_only=True, frozen=True):
             return False
         is_same = (boot_id(), facts.start_ticks, set(facts.uids)) == (self.boot_id, self.saver_ticks, {self.uid})
         return is_same and facts.state not in "ZX"
+
+    def log_fields(self) -> dict[str, object]:
+        """What names it in the log."""
+        return {"pid": self.pid, "uid": self.uid, "path": self.path}
 
     def standing(self) -> JobStanding:
         """For its user."""
@@ -82,16 +93,12 @@ class JobList:
                 raise MosixError("too-many", f"Its user has {JOBS_PER_USER} such jobs on this node already.", 255)
             self.remove(min(interrupted, key=lambda one: one.saved_s))
         self._directory.mkdir(0o700, exist_ok=True)
-        draft = file.with_suffix(f".{os.getpid()}")
-        draft.write_bytes(msgspec.json.encode(job))
-        sync_path(str(draft))
-        draft.replace(file)
-        sync_path(str(self._directory))
+        replace_file(file, msgspec.json.encode(job), 0o600)
 
     def remove(self, job: ListedJob) -> None:
         """Its checkpoint stays."""
         self._file(job.uid, job.path).unlink(missing_ok=True)
-        sync_path(str(self._directory))
+        sync_path(self._directory)
 
     def _file(self, uid: int, path: str) -> Path:
         return self._directory / f"{uid}-{hashlib.sha256(path.encode()).hexdigest()[:32]}.json"

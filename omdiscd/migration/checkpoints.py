@@ -7,23 +7,27 @@ import logging
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec.structs import asdict, replace
 
+from migrated.checkpoint.file.surroundings import SaverSettings
 from migrated.checkpoint.restarting.order import StartOrder, start_restarter
 from migrated.checkpoint.saving.hidden_end import is_shutting_down
+from migrated.checkpoint.saving.outside_sharing import outside_sharing
+from migrated.checkpoint.saving.surroundings import KnownSurroundings
 from migrated.daemon.arguments import find_process_or_deputy
-from migrated.probe.status import ProcessStatus, boot_id, read_facts
+from migrated.probe.status import ProcessStatus, boot_id, parent_of, read_facts
 from migrated.wire.requests import SaveRequest
-from omdiscd.cluster.node import MemberView
+from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.checkpoint_jobs import JobList, ListedJob, SaverNote
+from omdiscd.migration.checkpoint_traits import PEER_VERB, TraitsGatherer
 from omdiscd.migration.precedence import Rank
 from omdiscd.migration.service import Migration
 from omprotocol.errors import MosixError
-from omprotocol.paths import Paths
 
 log = logging.getLogger(__name__)
 _Order = TypeVar("_Order")
@@ -33,9 +37,11 @@ _SHOWN = "path", "uid", "pid", "command", "every_s", "saved_s", "problem"
 class Checkpoints:
     """A service (see `omdiscd.cluster.service.Service`)."""
 
-    def __init__(self, migration: Migration, paths: Paths) -> None:
-        self._migration, self._run_dir = migration, paths.run_dir
-        self._jobs = JobList(paths.state_dir)
+    def __init__(self, node: ThisNode, migration: Migration) -> None:
+        self._migration, self._run_dir = migration, node.paths.run_dir
+        self._jobs, self._traits = JobList(node.paths.state_dir), TraitsGatherer(node, migration)
+        self._saving: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
+        self._searching = asyncio.Lock()
         self._starting, self._writing = asyncio.Lock(), asyncio.Lock()
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
@@ -45,6 +51,9 @@ class Checkpoints:
         verbs.add("checkpoint.note", self._note, "owner")
         verbs.add("checkpoint.forget", self._forget, "owner")
         verbs.add("checkpoint.list", self._list, "owner")
+        verbs.add("checkpoint.surroundings", self._surroundings, "owner")
+        verbs.add("checkpoint.traits", self._tell_traits, "owner")
+        peer_verbs.add(PEER_VERB, self._traits.answer)
 
     async def run(self) -> None:
         """It has no work of its own."""
@@ -53,21 +62,22 @@ class Checkpoints:
         """Members do not concern it."""
 
     async def _save(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
-        """A job is saved at home.  One that runs on afterwards is sent back to its host."""
-        facts, request = find_process_or_deputy(args.get("pid")), _order(SaveRequest, caller, args)
-        if set(facts.uids) != {caller.uid}:
-            text = f"Permission denied: process {facts.pid} belongs to another user, and only that user can save it."
-            raise MosixError("permission", text, 255)
+        facts, request = _own_job(caller, args), _order(SaveRequest, caller, args)
+        async with self._saving.setdefault(facts.pid, asyncio.Lock()):  # its user cannot know when its saver checks it
+            return await self._save_at_home(facts, request, caller)
+
+    async def _save_at_home(self, facts: ProcessStatus, request: SaveRequest, caller: Caller) -> dict[str, Any]:
+        """A job that runs on afterwards is sent back to its host."""
         away = next((one for one in self._migration.away() if facts.pid in one.tree), None)
         if away is not None or self._migration.service.root_of(facts.pid) in self._migration.moving():
             await self._migration.move(facts.pid, "home", caller.progress, rank=Rank.HOME)
         runs_on, notices, writer = True, [], read_facts(caller.pid)
         try:
-            if facts.pid in self._migration.moving():
-                raise MosixError("busy", f"Process {facts.pid} was not saved: it is being moved. Try again.", 255)
-            await self._migration.service.save(facts.pid, request)
-            log.info("process.saved", extra={"pid": facts.pid, "then": request.then})
-            runs_on = request.then == "run"
+            async with self._migration.holding_at_home(facts.pid):
+                await self._migration.service.save(facts.pid, request)
+            if request.then != "check":
+                log.info("process.saved", extra={"pid": facts.pid, "then": request.then})
+            runs_on = request.then in ("run", "check")
         finally:
             if runs_on and away is not None and not _is_cancelled():
                 notices = await self._send_back(away.pid, away.node, caller)
@@ -78,8 +88,30 @@ class Checkpoints:
     def _mark_due(self, writer: ProcessStatus) -> None:
         """The shim has found the writer unconfined.  So is the saver that started it, and that named the file."""
         for job in self._jobs.read(writer.uid):
-            if job.saver_pid == writer.ppid and job.has_saver() and is_shutting_down(self._run_dir):
+            if job.saver_pid == writer.ppid and job.has_saver() and (job.is_hung_up or is_shutting_down(self._run_dir)):
                 self._jobs.store(replace(job, is_due=True, saved_s=time.time(), problem=""))
+
+    async def _surroundings(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        pid = _own_job(caller, args).pid
+        async with self._searching:  # at a shutdown, all threads would read /proc and starve the loop
+            found = await asyncio.to_thread(self._find_surroundings, pid, caller, is_writer=pid in self._saving)
+        return dict(msgspec.to_builtins(found))
+
+    def _find_surroundings(self, pid: int, caller: Caller, *, is_writer: bool) -> KnownSurroundings:
+        this_boot = boot_id()
+        jobs = [job for job in self._jobs.read(caller.uid) if job.boot_id == this_boot]
+        running = [job for job in jobs if job.has_saver()]
+        commands = {caller.pid, *([parent_of(caller.pid)] if is_writer else [])}
+        # A shutdown may have ended the other writers of a log already.
+        logs = {file for job in jobs if job.is_due or job in running for file in job.logs}
+        sharing = outside_sharing(pid, commands | {job.saver_pid for job in running}, logs)
+        if (own := next((job for job in running if job.pid == pid), None)) is None:
+            return KnownSurroundings(SaverSettings(), sharing, is_for_saver=False)
+        saver = SaverSettings(own.path, own.every_s, own.tmpdir, own.is_hung_up)
+        return KnownSurroundings(saver, sharing, is_for_saver=own.saver_pid == parent_of(caller.pid))
+
+    async def _tell_traits(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        return dict(msgspec.to_builtins(await self._traits.of_job(_own_job(caller, args).pid)))
 
     async def _note(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         note, ticks = asdict(_order(SaverNote, caller, args)), read_facts(caller.pid).start_ticks
@@ -124,6 +156,14 @@ class Checkpoints:
             await start_restarter(order)
         log.info("keeper.started", extra={"uid": caller.uid})
         return {}
+
+
+def _own_job(caller: Caller, args: dict[str, Any]) -> ProcessStatus:
+    facts = find_process_or_deputy(args.get("pid"))
+    if set(facts.uids) != {caller.uid}:
+        text = f"Permission denied: process {facts.pid} belongs to another user, and only that user can save it."
+        raise MosixError("permission", text, 255)
+    return facts
 
 
 def _order(kind: type[_Order], caller: Caller, args: dict[str, Any]) -> _Order:

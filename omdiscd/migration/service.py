@@ -231,6 +231,10 @@ class Migration:
         """The local processes with a move in progress.  Such a process may already run again, or have ended."""
         return self._turns.moving
 
+    def holding_at_home(self, pid: int) -> contextlib.AbstractAsyncContextManager[None]:
+        """A context in which requests to move the process wait, as they do for a recall.  Raises MosixError."""
+        return self._turns.turn(pid, Rank.HOME)
+
     def nmigs(self, pid: int) -> int:
         """How often this local process has moved since it started."""
         return self.service.moves(pid)

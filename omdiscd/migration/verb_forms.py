@@ -2,6 +2,8 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
+from migrated.checkpoint.saving.surroundings import KnownSurroundings
+from migrated.checkpoint.saving.traits import JobTraits
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.wire.requests import AfterSave, MoveReport
 from omdiscd.control.verb_form import PID, VerbArgument, VerbForm
@@ -86,8 +88,8 @@ class CheckpointedJob(TypedDict):
     command: str
     every_s: int
     saved_s: Annotated[float, "the time of the last checkpoint, since 1970; 0 if there is none"]
-    problem: Annotated[str, "why the last save has failed; may be empty"]
-    state: Annotated[JobStanding, "`saved`: a shutdown has ended it, and the next boot restarts it"]
+    problem: Annotated[str, "why a running job is not protected, or why another is not restarted; may be empty"]
+    state: Annotated[JobStanding, "`saved`: a shutdown or a hangup has ended it, and a boot restarts it"]
 
 
 class CheckpointedJobs(TypedDict):
@@ -121,7 +123,9 @@ FORMS = {
         {
             "pid": PID,
             "fd": VerbArgument(int, "the caller's descriptor of one end of a socket pair", is_required=True),
-            "then": VerbArgument(AfterSave, "what the tree does once it is stored", is_required=True),
+            "then": VerbArgument(
+                AfterSave, "what the tree does once it is stored; `check` sends no memory", is_required=True
+            ),
         },
     ),
     "restart": VerbForm(
@@ -141,7 +145,20 @@ FORMS = {
             "problem": VerbArgument(str, "likewise"),
             "refusals": VerbArgument(int, "how often it could not end the job for a shutdown"),
             "is_batch_job": VerbArgument(bool, "a batch system has started it, so the boot does not restart it"),
+            "tmpdir": VerbArgument(str, "the TMPDIR that `mosrun` has made for it"),
+            "is_hung_up": VerbArgument(bool, "a hangup has stopped it, and the next save is to end it"),
+            "logs": VerbArgument(list[tuple[int, int]], "as `checkpoint.surroundings` gave them at its start"),
         },
+    ),
+    "checkpoint.surroundings": VerbForm(
+        "How a job of the caller is saved, and what it shares with other processes. For `mosrun` and `migrate` only.",
+        KnownSurroundings,
+        {"pid": PID},
+    ),
+    "checkpoint.traits": VerbForm(
+        "A summary of whatever could keep a job of the caller from being saved. For `mosrun` only.",
+        JobTraits,
+        {"pid": PID},
     ),
     "checkpoint.forget": VerbForm(
         "Takes a job of the caller off the list, unless another process saves it.", NoteResult, {"path": _FILE}

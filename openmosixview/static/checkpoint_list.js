@@ -1,8 +1,8 @@
-// This node's jobs of mosrun --checkpoint: when each was last saved, and how an interrupted one goes on.
+// This node's jobs of mosrun --checkpoint: when each was last saved, whether it is protected, and how to restart it.
 
 import { get } from "./api.js";
 import { h, replace, text } from "./dom.js";
-import { moment } from "./format.js";
+import { ago, moment } from "./format.js";
 import { copyLine } from "./window.js";
 
 const PERIOD_MS = 4000;
@@ -24,6 +24,7 @@ export function checkpointList() {
     // Rows are made anew only when they change, so that a button keeps the focus.
     if (shown !== JSON.stringify(jobs)) replace(body, jobs.slice(0, SHOWN).map(makeRow));
     shown = JSON.stringify(jobs);
+    for (const age of body.querySelectorAll("[data-saved]")) text(age, ago(Date.now() / 1000 - age.dataset.saved));
     say(jobs.length > SHOWN ? `mosrun --list shows all ${jobs.length}.` : "");
   }
 
@@ -48,7 +49,10 @@ export function checkpointList() {
 function makeRow(job) {
   const isInterrupted = job.state === "interrupted";
   const file = [isInterrupted ? copyLine(job.restart, "the command that restarts it") : h("code", {}, job.path), job.problem ? h("div", { class: "soft" }, job.problem) : null];
-  const state = h("span", { class: isInterrupted ? "chip bad" : "chip plain" }, job.state === "saved" ? "goes on at the next boot" : job.state);
-  const values = [`${job.pid} ${job.command}`, job.user, state, job.saved_s ? moment(job.saved_s) : "not yet", file];
+  const isUnprotected = job.state === "running" && Boolean(job.problem);
+  const words = isUnprotected ? "not protected" : job.state === "saved" && !job.problem ? "goes on at the next boot" : job.state;
+  const state = h("span", { class: isInterrupted || isUnprotected ? "chip bad" : "chip plain" }, words);
+  const saved = job.saved_s ? h("span", { "data-saved": job.saved_s, title: moment(job.saved_s) }) : "not yet";
+  const values = [`${job.pid} ${job.command}`, job.user, state, saved, file];
   return h("tr", {}, COLUMNS.map(([, kind], index) => h("td", { class: kind }, values[index])));
 }

@@ -246,7 +246,7 @@ def test_a_pipeline_is_saved_periodically(desk: Desk) -> None:
     assert "exists" in desk.run("mosrun", "--checkpoint", "saved", "true", status=REFUSED).stderr
     desk.allow(20, 40)
     assert json.loads(desk.restart("--json", status=REFUSED).stdout)["data"]["code"] == "inexact"
-    restarted = json.loads(desk.restart("--force", "--json", status=3).stderr)
+    restarted = json.loads(desk.restart("--force", "--json", status=3).stderr.splitlines()[0])  # saves follow
     assert (restarted["kind"], restarted["data"]["command"]) == ("restart", "sh")
     numbers = "".join(f"{number}\n" for number in range(1, 300001))
     assert (desk.path / "sum").read_text().split()[0] == hashlib.sha256(numbers.encode()).hexdigest()

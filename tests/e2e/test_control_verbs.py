@@ -36,10 +36,11 @@ null = subprocess.DEVNULL
 job = subprocess.Popen(["sleep", "600"], stdin=null, stdout=null, stderr=null)
 (ours, theirs), (line, keepers) = socket.socketpair(), socket.socketpair(type=socket.SOCK_SEQPACKET)
 threading.Thread(target=lambda: list(read_frames(ours.makefile("rb"))) and ours.send(STORED), daemon=True).start()
+results = {verb: request(verb, {"pid": job.pid}) for verb in ("checkpoint.surroundings", "checkpoint.traits")}
 saved = request("checkpoint", {"pid": job.pid, "fd": theirs.fileno(), "then": "exit"})
 socket.send_fds(line, [b"f"], [os.open(sys.argv[1], os.O_RDONLY)])
 started = request("restart", {"fd": keepers.fileno()})
-results = {"checkpoint": saved, "restart": started}
+results |= {"checkpoint": saved, "restart": started}
 note = {"path": "/tmp/saved", "pid": job.pid, "command": "sleep", "every_s": 1}
 for verb in ("checkpoint.note", "checkpoint.list", "checkpoint.forget"):
     results[verb] = request(verb, note)

@@ -19,6 +19,7 @@ MAGIC: Final = b"openMosix checkpoint "
 FIRST_LINE: Final = MAGIC + b"1\n"
 FATE, JOB, PAGES, DATA, FILES, END = b"FATE", b"JOB ", b"PAGE", b"DATA", b"FILE", b"END "
 CHANNELS: Final = b"CHAN"
+SURROUNDINGS: Final = b"surr"
 PLACE: Final = struct.Struct("<IQ")
 """Begins a PAGES frame (PID and address) and a DATA frame (number of the copy, and offset)."""
 FRAME_BYTES_MAX: Final = 256 << 20
@@ -26,7 +27,7 @@ PAGES_BYTES: Final = 512 << 10
 """The most memory that this release puts into one frame.  It fits the processor's cache."""
 _PADDING: Final = b"pad "
 _HEAD: Final = struct.Struct("<4sII")
-_KNOWN: Final = frozenset({FATE, JOB, CHANNELS, PAGES, DATA, FILES})
+_KNOWN: Final = frozenset({FATE, JOB, CHANNELS, PAGES, DATA, FILES, SURROUNDINGS})
 PayloadPart = bytes | bytearray | memoryview
 
 

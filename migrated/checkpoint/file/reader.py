@@ -17,11 +17,13 @@ from migrated.checkpoint.file.channels import JobChannels
 from migrated.checkpoint.file.contents import copy_range
 from migrated.checkpoint.file.frames import PLACE, CheckpointFrame, damaged, read_frames
 from migrated.checkpoint.file.records import ID_LIMIT, IDS_MAX, JobFate, SavedFile, SavedFiles, SavedJob
+from migrated.checkpoint.file.surroundings import JobSurroundings
 from migrated.core.msgpack_paths import decode
 
 _Record = TypeVar("_Record")
 _JOB: Final = msgspec.msgpack.Decoder(SavedJob)
 _CHANNELS: Final = msgspec.msgpack.Decoder(JobChannels)
+_SURROUNDINGS: Final = msgspec.msgpack.Decoder(JobSurroundings)
 _FILES: Final[msgspec.msgpack.Decoder[list[SavedFile]]] = msgspec.msgpack.Decoder(SavedFiles)
 
 
@@ -39,6 +41,7 @@ class CheckpointFile:
     files: list[SavedFile]
     pieces: dict[int, list[tuple[int, int, int]]]
     memory_bytes: int
+    surroundings: JobSurroundings
 
     def pass_pages(self, take: Callable[[int, int, memoryview], object], threads: int = 1) -> None:
         """Read the file again, and call `take` with PID, address and contents of each run of pages, once it is checked.
@@ -82,6 +85,7 @@ def read_checkpoint(source: BufferedIOBase, *, checks_pages: bool = True) -> Che
     pieces: dict[int, list[tuple[int, int, int]]] = {}
     channels = JobChannels()
     pids, memory_bytes = {state.pid for state in job.states}, 0
+    surroundings = JobSurroundings()
     for frame in rest:
         length = frame.length - PLACE.size
         if frame.tag == frames.PAGES and _place_of(frame)[0] in pids:
@@ -93,13 +97,17 @@ def read_checkpoint(source: BufferedIOBase, *, checks_pages: bool = True) -> Che
             pieces.setdefault(copy, []).append((at, frame.offset + PLACE.size, length))
         elif frame.tag == frames.FILES and files is None:
             files = _decoded(frame, _FILES)
+        elif frame.tag == frames.SURROUNDINGS:
+            surroundings = _decoded(frame, _SURROUNDINGS)
         else:
             raise damaged("a frame is out of place")
     if files is None or source.read(1):
         raise damaged("its end is out of place")
-    if not all(one.path.startswith("/") and "\0" not in one.path for one in files):
+    paths = [*(one.path for one in files), *(one.path for one in surroundings.temporary)]
+    if not all(path.startswith("/") and "\0" not in path for path in paths):
         raise damaged("a path is invalid")
-    return CheckpointFile(source, fate, job, channels, files, pieces, memory_bytes)
+    surroundings.adapt(job, files)
+    return CheckpointFile(source, fate, job, channels, files, pieces, memory_bytes, surroundings)
 
 
 def read_beginning(rest: Iterator[CheckpointFrame]) -> tuple[JobFate, SavedJob]:

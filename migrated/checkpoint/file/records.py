@@ -28,6 +28,7 @@ class JobFate(bytes, enum.Enum):
     RAN_ON = b"r"
     ENDED = b"e"
     RESTARTED = b"s"
+    FINISHED = b"f"
 
 
 class OuterDescriptor(msgspec.Struct, frozen=True):

@@ -13,10 +13,13 @@ from typing import Final
 from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of, is_temporary
 from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
+from migrated.checkpoint.restarting.temporary_files import TemporaryPlan
 from migrated.core.processor import lacking
 from migrated.linux.cpuid import this_processor
 from migrated.linux.procfs import innermost_id
+from migrated.probe.other_holders import identity
 from migrated.probe.status import boot_id, read_auxv, read_facts
+from omprotocol.checkpoint_claim import is_lock_file
 from omprotocol.errors import MosixError
 from omprotocol.known_programs import JOURNAL_SUFFIXES
 
@@ -26,13 +29,15 @@ _SEARCHED_MAX, _SHOWN = 20_000, 5
 
 @dataclass
 class RestartAssessment:
-    """`obstacles` forbid a restart, and `doubts` need --force.  Each is a clause.
+    """`obstacles` forbid a restart, and `doubts` need --force.  `remarks` are only told.  Each is a clause.
 
     `grown`: output files that are to be cut back.  `rewritten`: those that are to be replaced by their copies.
     `outdated`: mapped files in place of which the job gets their copies.  `lost`: temporary files that are missing, as
     after a reboot, and are to be put back.  `later_journals`: journals of databases that are to be set aside.
     """
 
+    temporary: TemporaryPlan
+    remarks: list[str] = field(default_factory=list)
     obstacles: list[str] = field(default_factory=list)
     doubts: list[str] = field(default_factory=list)
     grown: list[SavedFile] = field(default_factory=list)
@@ -44,16 +49,18 @@ class RestartAssessment:
 
 def assess(checkpoint: CheckpointFile) -> RestartAssessment:
     """Reads the job's files.  The caller checks `running_reason` itself, which depends on its namespaces."""
-    job, result = checkpoint.job, RestartAssessment()
-    result.obstacles += [*_machine_obstacles(job), *_directory_obstacles(job)]
+    job, result = checkpoint.job, RestartAssessment(TemporaryPlan(checkpoint))
+    _judge_surroundings(checkpoint, result)
+    result.obstacles += [*_machine_obstacles(job), *_directory_obstacles(job, result)]
     if checkpoint.fate is not JobFate.ENDED:
-        result.doubts.append(_ran_on(checkpoint))
-    for file in checkpoint.files:
+        result.doubts.append(_ran_on(checkpoint, result.temporary.surplus))
+    for file in (file for file in checkpoint.files if file.path not in result.temporary.wanted):
         try:
             _compare(file, result, has_ended=checkpoint.fate is JobFate.ENDED)
         except OSError as error:
             result.obstacles.append(f"{file.path} cannot be opened ({error.strerror})")
-    result.later_journals = _later_journals(checkpoint, [*result.grown, *result.rewritten])
+    journals = _later_journals(checkpoint, [*result.grown, *result.rewritten])
+    result.later_journals = [path for path in journals if path not in result.temporary.surplus]
     if result.grown:
         result.doubts.append(f"these have grown, and would be cut back: {few([one.path for one in result.grown])}")
     if result.rewritten:
@@ -97,19 +104,38 @@ def _machine_obstacles(job: SavedJob) -> Iterator[str]:
         yield "this processor has other vector registers"
 
 
-def _directory_obstacles(job: SavedJob) -> Iterator[str]:
+def _judge_surroundings(checkpoint: CheckpointFile, result: RestartAssessment) -> None:
+    job, around = checkpoint.job, checkpoint.surroundings
+    result.obstacles += [f"{path} belongs to another user now" for path in result.temporary.foreign]
+    if lost := result.temporary.lost:
+        result.doubts.append(f"these temporary files were not stored, and are missing: {few(lost)}")
+    result.doubts += [f"{clause}, which was not saved with it" for clause in around.sharing.hazards]
+    result.remarks += [f"{clause}, which was not saved with it" for clause in around.sharing.remarks]
+    is_rebooted = job.boot_id != boot_id() or os.stat(os.devnull).st_ctime_ns > job.time_ns  # a container keeps the id
+    if is_rebooted and not around.saver.tmpdir:
+        result.remarks.append(
+            "it had no TMPDIR from mosrun, so it is not known whether it needs further files in /tmp or /dev/shm "
+            "that a reboot has removed"
+        )
+
+
+def _will_be_directory(path: str, result: RestartAssessment) -> bool:
+    return os.path.isdir(path) or path in result.temporary.wanted
+
+
+def _directory_obstacles(job: SavedJob, result: RestartAssessment) -> Iterator[str]:
     opened = [file for state in job.states for file in state.files if file.kind == "directory"]
     opened = [file for file in opened if not file.link.startswith(KERNEL_FILES)]
     for path in dict.fromkeys([*(state.cwd for state in job.states), *(file.link for file in opened)]):
-        if not os.path.isdir(path):
+        if not _will_be_directory(path, result):
             yield f"the directory {path} is missing"
     for file in opened:
-        if file.offset and os.path.isdir(file.link) and os.stat(file.link).st_ino != file.inode:
+        if file.offset and _will_be_directory(file.link, result) and identity(file.link)[1] != file.inode:
             yield f"the job was reading the directory {file.link}, which has been replaced"
 
 
 def _compare(file: SavedFile, result: RestartAssessment, *, has_ended: bool) -> None:
-    more_bytes = _growth(file)
+    more_bytes, folder = _growth(file), os.path.dirname(file.path)
     # What follows in the log of a job that has ended is from others, and the job would have appended behind it.
     if more_bytes == 0 or (more_bytes and file.role == "appended" and has_ended):
         return
@@ -117,7 +143,7 @@ def _compare(file: SavedFile, result: RestartAssessment, *, has_ended: bool) -> 
         result.grown.append(file)
     elif file.copy is not None and is_temporary(file.path) and not os.path.lexists(file.path):
         result.lost.append(file)
-    elif file.copy is None or file.role == "read" or (file.is_output and not os.path.isdir(os.path.dirname(file.path))):
+    elif file.copy is None or file.role == "read" or (file.is_output and not _will_be_directory(folder, result)):
         result.obstacles.append(f"{file.path} {'has changed' if os.path.exists(file.path) else 'is missing'}")
     else:
         (result.rewritten if file.is_output else result.outdated).append(file)
@@ -147,21 +173,21 @@ def _growth(file: SavedFile) -> int | None:
         os.close(fd)
 
 
-def _ran_on(checkpoint: CheckpointFile) -> str:
+def _ran_on(checkpoint: CheckpointFile, set_back: set[str]) -> str:
     how = "has been restarted from it before" if checkpoint.fate is JobFate.RESTARTED else "ran on after it"
-    changed = list(_changed_near(checkpoint))
+    changed = list(_changed_near(checkpoint, set_back))
     hint = f" (changed since, and not set back: {few(changed)})" if changed else ""
     return f"the job {how}, and what it has written to files that it did not have open then is not known{hint}"
 
 
-def _changed_near(checkpoint: CheckpointFile) -> Iterator[str]:
+def _changed_near(checkpoint: CheckpointFile, set_back: set[str]) -> Iterator[str]:
     """A hint only: some files below the working directory that are newer than the checkpoint."""
     job, own = checkpoint.job, os.fstat(checkpoint.source.fileno())
-    known = {file.path for file in checkpoint.files}
+    known = {file.path for file in checkpoint.files} | set_back
     paths = (os.path.join(top, name) for top, inner, names in os.walk(job.states[0].cwd) for name in (*names, *inner))
     for path in itertools.islice(paths, _SEARCHED_MAX):
         with contextlib.suppress(OSError):
             status = os.lstat(path)
-            is_newer = stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.time_ns
+            is_newer = stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.time_ns and not is_lock_file(path)
             if is_newer and path not in known and SET_ASIDE_SUFFIX not in path and not os.path.samestat(status, own):
                 yield path

@@ -1,8 +1,8 @@
 """The restarter: the user's process that restarts a job, and then stays as its parent.
 
 It talks to `mosrun --restart` over a SEQPACKET socket, in JSON.  It gets the options, with descriptors for the standard
-streams and the checkpoint.  It sends `progress`, `notice`, and then either `error`, or `started` with the job's
-name and a pidfd, and at last its wait `status`.
+streams and the checkpoint.  It sends `progress`, `notice`, `saver`, and then either `error`, or `started` with the
+job's name and a pidfd, and at last its wait `status`.
 """
 
 from __future__ import annotations
@@ -15,9 +15,12 @@ import select
 import signal
 import socket
 import time
+from collections.abc import Iterator
 from functools import partial
 from io import BufferedIOBase
 from typing import Any, Final
+
+from msgspec.structs import asdict
 
 from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint, set_fate
 from migrated.checkpoint.file.records import JobFate, SavedJob
@@ -96,17 +99,20 @@ def _restart(
     if os.getpid() != 1 and is_any_taken(checkpoint.job.ids):  # the checks take long, and a boot starts many processes
         raise MosixError("id-taken", "one of its process ids has just been taken; try again")
     outputs = OutputFiles(checkpoint, assessment)
-    with contextlib.closing(StandInFiles(checkpoint)) as stand_ins:
+    with contextlib.closing(StandInFiles(checkpoint)) as stand_ins, contextlib.ExitStack() as undo:
 
         def commit() -> None:
             stand_ins.close()
             outputs.set_aside()
             command.require_waiting()
-            if checkpoint.fate is JobFate.ENDED:
+            assessment.temporary.finish()
+            if checkpoint.fate in (JobFate.ENDED, JobFate.FINISHED):
                 set_fate(source.fileno(), JobFate.RESTARTED)
+            undo.pop_all()
             outputs.set_back()
 
         try:
+            assessment.temporary.carry_out(undo)
             stand_ins.provide(assessment.outdated)
             outputs.create_missing()
             restore_job(checkpoint, streams, outputs.new_paths, command.show_pages, commit)
@@ -114,11 +120,24 @@ def _restart(
             outputs.undo()
             for notice in outputs.notices:
                 command.tell(notice=notice)
-    if assessment.outdated:
-        command.tell(notice=f"It goes on with its stored copies of {few([one.path for one in assessment.outdated])}.")
-    if checkpoint.job.states[0].stop_signal:
-        command.tell(notice="It is stopped, as it was when it was saved; SIGCONT continues it.")
+    for notice in _notices(checkpoint.job, assessment):
+        command.tell(notice=notice)
+    command.tell(saver=asdict(checkpoint.surroundings.saver))
     return checkpoint.job
+
+
+def _notices(job: SavedJob, assessment: RestartAssessment) -> Iterator[str]:
+    temporary = assessment.temporary
+    if temporary.wanted:
+        tops = [path for path in temporary.wanted if os.path.dirname(path) not in temporary.wanted]
+        yield f"These temporary files have been put back: {few(tops)}."
+    if temporary.aside:
+        yield f"Temporary files that did not fit the checkpoint have been moved to {temporary.aside}."
+    yield from (f"{clause[:1].upper()}{clause[1:]}." for clause in assessment.remarks)
+    if assessment.outdated:
+        yield f"It goes on with its stored copies of {few([one.path for one in assessment.outdated])}."
+    if job.states[0].stop_signal:
+        yield "It is stopped, as it was when it was saved; SIGCONT continues it."
 
 
 def _permitted(checkpoint: CheckpointFile, *, is_forced: bool, has_new_input: bool) -> RestartAssessment:

@@ -87,16 +87,17 @@ class CapturedTree:
             self.close()
             raise
 
-    def send(self, out: FrameWriter, pages: PageSender) -> None:
-        """Write all that only root can read.  Blocks for as long as that takes."""
+    def send(self, out: FrameWriter, pages: PageSender | None) -> None:
+        """Write all that only root can read, or without `pages` only the description.  Blocks."""
         out.add(frames.FATE, JobFate.RAN_ON.value)
         out.add(frames.JOB, encode(self.job))
         if self._channels != JobChannels():  # earlier releases can read a file without this frame
             out.add(frames.CHANNELS, encode(self._channels))
-        pages.send_rest(out)
-        for file, fd in zip(self.job.nameless, self._nameless, strict=True):
-            for offset, data in data_in(fd, 0, file.size):
-                out.add(frames.DATA, PLACE.pack(file.copy, offset), data)
+        if pages is not None:
+            pages.send_rest(out)
+            for file, fd in zip(self.job.nameless, self._nameless, strict=True):
+                for offset, data in data_in(fd, 0, file.size):
+                    out.add(frames.DATA, PLACE.pack(file.copy, offset), data)
         out.add(frames.END)
 
     def close(self) -> None:

@@ -23,6 +23,11 @@ class CopyRules:
 
     def __init__(self, pid: int, directory: str) -> None:
         self._directory, self._limit_mib = directory, _limit_mib(pid)
+        self.limit_bytes = self._limit_mib << 20
+
+    def room_bytes(self) -> int:
+        """How much of the job's closed temporary files may be copied."""
+        return min(self.limit_bytes, shutil.disk_usage(self._directory).free // 2)
 
     def reflink(self, fd: int, length: int = 0) -> BinaryIO | None:
         """A nameless file that shares the blocks of `fd`, or only its first `length` bytes.

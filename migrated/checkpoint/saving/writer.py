@@ -26,12 +26,15 @@ from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
 from migrated.checkpoint.saving.copy_rules import CopyRules
 from migrated.checkpoint.saving.early_sync import EarlySync
 from migrated.checkpoint.saving.handshake import DONE, STORED
-from migrated.checkpoint.saving.named_files import NamedFiles
+from migrated.checkpoint.saving.named_files import NamedFiles, unprotected_files
+from migrated.checkpoint.saving.outlook import outlook
 from migrated.checkpoint.saving.scratch import ScratchPages
+from migrated.checkpoint.saving.surroundings import FoundSurroundings
 from migrated.core.msgpack_paths import encode
 from migrated.inplace.sparse_file import data_in
 from migrated.ptrace.tracee import raw_syscall
 from migrated.wire.requests import AfterSave
+from omprotocol.checkpoint_claim import require_unclaimed
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 
@@ -39,6 +42,7 @@ _ANSWER_S: Final = 7 * 86400.0
 """The daemon is silent during the copy.  The shim has its own deadlines."""
 _PROGRESS_S: Final = 0.2
 _REFLINKED_FRAME_BYTES: Final = 16 << 20
+_UNSAVED: Final = "was not saved, and runs on"
 _SYS_SYNCFS: Final = 306
 _Progress = Callable[[dict[str, Any]], None]
 
@@ -46,10 +50,11 @@ _Progress = Callable[[dict[str, Any]], None]
 def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str, Any]:
     """Replace `path` by a checkpoint of the tree of `pid`, and return the facts for `migrate`.  Raises MosixError."""
     path, began = os.path.realpath(path), time.monotonic()
-    unsaved = f"Process {pid} was not saved, and runs on"
+    unsaved = f"Process {pid} {_UNSAVED}"
     ours, theirs = socket.socketpair()
     with ours, ours.makefile("rb") as stream, contextlib.ExitStack() as held:
         with _as_failure(unsaved):
+            require_unclaimed(path, pid)
             draft = held.enter_context(contextlib.closing(_Draft(path, progress)))
         answer = _ask(pid, theirs, then, progress)
         with _as_failure(unsaved, answer):
@@ -58,6 +63,10 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
                 scratch.receive(stream, draft.show_bytes)
             job = draft.add_job(read_frames(stream, "trust"))
             rules = CopyRules(pid, os.path.dirname(path))
+            around = FoundSurroundings(pid, job, path, rules)
+            if then == "exit":
+                around.require_safe_end()
+            around.add_to(draft.frames)
             named = held.enter_context(contextlib.closing(NamedFiles(rules, draft.frames, draft.add_reflinked)))
             named.add_while_frozen(job)
             if then == "run":
@@ -78,17 +87,39 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
                 stopped_ns = time.time_ns() - job.time_ns
         if then == "exit":
             with _as_failure(f"Process {pid} is saved in {path} and has ended, but its restart will need --force"):
-                _sync_file_systems(
-                    {*(state.cwd for state in job.states), *(one.path for one in files if one.is_output)}
-                )
+                outputs = (one.path for one in files if one.is_output)
+                _sync_file_systems({path, *(state.cwd for state in job.states), *outputs})
                 set_fate(draft.file.fileno(), JobFate.ENDED)
         size = draft.file.tell()
-    notices = [str(error)] if (error := answer.exception()) else answer.result()["notices"]
+    facts = outlook(job, around, rules, named.unprotected)
+    notices = _notices_of(answer) + [f"{clause}." for clause in facts["unprotected"]]
     if job.reads_stream:
         notices.append(f"Process {pid} reads a pipe or socket from outside, so a restart will need --new-input.")
-    notices += [f"{clause}." for clause in named.unprotected]
+    else:
+        notices += [f"A restart of process {pid} will need --force: {clause}." for clause in around.hazards]
     times = {"frozen_ms": stopped_ns / 1e6, "total_ms": (time.monotonic() - began) * 1e3}
-    return {"pid": pid, "path": path, "bytes": size, **times, "notices": notices, "unprotected": named.unprotected}
+    return {"pid": pid, "path": path, "bytes": size, **times, "notices": notices, **facts}
+
+
+def check(pid: int, path: str) -> dict[str, Any]:
+    """Go through a save to `path`, but copy no memory and leave no file.  Raises the MosixError that `save` would."""
+    ours, theirs = socket.socketpair()
+    try:
+        with ours, ours.makefile("rb") as stream:
+            answer = _ask(pid, theirs, "check", lambda _: None)
+            with _as_failure(f"Process {pid} {_UNSAVED}", answer):
+                _, job = read_beginning(iter(list(read_frames(stream))))
+                _require_replaceable(path)
+                around = FoundSurroundings(pid, job, path, rules := CopyRules(pid, os.path.dirname(path)))
+                ours.sendall(STORED)
+                large_files = list(unprotected_files(job, rules))
+    except MosixError as error:
+        raise MosixError(error.code, error.message.replace(_UNSAVED, "cannot be saved"), 255) from None
+    return {"notices": _notices_of(answer), **outlook(job, around, rules, large_files)}
+
+
+def _notices_of(answer: Future[dict[str, Any]]) -> list[str]:
+    return [str(error)] if (error := answer.exception()) else list(answer.result()["notices"])
 
 
 @contextlib.contextmanager

@@ -18,6 +18,7 @@ from migrated.checkpoint.saving.hidden_end import hide_end, is_shutting_down
 from migrated.checkpoint.saving.obstacles import SavableTree, Unsavable
 from migrated.checkpoint.saving.pages import PageSender
 from migrated.core.commit_states import State
+from migrated.core.errors import ProcessGone
 from migrated.core.refusals import listed
 from migrated.home.freeze import freeze_settled, temporary_freezer
 from migrated.home.precopy import begin_tracking
@@ -105,7 +106,7 @@ async def _attempt(
             tree, captured = await _capture(home, request, user, freezer)
         except CannotMove as error:
             raise _NotYet(listed(error.reasons)) from None
-        except (Unsavable, ProcessVanished, FileNotFoundError, ProcessLookupError) as error:
+        except (Unsavable, ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError) as error:
             raise _NotYet(str(error).rstrip(".")) from None
         held.callback(captured.close)
         await home.at("home-saving")
@@ -147,7 +148,7 @@ async def _capture(
 
 def _send(captured: CapturedTree, request: SaveRequest, line: socket.socket, pages: PageSender) -> None:
     pages.end_rounds(captured.states, has_rounds=request.then == "run")
-    captured.send(FrameWriter(line.sendall), pages)
+    captured.send(FrameWriter(line.sendall), None if request.then == "check" else pages)
     line.settimeout(_STORING_S)
     if line.recv(1) != STORED:
         raise ConnectionAbortedError("the command has given up")

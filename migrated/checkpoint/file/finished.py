@@ -1,0 +1,47 @@
+"""The checkpoint of a job that has finished: it stays, but makes way for the next job.  Errors are OSError."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+from io import BufferedIOBase
+
+from migrated.checkpoint.file.frames import read_frames
+from migrated.checkpoint.file.reader import read_beginning, set_fate
+from migrated.checkpoint.file.records import JobFate
+from omprotocol.errors import MosixError
+
+_PREVIOUS_SUFFIX = ".previous"
+
+
+def mark_finished(path: str) -> bool:
+    """Call it when the job has ended.  Returns False, and changes nothing, if a save has ended the job."""
+    is_finished = True
+    with contextlib.suppress(FileNotFoundError), open(path, "r+b") as file:  # its user may remove it at once
+        fcntl.flock(file, fcntl.LOCK_EX)  # such a save holds the lock until it has set the fate
+        if is_finished := _fate(file) not in (None, JobFate.ENDED):
+            set_fate(file.fileno(), JobFate.FINISHED)
+    return is_finished
+
+
+def make_way(path: str) -> bool:
+    """Rename the checkpoint of a finished job.  Returns False if it is another file, or would replace another file."""
+    previous = path + _PREVIOUS_SUFFIX
+    if is_possible := _is_finished(path) and (not os.path.lexists(previous) or _is_finished(previous)):
+        os.rename(path, previous)
+    return is_possible
+
+
+def _is_finished(path: str) -> bool:
+    if not os.path.isfile(path):
+        return False
+    with open(path, "rb") as file:
+        return _fate(file) is JobFate.FINISHED
+
+
+def _fate(file: BufferedIOBase) -> JobFate | None:
+    try:
+        return read_beginning(read_frames(file))[0]
+    except MosixError:  # it is no checkpoint
+        return None

@@ -1,0 +1,43 @@
+"""Walks the user's own temporary files, for a checkpoint."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+WalkedPath = tuple[str, os.stat_result]
+ENTRIES_MAX: Final = 20_000
+"""A checkpoint stores no folder that has more, with all below it."""
+SET_ASIDE_PREFIX: Final = ".after-checkpoint-"
+"""Of the folder for the temporary files that a restart has replaced."""
+_KINDS: Final = stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO
+
+
+def entries_of(folder: str) -> list[str]:
+    """The paths in a folder; none if it is gone or closed to the user."""
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+        return [os.path.join(folder, name) for name in os.listdir(folder) if not name.startswith(SET_ASIDE_PREFIX)]
+    return []
+
+
+def walk(top: str) -> Iterator[WalkedPath]:
+    """`top` and all below it, each folder before its contents.  Skips sockets, mounts and the files of other users."""
+    waiting = [top]
+    while waiting:
+        try:
+            status = os.lstat(path := waiting.pop())
+        except OSError:
+            continue  # it has been removed, or is the mount point of a server that is gone
+        is_folder = stat.S_ISDIR(status.st_mode)
+        is_mount = is_folder and os.path.ismount(path)
+        if status.st_uid == os.getuid() and stat.S_IFMT(status.st_mode) in _KINDS and not is_mount:
+            yield path, status
+            waiting += entries_of(path) if is_folder else []
+
+
+def size_of(tree: Iterable[WalkedPath]) -> int:
+    """The bytes in its regular files."""
+    return sum(status.st_size for _, status in tree if stat.S_ISREG(status.st_mode))
