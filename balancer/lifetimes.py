@@ -5,7 +5,8 @@ compiler at its first such run.  Its placed runs then tell whether it deserves t
 or cannot stay away rests for a while.
 
 All children of a placed job run on its host.  So a program that runs several busy processes at once starts at home,
-where each of them can be placed.
+where each of them can be placed.  So does a launcher, which mostly waits for a child that can be placed by itself: what
+the launcher does, such as taking a lock, then cannot bring the child home.
 
 A rest doubles each time.  It ends when the program's file or script has changed, and is not stored.  Runs of a compiler
 are of one kind if they have the same options -c, -S, -E, -f..., -m... and --..., and each kind rests by itself.  While
@@ -36,6 +37,7 @@ _RUNS_PER_RECALL: Final = 5
 BRIEF_RUNS: Final = "its runs use only"
 _SLOW: Final = "its runs wait more on another node than at home"
 _PARALLEL: Final = "it runs several busy processes at once"
+LAUNCHER: Final = "it mostly waits for a child, which is started on other nodes instead"
 _MEASURED_S: Final = 0.2
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -59,13 +61,17 @@ class Executable(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class BusyJob(msgspec.Struct, frozen=True):
-    """A process that wants a processor.  `parents_program` is None if it cannot be read."""
+    """A process that wants a processor.  `parents_program` is None if it cannot be read.
+
+    `launchers`: the programs of its nearest ancestors, as far as those have done little but wait for it.
+    """
 
     uid: int
     program: Executable
     cpu_s: float
     parent: int
     parents_program: Executable | None = None
+    launchers: tuple[Executable, ...] = ()
 
 
 class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -123,7 +129,11 @@ class Lifetimes:
             if parent is not None and parent.profile.is_driver:
                 program = program if self.rest_of(job.uid, parent, now) else parent
             elif parent is not None and children[job.parent] > 1:
-                self._rest_for_children(job.uid, parent, now)
+                self._rest_for_children(job.uid, parent, _PARALLEL, now)
+            if program.learned_as in self._programs and not self.rest_of(job.uid, program, now):
+                for launcher in job.launchers:
+                    if launcher in self._programs and launcher != program and not launcher.profile.is_driver:
+                        self._rest_for_children(job.uid, launcher, LAUNCHER, now)
             used[job.uid, program].append(job.cpu_s)
         new = []
         for (uid, program), times in used.items():
@@ -134,11 +144,11 @@ class Lifetimes:
                 new.append(program.learned_as)
         return new
 
-    def _rest_for_children(self, uid: int, program: Executable, now: float) -> None:
+    def _rest_for_children(self, uid: int, program: Executable, why: str, now: float) -> None:
         """The rest ends a minute after the program was last seen so, unless it has a longer one."""
         rest = self.rest_of(uid, program, now)
         if rest is None or rest.until < now + FIRST_REST_S:
-            self._rests[uid, program] = ProgramRest(_PARALLEL, now + FIRST_REST_S, FIRST_REST_S)
+            self._rests[uid, program] = ProgramRest(why, now + FIRST_REST_S, FIRST_REST_S)
             _trim(self._rests, RESTS_MAX)
 
     def note_change(self, uid: int, program: Executable, changed_at: float) -> None:

@@ -26,6 +26,7 @@ from omprotocol.at_home import NotAtHome, require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
 from omprotocol.job_mark import INEXACT_RECOVERY_VARIABLE, JOB_VARIABLE, NO_RECOVERY_VARIABLE
+from omprotocol.known_programs import profile_of
 from omprotocol.portable import portable_variables
 from omprotocol.timeouts import scaled
 
@@ -180,12 +181,16 @@ def _prepare(options: Wishes) -> None:
         os.environ[JOB_VARIABLE] = str(os.getpid())
     if options.is_wide:
         widen(options.program)
-    starts_others = options.is_mpi or options.is_wide  # then the program itself is to stay
     if node is not None:
         request("process.place", {"to": node, "program": _loaded_file(options.program[0])}, timeout_s=ANSWER_S)
         watch_placement(node)
-    elif options.lock is False and not (options.is_home or starts_others):
+    elif options.lock is False and not (options.is_home or _starts_others(options)):
         request("process.place", {"to": "balance"}, timeout_s=ANSWER_S)
+
+
+def _starts_others(options: Wishes) -> bool:
+    """Such a program stays at home, where its children can leave one by one."""
+    return options.is_mpi or options.is_wide or not profile_of(options.program[0]).can_be_learned
 
 
 def _loaded_file(program: str) -> str:

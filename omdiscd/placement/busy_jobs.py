@@ -18,8 +18,12 @@ SYSTEM_SHARE: Final = 0.3
 """Beyond this part of its CPU time in the kernel, a process probably works with files, which is slow away."""
 CALLS_AT_START, CALLS_PER_CPU_S = 300, 10_000
 """The same for its reads and writes.  Unlike the system time, their count is exact after a few milliseconds."""
+LAUNCHED_S, LAUNCHERS_SHARE = 0.3, 0.5
+"""Once a job has used this CPU time, ancestors that together have used at most this part of it are its launchers."""
+_LAUNCHERS_MAX: Final = 3  # as in npx, sh and a wrapper script
 FORKED_WITHOUT_EXEC: Final = 0x40  # PF_FORKNOEXEC
 _PARENT, _FLAGS, _USER_TIME, _SYSTEM_TIME = 1, 6, 11, 12
+_OWN_AND_CHILDRENS_TIMES: Final = slice(11, 15)
 
 
 def executable_of(pid: int, path: str = "") -> Executable:
@@ -62,9 +66,24 @@ def busy_job(pid: int, cpu_s: float) -> BusyJob | None:
         program = executable_of(pid)
         is_run = program.variant or not int(stat[_FLAGS]) & FORKED_WITHOUT_EXEC
         if (is_computing or program.profile.is_worth_placing) and is_run and _fits(program):
-            parent = int(stat[_PARENT])
-            return BusyJob(os.stat(f"/proc/{pid}").st_uid, program, cpu_s, parent, _parents_program(parent))
+            uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[_PARENT])
+            return BusyJob(uid, program, cpu_s, parent, _parents_program(parent), _launchers(parent, cpu_s))
     return None
+
+
+def _launchers(ancestor: int, job_cpu_s: float) -> tuple[Executable, ...]:
+    """Children that have ended count for their parent: a script with many steps is best placed as a whole."""
+    found: list[Executable] = []
+    used_s = 0.0
+    with contextlib.suppress(OSError, ProcessVanished):
+        while job_cpu_s >= LAUNCHED_S and len(found) < _LAUNCHERS_MAX:
+            stat = stat_fields(ancestor)
+            used_s += sum(map(int, stat[_OWN_AND_CHILDRENS_TIMES])) / os.sysconf("SC_CLK_TCK")
+            if used_s > LAUNCHERS_SHARE * job_cpu_s:
+                break
+            found.append(executable_of(ancestor))
+            ancestor = int(stat[_PARENT])
+    return tuple(found)
 
 
 def _parents_program(pid: int) -> Executable | None:

@@ -28,6 +28,21 @@ def test_a_script_with_one_child_at_a_time_is_learned() -> None:
     assert Lifetimes().observe([*runs_of(SCRIPT, 10, 10), *compilers(20, driver=SCRIPT)], 0) == [SCRIPT]
 
 
+def test_a_launcher_starts_at_home_only_if_its_child_is_placed() -> None:
+    child = BusyJob(1000, POOL, 1.0, 20, SCRIPT, (SCRIPT,))
+    placed, unknown, resting = Lifetimes([SCRIPT, POOL]), Lifetimes([SCRIPT]), Lifetimes([SCRIPT, POOL])
+    resting.note(PlacedRun(1000, POOL, "recalled", "x"), 0)
+    for lifetimes, expected in (placed, [(1000, SCRIPT)]), (unknown, []), (resting, [(1000, POOL)]):
+        lifetimes.observe([child], 0)
+        assert lifetimes.resting(1) == expected
+
+
+def test_a_compiler_is_no_launcher_but_its_wrapper_is() -> None:
+    lifetimes = Lifetimes([GCC, SCRIPT])
+    lifetimes.observe([BusyJob(1000, CC1, 1.0, 20, GCC, (GCC, SCRIPT))], 0)
+    assert lifetimes.resting(1) == [(1000, SCRIPT)]
+
+
 def test_make_is_never_learned() -> None:
     assert Lifetimes().observe(runs_of(Executable("/usr/bin/make"), 10, 11), 0) == []
 
