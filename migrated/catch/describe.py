@@ -22,6 +22,7 @@ from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.core.x86 import WORD
 from migrated.linux.cgroup_limits import JobLimits
 from migrated.linux.libc import libc
+from migrated.linux.process_title import is_debugger
 from migrated.linux.procfs import cgroup_paths, status_fields
 from migrated.probe.fdinfo import descriptor_locks
 from migrated.probe.fds import Descriptor, read_descriptors
@@ -29,6 +30,7 @@ from migrated.probe.job_limits import has_own_limits, limits_of
 from migrated.probe.paths import LONG_PATH
 from migrated.probe.sched_attributes import Attributes, add_process_attributes, attributes_of_thread
 from migrated.probe.status import ProcessVanished, children_of_thread, confining_label, read_rlimits, stat_fields
+from omprotocol.reason import Reason
 
 DESCRIPTORS_MAX: Final = 64
 _KINDS: Final = frozenset({"file", "deleted", "pipe", "fifo", "tty", "null", "socket"})
@@ -55,6 +57,15 @@ def check_processor_use(arguments: Iterable[bytes]) -> None:
     """Raise StaysHome if the arguments ask a compiler to detect the processor, or name a file with more arguments."""
     if native := native_argument(list(arguments)):
         raise StaysHome(NotPlaced.START_NATIVE(argument=native))
+
+
+def tracer_reason(pid: int) -> Reason:
+    """Why a process that has had a tracer just now is not placed."""
+    try:
+        tracer = int(status_fields(pid)["TracerPid"])
+    except OSError:
+        return NotPlaced.START_ENDED()
+    return NotPlaced.START_TRACED() if is_debugger(tracer) else NotPlaced.START_SUPERVISED()
 
 
 def check_signals(status: dict[str, str]) -> None:

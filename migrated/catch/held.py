@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Final
 
 from migrated.catch import waiting
-from migrated.catch.describe import check_processor_use, describe
+from migrated.catch.describe import check_processor_use, describe, tracer_reason
 from migrated.catch.description import ProgramStart
 from migrated.catch.group_witness import GroupWitness
 from migrated.catch.messages import STARVED_NS, Caught, FromPlacer, RanAway, RunsAtHome, WasPlaced
@@ -104,7 +104,7 @@ class HeldProcess:
             if self._blocked or self.may_fork:
                 traced.interrupt()
         except PermissionError:
-            raise StaysHome(NotPlaced.START_TRACED()) from None
+            raise StaysHome(tracer_reason(self.pid)) from None
         except (ProcessGone, ProcessVanished, OSError):
             raise StaysHome(NotPlaced.START_ENDED()) from None
 

@@ -57,3 +57,14 @@ def is_helper(tid: int, *roles: str) -> bool:
         status = status_fields(tid)
         return status["Name"] in {PREFIX + role for role in roles} and status["Uid"].split()[0] == "0"
     return False
+
+
+def is_debugger(tracer: int) -> bool:
+    """Whether the thread that a TracerPid names exists, and belongs neither to a helper nor to a helper's CRIU."""
+    try:
+        status = status_fields(int(status_fields(tracer)["Tgid"]))
+        while status["Name"] == "criu":
+            status = status_fields(int(status["PPid"]))
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+    return not (status["Name"].startswith(PREFIX) and status["Uid"].split()[1] == "0")

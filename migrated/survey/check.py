@@ -13,7 +13,7 @@ import os
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
-from migrated.linux.process_title import is_helper
+from migrated.linux.process_title import is_debugger, is_helper
 from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
 from migrated.probe.fds import Descriptor, descriptor_limit_reason, mount_ids, read_descriptors
@@ -130,8 +130,9 @@ def _tracer_reasons(facts: ProcessStatus) -> list[Reason]:
         return []
     if facts.comm == PROXY_CHILD_NAME:
         return [Why.PROXY_CHILD(parent=facts.ppid)]
-    is_ours = is_helper(facts.tracer_pid, "catcher", "placer")
-    return [Why.BEING_PLACED() if is_ours else Why.TRACED(tracer=facts.tracer_pid)]
+    if is_debugger(facts.tracer_pid):
+        return [Why.TRACED(tracer=facts.tracer_pid)]
+    return [Why.BEING_PLACED() if is_helper(facts.tracer_pid, "catcher", "placer") else Why.BEING_MOVED()]
 
 
 def _class_reasons(facts: ProcessStatus) -> list[Reason]:

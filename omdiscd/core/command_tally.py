@@ -6,6 +6,7 @@ go wherever it goes.  Node 0 is home.
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
 from dataclasses import dataclass, field
@@ -60,12 +61,18 @@ class ProgramUse(msgspec.Struct):
 
 
 class RunMember(NamedTuple):
-    """A process, and the run that it is a part of.  `root`: the PID of the run's first process."""
+    """A process, and the run that it is a part of.  `root`: the PID of the run's first process.
+
+    `file` and `layout` are that process's ELF file and `layout_of`.  Unlike its name, they change only with an exec.
+    """
 
     pid: int
     start_ticks: int
     root: int
     program: str
+    file: str = ""
+    layout: tuple[str, ...] = ()
+    seen_at: float = 0.0
 
 
 @dataclass
@@ -85,6 +92,15 @@ class _Run:
     was_away: bool = False
     cause: CauseCount | None = None
     votes: Counter[str] = field(default_factory=Counter)
+    file: str = ""
+    layout: tuple[str, ...] = ()
+    """Empty until the first sample at home."""
+    first_seen_at: float = 0.0
+
+    def includes(self, member: RunMember) -> bool:
+        """Whether the run's first process still runs the same program, though perhaps under another name."""
+        has_same_image = bool(self.file) and self.file == member.file and self.layout in ((), member.layout)
+        return self.root == member.root and (has_same_image or self.program.use.program in (member.program, OTHERS))
 
 
 @dataclass
@@ -121,15 +137,22 @@ class CommandTally:
             for one in self._programs.values()
         ]
 
-    def started(self, pid: int, program: str, node: int, why: Reason) -> None:
-        """The catcher has seen a run begin on `node`.  `why`: the reason if that is home."""
+    def started(self, pid: int, program: str, node: int, why: Reason, file: str = "", at: float = math.inf) -> None:
+        """The catcher has seen a run of the ELF `file` begin on `node`.  `why`: the reason if that is home.
+
+        A sample may have shown the run already, and under another name if the sample is later than `at`.
+        """
         known = self._processes.get(pid)
         if known is not None and known.has_left_host and known.run.cause is None and not node:
             known.has_left_host = known.run.was_away = False  # its host could not start it after all
             known.run.program.use.runs_away -= 1
-        elif known is None or known.run.was_caught or known.run.program is not self._program(program):
+        elif (
+            known is None
+            or known.run.was_caught
+            or (known.run.first_seen_at < at and known.run.program is not self._program(program))
+        ):
             known = self._keep(pid, _Process(self._new_run(program, pid)))
-        known.run.was_caught = True
+        known.run.was_caught, known.run.file = True, file
         self._sight(known.run, 2)
         if node:
             known.is_placed = True
@@ -187,7 +210,7 @@ class CommandTally:
     def came_home(self, pid: int, why: Reason, *, is_guess: bool = False) -> None:
         """A process is at home again.  A guess does not replace a cause that is known."""
         if (known := self._processes.get(pid)) is not None:
-            known.node = 0
+            known.node, known.run.layout = 0, ()
             is_known = known.run.cause is not None and known.run.cause.why != _NOT_RECORDED
             if known.run.was_away and not (is_guess and is_known):
                 self._blame(known.run, "came home", why)
@@ -208,13 +231,13 @@ class CommandTally:
         if known is not None and known.start_ticks not in (0, member.start_ticks):  # the PID has been used again
             known, root = None, None if root is known else root
         # The name of a process that is still counted as away is not compared: a restore garbles it for a moment.
-        if root is not None and (
-            root.node or (root.run.root == member.root and root.run.program is self._program(member.program))
-        ):
+        if root is not None and (root.node or root.run.includes(member)):
             run = root.run
         else:
             run = self._new_run(member.program, member.root)
+            run.first_seen_at = member.seen_at
             self._keep(member.root, root or _Process(run)).run = run
+        run.file, run.layout = member.file, member.layout
         known = self._keep(member.pid, known or _Process(run))
         known.run, known.start_ticks = run, member.start_ticks
         return known

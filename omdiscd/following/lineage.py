@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import time
 from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
 from balancer.lifetimes import Executable
-from migrated.probe.status import ProcessVanished, stat_fields
+from migrated.probe.status import ProcessVanished, layout_of, stat_fields
 from omdiscd.admin.process_facts import MAX_PARENTS
 from omdiscd.core.command_tally import RunMember
 from omdiscd.io.program_keys import program_label
@@ -40,6 +41,7 @@ class Lineage:
 
     def __init__(self, commands: Container[int], takes_children_along: Callable[[int, Executable], bool]) -> None:
         self._commands, self._takes_children_along = commands, takes_children_along
+        self._read_at = time.monotonic()
         self._stats: dict[int, list[str]] = {}
         self._programs: dict[int, tuple[int, Executable]] = {}
 
@@ -54,8 +56,10 @@ class Lineage:
                 starters = [one for one in line if not int(self._stat(one)[_FLAGS]) & FORKED_WITHOUT_EXEC] or line
                 whole = next((one for one in starters if self._takes_children_along(*self._program(one))), 0)
                 root = whole or (pid if cpu_s >= WORKER_S else starters[0])
-                member = RunMember(pid, int(self._stat(pid)[_START_TICKS]), root, program_label(root))
-                return FollowedProcess(commands, member, *self._program(root), not whole and root != pid)
+                uid, program = self._program(root)
+                image = program.path, layout_of(root), self._read_at
+                member = RunMember(pid, int(self._stat(pid)[_START_TICKS]), root, program_label(root), *image)
+                return FollowedProcess(commands, member, uid, program, not whole and root != pid)
         return None
 
     def _stat(self, pid: int) -> list[str]:

@@ -178,7 +178,8 @@ class Following:
             words = start.why or self._placement.why_not_placed(stay.uid, start.program) or start.why_no_host
             why = with_advice(words) or _NOT_CAUGHT
         for command in filter(None, map(self._commands.get, start.commands)):
-            command.tally.started(stay.pid, command.name_for(stay.uid, stay.program), stay.node, why)
+            name = command.name_for(stay.uid, stay.program)
+            command.tally.started(stay.pid, name, stay.node, why, start.program.path, stay.began)
             if stay.node:
                 command.placed.add(stay.pid)
 

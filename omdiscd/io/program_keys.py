@@ -75,7 +75,11 @@ def script_of(name: str, arguments: Iterable[bytes]) -> bytes | None:
 def program_label(pid: int) -> str:
     """A process's program as its user would call it: its name, and the script of an interpreter.  Raises OSError."""
     name = read_proc(pid, "comm").removesuffix(b"\n").decode(errors="replace")
-    arguments = arguments_of(pid) if profile_of(name).is_interpreter else []
+    words = read_proc(pid, "cmdline", _COMMAND_LINE_BYTES).split(b"\0")
+    files = [os.path.basename(word)[:15].decode(errors="replace") for word in words[:3]]
+    if name not in files and profile_of(files[0]).is_interpreter:  # it has named its main thread
+        name = files[0]
+    arguments = words[1:] if profile_of(name).is_interpreter else []
     script = script_of(name, spawner_arguments(pid, arguments) or arguments)
     if not script or _CODE.search(script):
         return name

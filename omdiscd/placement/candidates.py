@@ -11,7 +11,7 @@ from balancer.candidates import LOCKED
 from balancer.lifetimes import Executable
 from balancer.slots import NodeSize
 from migrated.catch.compilations import only_links
-from migrated.catch.describe import owner_of
+from migrated.catch.describe import owner_of, tracer_reason
 from migrated.catch.description import JobOwner
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.linux.procfs import read_stat_line, status_field, status_fields
@@ -56,7 +56,7 @@ def read_caller(pid: int) -> ExecCaller:
     if status.get("Seccomp", "0") != "0":
         raise StaysHome(NotPlaced.START_CONFINED(what="a seccomp filter"))
     if status["TracerPid"] != "0":
-        raise StaysHome(NotPlaced.START_TRACED())
+        raise StaysHome(tracer_reason(pid))
     if status["Threads"] != "1":
         raise StaysHome(NotPlaced.START_THREADS())
     return _caller(pid, status)

@@ -19,6 +19,7 @@ class NotPlaced(Catalog):
     START_CONFINED = "it is confined by {what}"
     START_32_BIT = "it is a 32-bit program"
     START_TRACED = "it is traced", "Run it without the debugger or tracer."
+    START_SUPERVISED = "openMosix was supervising it for a move, a return or a save", "Nothing needs to be done."
     START_THREADS = "it had several threads when it started its program"
     START_HAS_CHILDREN = "it had children before it started its program"
     START_SIGNAL_PENDING = "a signal was pending or had stopped it"

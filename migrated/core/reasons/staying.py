@@ -71,6 +71,7 @@ class Why(Catalog):
     IN_VFORK = "it is in a vfork, with a child that still runs in its parent's memory", _MOMENT, "clone_vm"
     CHILD_IN_VFORK = "a child of it has not yet begun its own program", _MOMENT
     BEING_PLACED = "one of its processes is about to start its program on another node", _MOMENT
+    BEING_MOVED = "openMosix is moving, saving or examining it just now", _MOMENT
     ENDING = "one of its processes is about to end", _MOMENT
     ALL_ENDED = "all its processes have ended"
     CHILD_OF_OTHER_USER = "its child process {member} belongs to another user", _CHILD_ENDED

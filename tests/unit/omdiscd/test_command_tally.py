@@ -92,3 +92,22 @@ def test_a_run_that_its_host_could_not_start_has_stayed() -> None:
     tally.started(10, "gcc", 0, NO_ROOM)
     assert [(use.runs, use.runs_away) for use in tally.result()] == [(1, 0)]
     assert causes(tally) == [(1, "stayed", "no room")]
+
+
+def test_a_run_that_renames_itself_is_counted_once_and_an_exec_begins_another():
+    tally = CommandTally()
+
+    def sample(pid, name, layout="a", file="/node"):
+        tally.sampled(RunMember(pid, 5, pid, name, file, (layout,), seen_at=2.0), 1.0, NO_ROOM, is_lasting=True)
+
+    tally.started(10, "job", 0, NO_ROOM, "/node", at=1.0)
+    sample(10, "title")
+    sample(11, "job")
+    sample(11, "title")
+    sample(12, "job")
+    tally.started(12, "earlier title", 0, NO_ROOM, "/node", at=1.0)
+    assert [(one.program, one.runs) for one in tally.result()] == [("job", 3)]
+    sample(10, "next", layout="b")
+    tally.started(11, "next", 0, NO_ROOM, "/node", at=3.0)
+    sample(11, "sort", file="/sort")
+    assert [(one.program, one.runs) for one in tally.result()] == [("job", 3), ("next", 2), ("sort", 1)]

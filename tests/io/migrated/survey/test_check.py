@@ -302,8 +302,11 @@ threading.Thread(target=again).start()
 
 
 @pytest.mark.root
-@pytest.mark.parametrize(("name", "why"), [("om-placer", Why.BEING_PLACED), ("strace", Why.TRACED)])
-def test_a_process_that_the_placer_holds_is_told_from_one_in_a_debugger(name: str, why: Why) -> None:
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [("om-placer", Why.BEING_PLACED), ("om-home", Why.BEING_MOVED), ("strace", Why.TRACED), ("criu", Why.TRACED)],
+)
+def test_a_process_that_a_helper_holds_is_told_from_one_in_a_debugger(name: str, why: Why) -> None:
     seize = "import ctypes; libc = ctypes.CDLL(None); libc.prctl(15, b'{}'); assert not libc.ptrace(0x4206, {}, 0, 0)"
     with program("") as pid, program(seize.format(name, pid)):
         assert why.is_among(survey(pid).reasons)

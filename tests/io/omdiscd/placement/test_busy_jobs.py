@@ -1,41 +1,30 @@
-"""Which busy processes teach the daemon a program that is worth placing."""
+"""What the daemon reads of real processes: their launchers, and their names."""
 
-import shutil
+import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from omdiscd.placement.busy_jobs import busy_job, executable_of, source_of
+from omdiscd.io.program_keys import program_label
+from omdiscd.placement.busy_jobs import LAUNCHED_S, busy_job, executable_of
 
-COMPUTES = "import os, time\n{}\nwhile time.process_time() < 0.3: sum(range(100_000))\nprint(flush=True); input()"
-
-
-@pytest.mark.parametrize(("reads", "is_taught"), [(0, True), (10_000, False)])
-def test_a_process_with_many_reads_teaches_nothing(reads: int, is_taught: bool) -> None:
-    program = COMPUTES.format(f"fd = os.open('/dev/null', 0); [os.read(fd, 1) for _ in range({reads})]")
-    with subprocess.Popen([sys.executable, "-Sc", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        process.stdout.readline()
-        job = busy_job(process.pid, 0.3)
-        process.communicate(b"\n")
-    assert (job is not None) == is_taught
+PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+WORK = f"{sys.executable} -c 'import time\nwhile time.process_time() < {LAUNCHED_S}: pass'"
 
 
-def test_a_compilers_kind_of_run_depends_on_its_features_and_not_on_its_files(tmp_path: Path) -> None:
-    def kind(*options: str) -> int:
-        argv = [tmp_path / "gcc", "-c", "echo; read line", *options]
-        with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-            process.stdout.readline()
-            return executable_of(process.pid).variant
-
-    shutil.copy("/bin/dash", tmp_path / "gcc")
-    assert kind("a.c", "-Ia", "-frandom-seed=a") == kind("b.c", "-DB", "-frandom-seed=b")
-    assert len({kind(), kind("--coverage"), kind("-march=native"), kind("-march=x86-64"), kind("@options")}) == 5
+@pytest.mark.parametrize(("earlier_step", "is_launcher"), [(":", True), (WORK, False)], ids=["waits", "has worked"])
+def test_a_script_is_a_launcher_unless_its_other_steps_count(earlier_step, is_launcher):
+    with subprocess.Popen(["sh", "-c", f"{earlier_step}; sh -c 'echo $$; read line'; :"], **PIPES) as script:
+        child = int(script.stdout.readline())
+        assert (executable_of(script.pid) in busy_job(child, LAUNCHED_S).launchers) == is_launcher
+        assert busy_job(child, LAUNCHED_S / 2).launchers == ()
 
 
-def test_the_source_of_an_interpreter_is_its_script(tmp_path: Path) -> None:
-    (tmp_path / "job.sh").write_text("echo; read line")
-    with subprocess.Popen(["dash", "job.sh"], cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        process.stdout.readline()
-        assert source_of(process.pid) == str(tmp_path / "job.sh")
+def test_a_program_that_names_its_main_thread_keeps_its_label(tmp_path):
+    (tmp_path / "job.py").write_text(
+        "import ctypes, sys; ctypes.CDLL(None).prctl(15, b'Main'); print(); sys.stdin.read()"
+    )
+    with subprocess.Popen([sys.executable, "-u", tmp_path / "job.py"], **PIPES) as job:
+        job.stdout.readline()
+        assert program_label(job.pid) == f"{os.path.basename(sys.executable)} job.py"
