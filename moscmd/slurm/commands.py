@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from moscmd.mosctl_nproc import home_and_hosts
 from moscmd.mosctl_request import QUERY_S
 from moscmd.slurm import files
 from moscmd.slurm.files import SlurmSize
+from omprotocol.atomic_file import replace_file
 from omprotocol.control import request
 from omprotocol.errors import EXIT_OK, MosixError
 from omprotocol.paths import Paths
@@ -22,7 +23,9 @@ from omprotocol.processor_count import cpu_count
 
 _MIB = 1 << 20
 _COMMAND_S = 25.0
-"""Two calls of scontrol must end within the minute that Slurm gives a health check."""
+"""The two calls of scontrol that set the size must end within the minute that Slurm gives a health check."""
+_TOO_LARGE = "Needs more than the cluster has now. Wait for its other nodes, or submit a smaller job."
+_COMMENTS_MAX = 100
 _NEW_RESERVATION = ("StartTime=now", "EndTime=2099-12-31", "Users=root", "Flags=LICENSE_ONLY")
 
 
@@ -35,7 +38,7 @@ class QueueNodes(NamedTuple):
     @property
     def total(self) -> SlurmSize:
         """All together."""
-        return SlurmSize(sum(one.cpus for one in self.sizes), sum(one.memory_mib for one in self.sizes))
+        return files.total_of(self.sizes)
 
 
 def slurm_config(as_json: bool) -> int:
@@ -64,6 +67,7 @@ def slurm_update(as_json: bool) -> int:
     _reserve(files.licences(files.withheld(nodes.total)))
     if nodes.is_known and nodes.sizes:  # otherwise jobs wait, instead of being refused
         _write(directory / files.SUBMIT_SCRIPT, files.submit_script(nodes.sizes), 0o644)
+    _comment_on_large_jobs(nodes.total)
     data = {"nodes": len(nodes.sizes), **nodes.total._asdict()}
     if as_json:
         print_json("slurm-update", data)
@@ -118,6 +122,21 @@ def _reserve(licences: str) -> None:
         _scontrol("update", name, wanted)
 
 
+def _comment_on_large_jobs(total: SlurmSize) -> None:
+    """Mark the waiting jobs for which the cluster has become too small.  A comment of the job's user is kept."""
+    failure, advice = "The waiting jobs were not checked", "See the log of slurmctld."
+    listing = _run(["squeue", "--noheader", "--format=%A %t %W %k"], failure, advice)
+    changes = []
+    for job, state, cpus, mib, comment in re.findall(
+        r"(?m)^(\d+) (\w+) cpus:(\d+)(?:,memory:(\d+))?\S* (.*)$", listing
+    ):
+        is_too_large = state == "PD" and (int(cpus) > total.cpus or int(mib or 0) > total.memory_mib)
+        if comment in (("", "(null)") if is_too_large else (_TOO_LARGE,)):
+            changes.append((f"JobId={job}", f"Comment={_TOO_LARGE if is_too_large else ''}"))
+    for change in changes[:_COMMENTS_MAX]:
+        _run(["scontrol", "update", *change], failure, advice)
+
+
 def _scontrol(*words: str) -> str:
     advice = "This needs root, and a running slurmctld with the configuration of 'mosctl slurm-config'."
     return _run(["scontrol", *words], "Slurm has not been told the cluster's size", advice)
@@ -143,12 +162,7 @@ def _write(path: Path, text: str, mode: int) -> None:
             raise MosixError("file-exists", f"{path} was not written by mosctl. Move it away, and try again.")
         if before != text:
             path.parent.mkdir(parents=True, exist_ok=True)
-            with tempfile.NamedTemporaryFile("w", dir=path.parent, prefix=f".{path.name}.", delete=False) as new:
-                new.write(text)
-                new.flush()
-                os.fchmod(new.fileno(), mode)
-                os.fsync(new.fileno())
-            os.replace(new.name, path)
+            replace_file(path, text.encode(), mode)
     except OSError as error:
         raise MosixError("cannot-write", f"{path} cannot be written: {error.strerror}.") from None
 

@@ -57,6 +57,11 @@ DROP_INS: Final = {
 """By systemd unit.  Slurm 24.11 keeps its jobs in that scope; 22.05 leaves them in slurmd.service."""
 
 
+def total_of(nodes: list[SlurmSize]) -> SlurmSize:
+    """The size of these nodes together."""
+    return SlurmSize(sum(one.cpus for one in nodes), sum(one.memory_mib for one in nodes))
+
+
 def licences(size: SlurmSize) -> str:
     """The size in Slurm's syntax for licences."""
     return f"cpus:{size.cpus},memory:{size.memory_mib}"
@@ -93,6 +98,7 @@ ProctrackType=proctrack/linuxproc
 SlurmdParameters=config_overrides
 NodeName=localhost CPUs={LARGEST.cpus} Sockets=1 CoresPerSocket={LARGEST.cpus} RealMemory={LARGEST.memory_mib}
 PartitionName=openmosix Nodes=localhost Default=YES
+EnforcePartLimits=ALL
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core
 Licenses={licences(LARGEST)}
@@ -105,9 +111,19 @@ HealthCheckInterval={UPDATE_S}
 
 def submit_script(nodes: Iterable[SlurmSize]) -> str:
     """The job submit plugin, for a cluster with nodes of these sizes."""
-    sizes = ", ".join(f"{{cpus = {cpus}, mib = {mib}}}" for cpus, mib in sorted(set(nodes)))
-    head = f'-- {MARK} Changes are lost.\nlocal RESERVATION = "{RESERVATION}"\nlocal NODES = {{{sizes}}}\n\n'
+    nodes = list(nodes)
+    head = f"""\
+-- {MARK} Changes are lost.
+local RESERVATION = "{RESERVATION}"
+local NODES = {{{", ".join(map(_lua_table, sorted(set(nodes))))}}}
+local CLUSTER = {_lua_table(total_of(nodes))}
+
+"""
     return head + files(__package__).joinpath(SUBMIT_SCRIPT).read_text()
+
+
+def _lua_table(size: SlurmSize) -> str:
+    return f"{{cpus = {size.cpus}, mib = {size.memory_mib}}}"
 
 
 def update_script(python: str) -> str:

@@ -91,9 +91,33 @@ def test_a_job_waits_for_a_node_that_has_gone_and_lets_smaller_ones_pass(cluster
     queue.run("scontrol", "release", large)
     small = queue.submit(IDLE)
     assert queue.wait_until_running(1) == [small]
+    queue.home.wait_for(lambda: "Needs more than the cluster" in queue.run("squeue", "-hj", large, "-o%k"), "a comment")
     queue.run("scancel", small)
     cluster.nodes[3].link("up")
     queue.home.wait_for(lambda: queue.jobs("running") == [large], "the large job")
+    queue.home.wait_for(lambda: "Needs more" not in queue.run("squeue", "-ho%k"), "the end of the comment")
+
+
+@pytest.mark.parametrize(
+    ("options", "cpus"), [("--exclusive", 2), ("--exclusive -N1 --ntasks-per-node=3", 3), ("--tmp=10G -N1-4", 1)]
+)
+def test_a_script_of_another_cluster_is_told_of_its_own_processors(queue: Queue, options: str, cpus: int) -> None:
+    script = "echo $SLURM_CPUS_ON_NODE $SLURM_TASKS_PER_NODE $(squeue -hj $SLURM_JOB_ID -o%W)"
+    queue.submit(script, "--wait", "--output=told", *options.split())
+    assert queue.file("told").read_text() == f"{cpus} {cpus} cpus:{cpus}\n"
+
+
+def test_a_job_that_could_never_start_is_refused_with_what_to_write(queue: Queue) -> None:
+    for options, advice in (
+        ("--nodes=2 --ntasks-per-node=2", "Write --ntasks=4 instead"),
+        ("-n3 --ntasks-per-node=1", "Write --ntasks=3 instead"),
+        ("-n12 -c2", "Write --ntasks=2,"),
+        (f"-n4 --mem-per-cpu={node_mib(queue)}", f"Write --mem={3 * node_mib(queue)}M"),
+        ("--licenses=cpus:100", "Write --ntasks and --mem"),
+    ):
+        assert advice in queue.refusal(*options.split())
+    parts = queue.home.run(["sbatch", "-n1", ":", "-n1", "--wrap", "true"], user="om", check=False)
+    assert (parts.returncode, "Submit one job" in parts.stderr) == (1, True)
 
 
 def test_a_workstation_in_use_does_not_count(cluster: Cluster, queue: Queue) -> None:
