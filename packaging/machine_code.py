@@ -73,6 +73,7 @@ PROGRAMS: tuple[Executable | InjectedCode, ...] = (
     Executable(CHECKOUT / "migrated/jail/standing/spawner.c"),
     Executable(CHECKOUT / "moscmd/no_io_uring.c", COMPILE_LIBRARY),
     InjectedCode(CHECKOUT / "migrated/deputy/blob.c", room_bytes=4000),
+    InjectedCode(CHECKOUT / "migrated/inplace/spinner.c", room_bytes=4096),
     InjectedCode(CHECKOUT / "migrated/resources/cputime/amend.c", room_bytes=2900),
     InjectedCode(CHECKOUT / "migrated/resources/identity/translate.c", room_bytes=7168),
     InjectedCode(CHECKOUT / "migrated/resources/semaphores/forward.c", room_bytes=3700),

@@ -9,14 +9,12 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import time
 
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy, start_copy_of_deputy
 from migrated.deputy.remote_calls import reap_child, run_in_deputy
-from migrated.inplace.reserve_pids import realtime_priority
-from migrated.inplace.restore_threads import next_id
+from migrated.inplace.restore_threads import clone_with_id
 from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
 from migrated.linux.poll import readable
 from migrated.ptrace.fd_state import read_open_files
@@ -28,8 +26,8 @@ UNINHERITED_KINDS = frozenset({"file", "directory", "anonymous"})
 """Kinds of descriptor that a new deputy closes: only the bodies show which of them it shares with its parent."""
 ANY_PID = 0
 _CLONE_PTRACE, _PR_SET_PDEATHSIG = 0x2000, 1
-_PID_TIMEOUT_S, _PAUSE_S = 0.3, 0.005
-"""How long to retry, and the pause between tries: another process may take the PID, but is usually short-lived."""
+_PID_TIMEOUT_S = 0.3
+"""How long to wait for the end of another process that has the PID."""
 _END_TIMEOUT_S = scaled(10.0)
 
 
@@ -42,7 +40,6 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
     child = _fork(parent, pid, body.exit_signal)
     pid = child.tid
     try:
-        os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, parent.pid))  # reset by the fork
         child.prepare(parent.site)
         child.call(Call.PRCTL, _PR_SET_PDEATHSIG, signal.SIGKILL)
         for entry in read_open_files(pid):
@@ -72,21 +69,17 @@ def kill_child_deputy(parent: Deputy, child: Deputy, pidfd: int) -> None:
 
 
 def _fork(parent: Deputy, pid: int, exit_signal: int) -> Tracee:
-    def fork(deputy: Tracee) -> Tracee:
-        deputy.die_with_us()  # inherited by the child, which has no code to run yet
-        with realtime_priority(deputy.tid), contextlib.nullcontext() if pid == ANY_PID else next_id(pid):
-            return deputy.clone(_CLONE_PTRACE | exit_signal & 0xFF)
+    flags = _CLONE_PTRACE | exit_signal & 0xFF
 
-    deadline = time.monotonic() + _PID_TIMEOUT_S
-    while time.monotonic() < deadline:
-        if os.path.exists(f"/proc/{pid}"):
-            time.sleep(_PAUSE_S)
-            continue
-        child = run_in_deputy(parent.pid, parent, fork)
-        if pid in (child.tid, ANY_PID):
-            return child
-        _kill_traced(parent, child)
-    raise InPlaceRestoreFailed(pid, f"process id {pid} is taken at home")
+    def fork(deputy: Tracee) -> Tracee | None:
+        deputy.die_with_us()  # inherited by the child, which has no code to run yet
+        if pid == ANY_PID:
+            return deputy.clone(flags)
+        return clone_with_id(deputy, flags, pid, deputy.discard_child, _PID_TIMEOUT_S)
+
+    if (child := run_in_deputy(parent.pid, parent, fork)) is None:
+        raise InPlaceRestoreFailed(pid, f"process id {pid} is taken at home")
+    return child
 
 
 def _kill_traced(parent: Deputy, child: Tracee) -> None:

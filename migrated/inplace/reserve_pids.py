@@ -1,9 +1,7 @@
 """Keep other processes from taking the PIDs that new deputies need.
 
-An unprivileged process can fork with a chosen PID only while the kernel's PID counter is set just below it. Any other
-fork in that window takes this PID or the following ones, which the siblings need. So the window is kept short, and the
-other wanted PIDs are reserved meanwhile. The ids of a tree that is away are also reserved while the counter passes
-them. Source: set_tid in clone(2), sched(7).
+The ids of a tree that is away are reserved while the kernel's counter passes them.  During a restore, the PIDs of the
+new children are reserved until each is forked; `id_counter.py` protects that moment.  Source: set_tid in clone(2).
 """
 
 from __future__ import annotations
@@ -94,15 +92,16 @@ def _nearest(ids: Iterable[int]) -> list[int]:
 
 
 @contextlib.contextmanager
-def realtime_priority(tid: int) -> Iterator[None]:
-    """Give the thread real-time priority within the block, if permitted, so that it runs at once. Raises OSError."""
+def realtime_priority(tid: int, priority: int = 1) -> Iterator[bool]:
+    """Give the thread real-time priority within the block. Yields whether that is permitted. Raises OSError."""
     policy, parameters = os.sched_getscheduler(tid), os.sched_getparam(tid)
-    with contextlib.suppress(PermissionError):  # the race window is then longer
-        os.sched_setscheduler(tid, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(1))
-    try:
-        yield
-    finally:
-        os.sched_setscheduler(tid, policy, parameters)
+    with contextlib.ExitStack() as undo:
+        is_permitted = False
+        with contextlib.suppress(PermissionError):
+            os.sched_setscheduler(tid, os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
+            undo.callback(os.sched_setscheduler, tid, policy, parameters)
+            is_permitted = True
+        yield is_permitted
 
 
 def _hold(pid: int) -> bool:

@@ -12,7 +12,10 @@ from typing import Any, Final
 
 libc: Final = ctypes.CDLL(None, use_errno=True)
 
-syscall_holding_gil: Final = ctypes.PyDLL(None).syscall
+libc_holding_gil: Final = ctypes.PyDLL(None)
+"""The same library, without prototypes, for calls during which no other thread may get the interpreter's lock."""
+
+syscall_holding_gil: Final = libc_holding_gil.syscall
 """syscall(2) without releasing the interpreter's lock, for a raw fork: the child could not take that lock again."""
 syscall_holding_gil.restype = c_long
 
@@ -32,6 +35,7 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "inotify_init1": (c_int, [c_int]),
     "inotify_rm_watch": (c_int, [c_int, c_int]),
     "madvise": (c_int, [c_void_p, c_size_t, c_int]),
+    "mmap": (c_long, [c_void_p, c_size_t, c_int, c_int, c_int, c_int64]),
     "mount": (c_int, [c_char_p, c_char_p, c_char_p, c_ulong, c_char_p]),
     "mprotect": (c_int, [c_void_p, c_size_t, c_int]),
     "msgctl": (c_int, [c_int, c_int, c_void_p]),
@@ -43,6 +47,8 @@ _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
     "prctl": (c_int, [c_int, c_void_p, c_ulong, c_ulong, c_ulong]),  # the second is a number or a pointer
     "process_vm_readv": (c_ssize_t, _IOVECS),
     "process_vm_writev": (c_ssize_t, _IOVECS),
+    "pthread_join": (c_int, [c_ulong, c_void_p]),
+    "pthread_setaffinity_np": (c_int, [c_ulong, c_size_t, c_char_p]),
     "ptrace": (c_long, [c_long, c_long, c_void_p, c_void_p]),
     "renameat2": (c_int, [c_int, c_char_p, c_int, c_char_p, c_uint]),
     "sem_trywait": (c_int, [c_void_p]),

@@ -487,10 +487,14 @@ class Tracee:
         self._enter(number, arguments)
         self.detach()
 
-    def clone(self, flags: int) -> Tracee:
-        """Inject clone(2) and return the new task, stopped before its first instruction with the same registers."""
+    def clone(self, flags: int, within: contextlib.AbstractContextManager[None] | None = None) -> Tracee:
+        """Inject clone(2) and return the new task, stopped before its first instruction with the same registers.
+
+        `within` is entered for the call only, not for the wait until the new task has stopped.
+        """
         self._cloned_tid = 0
-        tid = self.call(Call.CLONE, flags, 0, 0, 0, 0)
+        with within or contextlib.nullcontext():
+            tid = self.call(Call.CLONE, flags, 0, 0, 0, 0)
         # The tracee may be in another PID namespace; the clone event gave the ID in the tracer's.
         return Tracee.adopt(self._cloned_tid or tid)
 
@@ -502,9 +506,13 @@ class Tracee:
             child.prepare(self.site)
             yield child
         finally:
-            os.kill(child.tid, signal.SIGKILL)
-            child.detach()
-            self.reap(child.tid)
+            self.discard_child(child)
+
+    def discard_child(self, child: Tracee) -> None:
+        """Kill and reap a process that `clone` has created."""
+        os.kill(child.tid, signal.SIGKILL)
+        child.detach()
+        self.reap(child.tid)
 
     def reap(self, child: int, options: int = 0) -> None:
         """Inject wait4(2) for `child`, which the kernel may have reaped already if the process ignores SIGCHLD.

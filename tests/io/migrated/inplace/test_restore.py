@@ -24,9 +24,9 @@ from migrated.probe.maps import read_mappings, read_status
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.freezer import Freezer
 from migrated.ptrace.process_state import BodyState, OpenFile
+from tests.support.forking_neighbour import forking_neighbours
 from tests.support.interpreter import PYTHON
 from tests.support.paths import TESTS
-from tests.support.pid_namespace import in_own_pid_namespace
 
 pytestmark = pytest.mark.root
 
@@ -222,7 +222,6 @@ def test_locked_memory_is_dropped_and_restored(pairs: list[Pair]) -> None:
     assert pair.tell("facts()") == before
 
 
-@in_own_pid_namespace
 def test_threads_created_while_away_are_created_at_home() -> None:
     pair = Pair(alone=False)
     try:
@@ -231,9 +230,8 @@ def test_threads_created_while_away_are_created_at_home() -> None:
         pair.tell("facts()")
         before = pair.tell("facts()")
         state, pages = pair.capture()
-        (counter := Path("/proc/sys/kernel/ns_last_pid")).write_text("9000")
-        pair.refill(record, state, pages)
-        assert int(counter.read_text()) >= 9000, "home counts on where it was"
+        with forking_neighbours():
+            pair.refill(record, state, pages)
         assert pair.tell("facts()") == before
         assert len(os.listdir(f"/proc/{pair.pid}/task")) == 4
         assert pair.tell("join_threads()") == "1"

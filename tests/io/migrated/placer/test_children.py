@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from migrated.catch.messages import RanAway, RunsAtHome, WasPlaced
-from tests.support.pid_namespace import in_own_pid_namespace
+from tests.support.forking_neighbour import forking_neighbours
 from tests.support.placer_rig import RigJob, placer_rig, until
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
@@ -37,14 +37,14 @@ async def test_it_comes_home_before_a_child_would_get_a_pid_that_is_not_kept_for
         assert await beyond.finish(b"\n") == (0, b"128\n")
 
 
-@in_own_pid_namespace
 async def test_a_child_outlives_a_young_root_that_is_killed() -> None:
     async with placer_rig() as rig:
         waits = "while read _ _ _ parent _ < /proc/self/stat; [ $parent = $$ ]; do sleep 0.05; done"
         job = await rig.place(f"(echo ready; {waits}; until [ $({WHERE}) = 0 ]; do sleep 0.05; done; echo home) & wait")
         assert await job.line() == b"ready\n"
-        job.process.kill()
-        assert await job.finish() == (-signal.SIGKILL, b"home\n")
+        with forking_neighbours():
+            job.process.kill()
+            assert await job.finish() == (-signal.SIGKILL, b"home\n")
 
 
 async def test_threads_count_like_children() -> None:
@@ -55,7 +55,6 @@ async def test_threads_count_like_children() -> None:
         assert await job.finish(b"at home\n") == (0, b"at home\n")
 
 
-@in_own_pid_namespace
 async def test_it_comes_home_with_its_busy_children() -> None:
     worker = "(until [ -e go ]; do i=0; while [ $i -lt 9999 ]; do i=$((i + 1)); done; done; echo done) &"
     async with placer_rig(lease_s=5.0) as rig:

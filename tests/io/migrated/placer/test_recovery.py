@@ -11,7 +11,6 @@ import pytest
 from migrated.core.recovery.terms import RecoveryTerms
 from migrated.wire.loss_records import take_losses
 from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
-from tests.support.pid_namespace import in_own_pid_namespace
 from tests.support.placer_rig import PlacerRig, RigJob, placer_rig, until
 from tests.support.standing_lab import LIMIT_S
 
@@ -106,7 +105,6 @@ async def test_a_file_that_was_open_at_a_new_point_is_not_brought_back() -> None
         assert not (job.directory / "input").exists()
 
 
-@in_own_pid_namespace
 async def test_a_job_that_cannot_come_home_for_a_call_starts_anew_there() -> None:
     async with placer_rig() as rig:
         blocked = f"top=$PWD; {BAR_RESTORE_IN_PLACE}; exec 3<> $top/fifo; echo through >&3; read word <&3; echo $word"

@@ -1,0 +1,1 @@
+SECTIONS { . = 0; .text : { *(.text*) *(.rodata*) } }
