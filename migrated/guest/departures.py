@@ -14,6 +14,7 @@ from migrated.guest.precopy import GuestPrecopy
 from migrated.guest.state import GuestState
 from migrated.guest.syscall_dispatch import GuestCalls
 from migrated.inplace.attachments import Attachments
+from migrated.memory.stream import StreamBroken
 from migrated.probe.status import ProcessVanished
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
@@ -181,6 +182,8 @@ class GuestDepartures:
             error = Stays(Why.ENDING())
         if isinstance(error, Stays):
             what = f"Process #{pid} is unmovable"
+        elif isinstance(error, StreamBroken):
+            _log.warning("guest.not_moved", extra={"pid": pid, "why": str(error)})
         else:
             _log.error("guest.not_moved", exc_info=error, extra={"pid": pid})
         await self._guest.link.send(Failed.by(error, f"{what}: {error}"))

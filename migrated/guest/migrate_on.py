@@ -65,6 +65,7 @@ class _StreamSink(_OnwardSink):
         last_pass.plan(images)
         self._sending = asyncio.create_task(self._send(last_pass), name="last pass")
         dumped.memory_bytes = last_pass.planned_bytes
+        await last_pass.connected()
 
     async def _send(self, last_pass: LastPass) -> None:
         async with last_pass.sending(self._order.address, self._order.port, self._order.token):

@@ -59,6 +59,7 @@ class LastPass:
         self._pids = pids
         self._precopy = precopy
         self._early: dict[int, list[Run]] = {}
+        self._connect_error: Future[OSError | None] = Future()
         self._rest: Future[list[tuple[int, int, list[Run], bool]]] = Future()
         """For each Part: its name in the stream, the PID to read, the runs, and whether zeros are skipped."""
 
@@ -83,12 +84,17 @@ class LastPass:
 
     @contextlib.asynccontextmanager
     async def sending(self, address: str, port: int, secret: str) -> AsyncIterator[None]:
-        """Send in the background while the context is open.  The receiver notices and reports any error."""
+        """Send in the background while the context is open.  The receiver reports any error after `connected`."""
 
         def send() -> None:
             if not any(self._early.values()):
                 self._rest.result()  # do not connect before there is something to send
-            stream.connect(address, port)
+            try:
+                stream.connect(address, port)
+            except OSError as error:
+                self._connect_error.set_result(error)
+                return
+            self._connect_error.set_result(None)
             with contextlib.ExitStack() as opened:
                 stream.send(self._parts(opened))
             stream.finish()
@@ -102,6 +108,14 @@ class LastPass:
                     self._rest.set_exception(StreamBroken("there is no dump"))
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
+
+    async def connected(self) -> None:
+        """After `plan`, during `sending`: wait for the connections.  Raises StreamBroken if they cannot be made.
+
+        The receiver cannot tell such a failure from a slow dump, and would wait until its deadline.
+        """
+        if error := await asyncio.shield(asyncio.wrap_future(self._connect_error)):
+            raise StreamBroken(f"the connection for its memory failed ({error.strerror or error})")
 
     def plan(self, images: Path) -> None:
         """After the dump: edit its images, add the plan to them, and let the sending go on.

@@ -208,6 +208,24 @@ def test_ctrl_c_before_the_commit_calls_the_move_off(home, holder):
     assert ask(process, "check") == "ok"
 
 
+@pytest.mark.parametrize("origin", [1, 2])
+def test_a_refused_connection_for_the_memory_ends_the_move_at_once(cluster, home, holder, origin):
+    process, sender = holder("random 1"), cluster.nodes[origin]
+    refuse = f"ip daddr {cluster.nodes[3].address} tcp flags syn reject with tcp reset"
+    if sender is not home:
+        move(home, process, origin)
+    with ThreadPoolExecutor(1) as thread, contextlib.ExitStack() as undo:
+        with held(sender, "home-pages" if sender is home else "guest-dumping") as reached:
+            moving = thread.submit(home.run, ["migrate", str(process.pid), "3"], check=False)
+            reached()
+            sender.run(["nft", f"table ip closed {{ chain out {{ type filter hook output priority 0; {refuse}; }}; }}"])
+            undo.callback(sender.run, ["nft", "delete table ip closed"])
+        assert "the connection for its memory failed (Connection refused)" in moving.result().stderr
+    assert (ask(process, "check"), where(home, process)) == ("ok", 0 if sender is home else origin)
+    move(home, process, 3)
+    assert ask(process, "check") == "ok"
+
+
 def test_a_terminal_shows_the_round_and_the_bytes_left(screen, holder):
     process = holder("random 40")
     screen.type(f"migrate {process.pid} 2; echo status=$?\n")

@@ -15,11 +15,16 @@ from migrated.home.kind_contexts import KindContexts
 from migrated.home.state import HomeState, HostSession
 from migrated.memory.last_pass import LastPass
 from migrated.memory.rounds import Precopy
+from migrated.memory.stream import StreamBroken
 from migrated.ptrace.freezer import Freezer
 from migrated.resources.interface.home_side import HomeDump, Move
 from migrated.wire.image_transfer import send_images
 from migrated.wire.messages import Dumped, ImageFiles, SendOn
 from migrated.wire.requests import MoveProgress, ReportProgress
+from omprotocol.errors import MosixError
+from omprotocol.timeouts import scaled
+
+_REASON_TIMEOUT_S = scaled(0.2)
 
 
 @dataclass
@@ -52,9 +57,21 @@ class FromOriginal:
             await send_images(session.link, move.images)
             await self.progress(MoveProgress("restore"))
             await home.at("home-prepared")
+            if session.streamed:
+                await home.request.cancellation.during(self._until_connected(last_pass, session, dispatcher))
             streamed_bytes = await until_at_barrier(home, session, dispatcher, last_pass.planned_bytes)
         resident_bytes = sum(one.facts.rss_bytes for one in home.tree.all_processes)
         return session.link.bytes_sent + (streamed_bytes or resident_bytes)
+
+    async def _until_connected(self, last_pass: LastPass, session: HostSession, dispatcher: HomeDispatcher) -> None:
+        try:
+            await last_pass.connected()
+        except StreamBroken as error:
+            with contextlib.suppress(TimeoutError):  # raises the host's own reason, if the host has given up
+                await dispatcher.next_answer(_REASON_TIMEOUT_S)
+            where = f"node {session.node}, TCP port {session.pages_port}"
+            message = f"Process {self.home.pid} could not be sent to {where}: {error}. It goes on at home."
+            raise MosixError("pages-lost", message, 255) from None
 
 
 @dataclass
