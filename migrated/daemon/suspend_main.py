@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from migrated.core.errors import ProcessGone
 from migrated.deputy.process_lock import ProcessLock
 from migrated.linux.process_title import set_title
 from migrated.probe.status import read_facts
@@ -49,8 +50,11 @@ def main() -> int:
     with contextlib.ExitStack() as undo:
         undo.callback(ProcessLock.take(Path(spec.lock_dir), spec.pid, _LOCK_TIMEOUT_S).release)
         if read_facts(spec.pid).start_ticks != spec.start_ticks:
-            return 1
-        process = os.pidfd_open(spec.pid)
+            raise ProcessGone(spec.pid)
+        try:
+            process = os.pidfd_open(spec.pid)
+        except ProcessLookupError:
+            raise ProcessGone(spec.pid) from None
         freezer = Freezer.create(spec.pid, f"hold{spec.pid}")
         record.parent.mkdir(parents=True, exist_ok=True)
         record.write_text(json.dumps(freezer.to_json()))

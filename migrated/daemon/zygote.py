@@ -23,6 +23,7 @@ from collections.abc import Callable
 import msgspec
 
 from migrated.clusterfs import client_main, server_main
+from migrated.core.errors import ProcessGone
 from migrated.daemon import suspend_main
 from migrated.daemon.preload import use_huge_pages, warm_up
 from migrated.deputy.process_lock import ProcessLocked
@@ -33,6 +34,7 @@ from migrated.linux.cgroups import leave_service, remove_unmanaged
 from migrated.linux.process_title import set_title
 from migrated.linux.spawn import IDENTITY, REFUSED
 from migrated.placer import main as placer_main
+from migrated.probe.status import ProcessVanished
 from omprotocol.certificates import Identity, client_context, server_context
 from omprotocol.errors import MosixError
 
@@ -99,7 +101,7 @@ def _become(name: str, requests: socket.socket, descriptors: list[int]) -> None:
         sys.stdout = os.fdopen(1, "w", closefd=False)
         status = SHIMS[name]()
     except BaseException as error:
-        if not isinstance(error, ProcessLocked):  # an ordinary refusal, which the daemon logs
+        if not isinstance(error, ProcessLocked | ProcessGone | ProcessVanished):  # ordinary; the daemon logs them
             logging.getLogger(__name__).exception("shim.failed", extra={"shim": name})
         if isinstance(error, MosixError):
             print(REFUSED, json.dumps(error.to_wire()), flush=True)

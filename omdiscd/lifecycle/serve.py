@@ -6,11 +6,10 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-import uvloop
-
 from omdiscd.cluster.membership import AddressChanged
 from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.daemon import Daemon
+from omdiscd.io.event_loop import new_event_loop
 from omdiscd.io.sd_notify import notify_ready
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
 from omprotocol.paths import Paths
@@ -52,7 +51,7 @@ def _run_once(
     daemon = Daemon(settings, paths, reread)
     log.info("daemon.starting", extra={"node": daemon.node.number, "address": daemon.node.address})
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
             return runner.run(daemon.run(ready))
     except ExceptionGroup as group:
         known = group.subgroup((AddressChanged, MosixError, OSError))

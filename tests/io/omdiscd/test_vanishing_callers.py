@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import uvloop
 from omdiscd.admin.service import AdminService
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.control.server import ControlServer
+from omdiscd.io.event_loop import new_event_loop
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry, PeerServer
 from omprotocol import control, peer
 from omprotocol.certificates import Identity, server_context
@@ -128,6 +130,28 @@ def test_peer_server() -> None:
             await assert_failures_stay_in_their_request(ask)
 
     uvloop.run(scenario())
+
+
+def test_a_call_may_time_out_at_any_step_of_its_handshake(caplog: pytest.LogCaptureFixture) -> None:
+    async def starved_caller(port: int) -> None:
+        loop, identity = asyncio.get_running_loop(), Identity.create(KEY, 2)
+        for steps in range(8):
+            call = asyncio.create_task(peer.call("127.0.0.1", port, identity, 1, "ping"))
+            for step in range(steps + 3):
+                await asyncio.sleep(0)
+                if step == steps:
+                    call.cancel()
+                loop.call_later(0.001, loop.call_soon, time.sleep, 0.02)  # the server answers before the next poll
+                time.sleep(0.002)
+            await asyncio.gather(call, return_exceptions=True)
+
+    async def scenario() -> None:
+        server = PeerServer("127.0.0.1", 0, server_context(Identity.create(KEY, 1)), PeerRegistry())
+        async with running(server.run):
+            await asyncio.to_thread(uvloop.run, starved_caller(server.port), loop_factory=new_event_loop)
+
+    uvloop.run(scenario())
+    assert caplog.text == ""
 
 
 async def test_a_failing_background_move_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -130,3 +130,17 @@ async def test_the_process_is_resumed_after_its_shim_or_the_daemon_is_killed(
     await Suspensions(tmp_path, later).resume_leftovers()
     await _until_it_runs(job.pid)
     later.close()
+
+
+@pytest.mark.parametrize("is_reaped", [True, False])
+async def test_a_process_that_has_just_ended_causes_no_traceback(
+    tmp_path: Path, job: subprocess.Popen[bytes], capfd: pytest.CaptureFixture[str], is_reaped: bool
+) -> None:
+    with contextlib.closing(Shims()) as shims:
+        suspending = asyncio.create_task(Suspensions(tmp_path, shims).suspend(job.pid, 300.0))
+        await asyncio.sleep(0)  # it has seen the process, and starts the shim
+        job.kill()
+        os.waitid(os.P_PID, job.pid, os.WEXITED | (0 if is_reaped else os.WNOWAIT))
+        (outcome,) = await asyncio.gather(suspending, return_exceptions=True)
+    assert outcome is None or outcome.code == "no-such-process"
+    assert "Traceback" not in capfd.readouterr().err
