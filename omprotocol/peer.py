@@ -68,7 +68,7 @@ async def call(
         raise PeerRefused("peer-refused", f"{where} refused the connection: {error.reason}.", EXIT_REFUSED) from None
     except OSError as error:
         why = os.strerror(error.errno) if error.errno else "the connection was lost"
-        raise PeerUnreachable("peer-unreachable", f"{where} cannot be reached: {why}.", EXIT_NOT_FOUND) from None
+        raise PeerUnreachable("peer-unreachable", f"{where} cannot be reached: {why}.", EXIT_NOT_FOUND) from error
     if answer is None:
         raise PeerUnreachable("peer-lost", f"{where} ended the connection without an answer.", EXIT_NOT_FOUND)
     result = answer.get("result")

@@ -7,8 +7,10 @@ written are never overwritten: a conflict refuses the join. A failed join change
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import logging
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from ipaddress import AddressValueError, IPv4Address
@@ -48,6 +50,7 @@ from omprotocol.static_map import render_map
 
 log = logging.getLogger(__name__)
 _Answer = TypeVar("_Answer")
+_NO_CONTACT = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN, errno.ETIMEDOUT)
 
 
 @dataclass(frozen=True)
@@ -230,13 +233,26 @@ async def _ask(token: JoinToken, verb: str, args: dict[str, Any], form: type[_An
         message = f"{token.address} does not know this token: it is mistyped or old. Get another with 'mosctl invite'."
         raise MosixError("bad-token", message, EXIT_REFUSED) from None
     except PeerUnreachable as error:
-        message = (
-            f"No invitation answers at {token.address}:{token.port}: the token is used or has expired, omdiscd was "
-            "restarted there, or a firewall blocks that TCP port. Get another token with 'mosctl invite'."
-        )
-        raise MosixError("no-invitation", message, error.exit_status) from None
+        raise MosixError("no-invitation", _why_unanswered(token, error), error.exit_status) from None
     except msgspec.ValidationError as error:
         raise MosixError("bad-answer", f"The answer of {token.address} is not understood: {error}.") from None
+
+
+def _why_unanswered(token: JoinToken, error: PeerUnreachable) -> str:
+    """Only a machine that answers can show that the token is at fault."""
+    start = f"No invitation answers at {token.address}:{token.port}"
+    number = error.__cause__.errno if isinstance(error.__cause__, OSError) else None
+    if error.code == "peer-timeout":
+        number = errno.ETIMEDOUT
+    if number is not None and number in _NO_CONTACT:
+        return (
+            f"{start}: {os.strerror(number)}. Check that the machine is on and connected ('ping {token.address}'). "
+            "If it is, open that TCP port in its firewall. Then repeat this command."
+        )
+    return (
+        f"{start}: the token is used or has expired, omdiscd was restarted there, or a firewall blocks that TCP port. "
+        "Get another token with 'mosctl invite'."
+    )
 
 
 def _refused(why: str) -> MosixError:

@@ -59,6 +59,9 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
     (line,) = first.run(["mosctl", "invite"]).stdout.splitlines()
     assert 'sets label = "other", but the cluster has "lab"' in refusal(second, *line.split())
     second.path_of(CONFIG).write_text(QUICK)
+    unreachable = refusal(second, *line.replace(f"{first.address}:", "10.77.0.99:").split())  # no node has it
+    assert "Check that the machine is on and connected ('ping 10.77.0.99')" in unreachable
+    assert "token" not in unreachable
     old_key = second.path_of(KEY).read_bytes()
     assert "This machine is node 2 of the cluster" in second.run(line.split()).stdout
     assert second.path_of(KEY).read_bytes() == first.path_of(KEY).read_bytes()
