@@ -7,6 +7,7 @@ License:        GPL-2.0-or-later
 Group:          System Environment/Daemons
 AutoReqProv:    no
 Requires:       %{om_python}, procps-ng, shadow-utils
+Requires:       %{om_criu_libraries}
 Recommends:     iproute
 
 %define _build_id_links none
