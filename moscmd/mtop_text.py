@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from moscmd.command import printable
 from moscmd.process_table import SORTS, Process
+from omprotocol.machine_memory import memory_bytes
 
 HEADER = (
     f"{'PID':>7} {'USER':<9}{'N#':>5} {'PRI':>4}{'NI':>4} {'SIZE':>6} {'RSS':>6} S L "
@@ -82,13 +83,8 @@ def _size(amount: int) -> str:
 
 
 def _memory() -> tuple[int, int]:
-    values = {"MemTotal": 0, "MemAvailable": 0}
     try:
-        with open("/proc/meminfo", encoding="ascii") as file:
-            for line in file:
-                name, _, rest = line.partition(":")
-                if name in values:
-                    values[name] = int(rest.split()[0]) * 1024
+        available, _, total = memory_bytes()
     except OSError:
-        pass
-    return values["MemAvailable"], values["MemTotal"]
+        return 0, 0
+    return available, total

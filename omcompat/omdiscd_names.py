@@ -30,6 +30,7 @@ MODULES: dict[str, str] = {
 """Old module -> present module."""
 
 NAMES: dict[str, dict[str, str]] = {
+    "admin.machine": {"memory_bytes": "omprotocol.machine_memory.memory_bytes"},
     "accounting.counters": {"Key": "CounterKey", "Row": "CounterRow"},
     "admin.interfaces": {"Destination": "MoveTarget"},
     "admin.nodes": {"Heard": "HeardFacts"},

@@ -27,6 +27,7 @@ from migrated.linux.cgroups import (
     write_file,
 )
 from omprotocol.errors import EXIT_FAILED, MosixError
+from omprotocol.machine_memory import memory_bytes
 
 MEMORY_SHARE = 0.9
 """The share of the host's memory that a jail may use.  Beyond it the kernel kills the guest, not a host process."""
@@ -254,14 +255,10 @@ def total_bytes() -> int:
 
 def swap_bytes() -> int:
     """How much swap space this machine has."""
-    return _meminfo_bytes("SwapTotal")
+    with open("/proc/meminfo", encoding="ascii") as file:
+        return next((int(line.split()[1]) << 10 for line in file if line.startswith("SwapTotal:")), 0)
 
 
 def available_bytes() -> int:
     """How much more memory this machine can provide without swapping."""
-    return _meminfo_bytes("MemAvailable")
-
-
-def _meminfo_bytes(name: str) -> int:
-    with open("/proc/meminfo", encoding="ascii") as file:
-        return next((int(line.split()[1]) << 10 for line in file if line.startswith(f"{name}:")), 0)
+    return memory_bytes()[0]

@@ -29,18 +29,6 @@ def measured_speed(proc: Path = Path("/proc")) -> int:
     return max(1, min(MAX_SPEED, round(float(found.group(1)) / STANDARD_BOGOMIPS * STANDARD_SPEED)))
 
 
-def memory_bytes(proc: Path = Path("/proc")) -> tuple[int, int, int]:
-    """Return (available, free, total) memory in bytes. Available memory includes reclaimable caches."""
-    values: dict[str, int] = {}
-    with open(f"{proc}/meminfo", "rb", buffering=0) as file:
-        lines = file.read(512).decode().splitlines()
-    for line in lines[:3]:
-        name, _, rest = line.partition(":")
-        values[name] = int(rest.split()[0]) * 1024
-    free = values.get("MemFree", 0)
-    return values.get("MemAvailable", free), free, values.get("MemTotal", 0)
-
-
 class RunQueueLoad:
     """Load of the node from the kernel's run queue, through openMosix's filter."""
 

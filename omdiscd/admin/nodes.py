@@ -13,11 +13,11 @@ from dataclasses import asdict, dataclass, fields
 from typing import Any, Protocol
 
 from omdiscd.admin.interfaces import ClusterView, LendingState, LoadSource
-from omdiscd.admin.machine import memory_bytes
 from omdiscd.core.admin import AdminSettings, shown_speed
 from omdiscd.core.admin_load import shown_load
 from omdiscd.core.admin_status import BLOCK, CONFIGURED, UP, own_status
 from omprotocol.errors import EXIT_TIMEOUT, EXIT_USAGE, MosixError, unknown_node
+from omprotocol.machine_memory import memory_bytes
 from omprotocol.processor_count import cpu_count
 from omprotocol.static_map import MAX_NODE
 from omprotocol.timeouts import scaled
