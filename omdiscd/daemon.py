@@ -26,12 +26,13 @@ from omdiscd.accounting.placed_use import PlacedUse
 from omdiscd.accounting.service import Accounting
 from omdiscd.accounting.timeline import JobTimeline
 from omdiscd.balancing.plugin import Balancing
-from omdiscd.cluster.known_nodes_file import load_known_nodes
 from omdiscd.cluster.membership import Membership
 from omdiscd.cluster.node import ThisNode, view_of
 from omdiscd.cluster.remembering import Remembering
+from omdiscd.cluster.roaming import Roaming
 from omdiscd.cluster.service import Service
 from omdiscd.configuration.config import Config, section
+from omdiscd.configuration.known_nodes_file import load_known_nodes
 from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
 from omdiscd.configuration.settings import DaemonSettings
 from omdiscd.control.credentials import admin_group_id
@@ -133,6 +134,7 @@ class Daemon:
         self.peers = PeerServer(network.address or ANY_ADDRESS, network.peer_port, context, self.peer_verbs)
         self.services: list[Service] = [
             remembering := Remembering(self.node, self.discovery, key, self._restart),
+            Roaming(self.node, settings, reread, self._restart),
             ClusterVerbs(self.node, self.membership, self.peers, self.control, settings),
             administration := Administration(self.node, migration := Migration(self.node)),
             migration,

@@ -17,8 +17,8 @@ from ipaddress import IPv4Address
 
 import msgspec
 
-from omdiscd.cluster.known_nodes_file import save_known_nodes
 from omdiscd.cluster.node import MemberView, ThisNode
+from omdiscd.configuration.known_nodes_file import save_known_nodes
 from omdiscd.control.registry import Registry
 from omdiscd.core.discovery import Discovery
 from omdiscd.core.known_nodes import KnownNode, KnownNodes

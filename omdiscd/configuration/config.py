@@ -41,7 +41,7 @@ class NetworkSection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Section [network]: interfaces, ports and how the nodes find each other."""
 
     interfaces: Annotated[tuple[str, ...], Meta(max_length=INTERFACES_MAX)] = ()
-    """Empty: the interface of the default route. Option -i takes precedence."""
+    """Empty: the daemon chooses; see interface_choice.py. Option -i takes precedence."""
     address: str = ""
     """Which address to use where the first interface has several; empty: its first."""
     multicast: bool = True

@@ -15,6 +15,7 @@ import msgspec
 
 from migrated.core.processor import WAIVABLE
 from omdiscd.configuration.config import Config, Hpc, NetworkSection, bad_config, load_config, place_of, section
+from omdiscd.configuration.interface_choice import choose_interface
 from omdiscd.configuration.numbering import Numbering, load_numbering
 from omdiscd.configuration.openmosix_config import FILE_NAME, OpenmosixConfig, read_openmosix_config
 from omdiscd.configuration.sections import BalancingForm, FilesForm, MigrationForm
@@ -41,25 +42,30 @@ class DaemonSettings:
     """One consistent set. `interfaces` are names, the primary first. The seeds in `config` are addresses."""
 
     config: Config
-    interfaces: tuple[str, ...]
+    interfaces: tuple[str, ...] = field(compare=False)
     numbering: Numbering
     key: bytes = field(repr=False)
     warnings: tuple[str, ...] = field(default=(), compare=False)
     """What is wrong in the files without keeping the daemon from running, for the administrator."""
+    fixed_interfaces: tuple[str, ...] = ()
+    """Equals `interfaces` if an option, a file or the map determines them.  Empty if the daemon has chosen."""
 
 
 def load_config_and_interfaces(options: Options, paths: Paths) -> tuple[Config, tuple[str, ...]]:
     """Read the configuration and override it with the options. Raises MosixError."""
-    return _load(options, paths, [])[:2]
+    config, fixed, _ = _load(options, paths, [])
+    return config, fixed or (default_interface(),)
 
 
 def load_settings(options: Options, paths: Paths) -> DaemonSettings:
     """Read and check all settings. Raises MosixError with file, line and cause. Blocks on files and DNS."""
     warnings: list[str] = []
-    config, interfaces, numbering = _load(options, paths, warnings)
+    config, fixed, numbering = _load(options, paths, warnings)
     network = msgspec.structs.replace(config.network, seeds=_seed_addresses(config.network, paths, warnings))
     config = msgspec.structs.replace(config, network=network)
-    return DaemonSettings(config, interfaces, numbering, cluster_key.load(paths.cluster_key), tuple(warnings))
+    key = cluster_key.load(paths.cluster_key)
+    interfaces = fixed or (choose_interface(network, paths.state_dir, key),)
+    return DaemonSettings(config, interfaces, numbering, key, tuple(warnings), fixed)
 
 
 def _load(options: Options, paths: Paths, warnings: list[str]) -> tuple[Config, tuple[str, ...], Numbering]:
@@ -87,7 +93,7 @@ def _load(options: Options, paths: Paths, warnings: list[str]) -> tuple[Config, 
             warnings.append(error.message)
         if not options.interfaces:
             interfaces = _interfaces_in_map(numbering.table, interfaces, original, warnings)
-    return config, interfaces or (default_interface(),), numbering
+    return config, interfaces, numbering
 
 
 def _check_sections(config: Config, paths: Paths, warnings: list[str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -36,29 +37,38 @@ class Interface:
 
 def default_interface() -> str:
     """Return the name of the interface of the default route. Raises MosixError `no-default-route`."""
-    # A list of (gateway, interface, whether it is the default); routes without a gateway are not in it.
-    routes: Any = netifaces.gateways().get(netifaces.AF_INET, [])
-    name = next((route[1] for route in routes if len(route) > 2 and route[2]), None) or _direct_default()
-    if name is None:
+    names = default_interfaces()
+    if not names:
         message = (
             "Unable to determine the address of the default interface: there is no default route. "
             "Without one, name the interface with -i. Unable to initialize network. Exiting."
         )
         raise MosixError("no-default-route", message, EXIT_FAILED)
-    return str(name)
+    return names[0]
 
 
-def _direct_default() -> str | None:
-    """The interface of a default route that has no gateway, as tunnels have."""
+def default_interfaces() -> list[str]:
+    """The interfaces that have a default route, the best first.  Tunnels, as of a VPN, and dead links come last."""
+    # A list of (gateway, interface, whether it is the default); routes without a gateway are not in it.
+    routes: Any = netifaces.gateways().get(netifaces.AF_INET, [])
+    states = psutil.net_if_stats()
+    names = dict.fromkeys((*(route[1] for route in routes if len(route) > 2 and route[2]), *_defaults_in_proc()))
+    return sorted(
+        (name for name in names if name in states),
+        key=lambda name: (not states[name].isup, "pointopoint" in states[name].flags),
+    )
+
+
+def _defaults_in_proc() -> Iterator[str]:
+    """Includes the interfaces whose default route has no gateway."""
     try:
         lines = Path("/proc/net/route").read_text(encoding="ascii").splitlines()[1:]
     except OSError:
-        return None
+        return
     for line in lines:
         name, destination, _gateway, flags, *_, mask, _mtu, _window, _irtt = line.split()
         if destination == mask == "00000000" and int(flags, 16) & _ROUTE_IS_UP:
-            return name
-    return None
+            yield name
 
 
 def interface_names() -> tuple[str, ...]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 
 import pytest
 
 from omdiscd.configuration.config import NetworkSection
-from omlab.node import Node
+from omlab.node import DAEMON_LOG, Node
 from omlab.process import PIPE
 from tests.support.clusters import ask, configure, map_states, own_cluster, start_daemons, wait_for_map
 from tests.support.fault_lab import PYTHON
@@ -35,6 +36,34 @@ def test_without_multicast_a_node_finds_the_cluster_although_its_seed_is_off(run
             node.kill_daemon()
         start_daemons(second, third)
         third.wait_for(lambda: map_states(third) == {2: "alive", 3: "self"}, "node 2")
+
+
+def test_without_a_configured_interface_a_node_finds_its_cluster_and_stays_in_it(run_label: str) -> None:
+    other_network = """
+        ip link add other up type veth peer name far; ip link set far up; ip addr add 10.78.200.6/24 dev other
+        ip route flush exact 0/0; ip route add default dev eth1 metric 100; ip route add default via 10.78.200.1
+        until ip link show other | grep -q 'state UP'; do sleep 0.1; done
+    """
+    with own_cluster(2, f"{run_label}-roaming", start_daemon=False) as cluster:
+        laptop, server = cluster.nodes.values()
+
+        def wait_for_server() -> None:
+            laptop.wait_for(lambda: map_states(laptop) == {1: "self", 2: "alive"}, "the cluster on eth1")
+
+        server.start_daemon(wait=False)
+        laptop.run(["sh", "-ec", other_network])
+        with contextlib.closing(laptop.popen(["omdiscd", "-n"], stdout=DAEMON_LOG, stderr=DAEMON_LOG)):
+            laptop.wait_for(lambda: map_states(laptop) == {200 * 256 + 6: "self"}, "the start on the other network")
+            laptop.run(["ip", "link", "del", "other"])
+            wait_for_server()
+            laptop.wait_for(lambda: "10.77.0.2" in laptop.path_of(f"{STATE}/known-nodes.json").read_text(), "the file")
+            laptop.run(["sh", "-ec", other_network])
+            assert ask(laptop, "reload") == {"changed": False}
+            configure(laptop, "[balancing]\nautomatic = false\n")
+            assert ask(laptop, "reload") == {"changed": True}
+            laptop.wait_for(lambda: laptop.log().count("daemon.starting node=1 ") == 2, "the restart")
+            wait_for_server()
+            assert laptop.log().count("network.interface_changed") == 1
 
 
 def test_a_clone_makes_its_own_node_key(run_label: str) -> None:

@@ -21,7 +21,7 @@ from omdiscd.accounting import store as accounting_store
 from omdiscd.admin import rules_file
 from omdiscd.admin.store import load_settings
 from omdiscd.balancing.speed import kept_speed
-from omdiscd.cluster.known_nodes_file import load_known_nodes
+from omdiscd.configuration.known_nodes_file import load_known_nodes
 from omdiscd.core.admin import to_plain
 from omdiscd.io.node_key import load_node_key
 from omdiscd.placement.programs_file import load_programs

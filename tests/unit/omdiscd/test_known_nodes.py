@@ -1,4 +1,4 @@
-from omdiscd.cluster.known_nodes_file import load_known_nodes, save_known_nodes
+from omdiscd.configuration.known_nodes_file import load_known_nodes, save_known_nodes
 from omdiscd.core.known_nodes import KnownNode, KnownNodes
 
 KEY, OTHER_KEY = bytes(32), b"k" * 32
