@@ -15,6 +15,7 @@ import msgspec
 
 from bench.rig import shell
 from omlab.node import Node
+from omlab.node_root import ORDINARY_UID
 
 _FILE = "/var/log/pacct"
 _START = f"""\
@@ -23,8 +24,8 @@ open("{_FILE}", "w").close()
 if ctypes.CDLL(None, use_errno=True).acct(b"{_FILE}"):
     raise SystemExit("no process accounting: " + os.strerror(ctypes.get_errno()))
 """
-_RECORD = struct.Struct("=xB30xHH12x16s")
-"""Of `struct acct_v3`: the version, the user and system time, and the command."""
+_RECORD = struct.Struct("=xB6xI20xHH12x16s")
+"""Of `struct acct_v3`: the version, the real UID, the user and system time, and the command."""
 _VERSION = 3
 _TICK_S = 0.01
 _ROUNDED_OFF_TICKS = 0.4
@@ -54,8 +55,11 @@ def start_accounting(node: Node) -> None:
     node.run([sys.executable, "-ISc", _START])
 
 
-def timed(nodes: Sequence[Node], command: str, programs: Collection[str]) -> Timed:
-    """Run a shell command on the first of the nodes.  `programs` names the processes that do its work."""
+def timed(nodes: Sequence[Node], command: str, programs: Collection[str] | None = None) -> Timed:
+    """Run a shell command on the first of the nodes.
+
+    `programs` names the processes that do its work.  By default, all processes of the ordinary user count.
+    """
     offsets = [node.path_of(_FILE).stat().st_size for node in nodes]
     began = time.monotonic()
     output = shell(nodes[0], command)
@@ -69,20 +73,22 @@ def timed(nodes: Sequence[Node], command: str, programs: Collection[str]) -> Tim
 
 def ended_programs(node: Node) -> list[str]:
     """The command of every process that has ended in the node."""
-    return [command for command, _ in _parsed(node.path_of(_FILE).read_bytes())]
+    return [command for command, _, _ in _parsed(node.path_of(_FILE).read_bytes())]
 
 
-def cpu_s_of(records: bytes, programs: Collection[str]) -> float:
+def cpu_s_of(records: bytes, programs: Collection[str] | None) -> float:
     """The CPU time of these programs in an accounting file.  Raises ValueError if it has another format."""
-    return sum(cpu_s for command, cpu_s in _parsed(records) if command in programs)
+    if programs is None:
+        return sum(cpu_s for _, uid, cpu_s in _parsed(records) if uid == ORDINARY_UID)
+    return sum(cpu_s for command, _, cpu_s in _parsed(records) if command in programs)
 
 
-def _parsed(records: bytes) -> Iterator[tuple[str, float]]:
-    for version, user, system, command in _RECORD.iter_unpack(records):
+def _parsed(records: bytes) -> Iterator[tuple[str, int, float]]:
+    for version, uid, user, system, command in _RECORD.iter_unpack(records):
         if version != _VERSION:
             raise ValueError(f"the kernel writes accounting records of version {version}, not {_VERSION}")
         ticks = sum(_expanded(packed) + _ROUNDED_OFF_TICKS for packed in (user, system) if packed)
-        yield command.partition(b"\0")[0].decode(errors="replace"), ticks * _TICK_S
+        yield command.partition(b"\0")[0].decode(errors="replace"), uid, ticks * _TICK_S
 
 
 def _expanded(packed: int) -> int:

@@ -24,10 +24,11 @@ _CONFIG = "/etc/openmosix/openmosix.toml"
 
 
 @contextlib.contextmanager
-def nodes_on(cores: list[str], *, different_usr: bool = False) -> Iterator[Cluster]:
+def nodes_on(cores: list[str], *, different_usr: bool = False, has_precedence: bool = True) -> Iterator[Cluster]:
     """A cluster without daemons, with one node for each list of cores."""
     with Cluster(len(cores), start_daemon=False, cores=cores, different_usr=different_usr, real_time=True) as cluster:
-        give_precedence(cluster)
+        if has_precedence:
+            give_precedence(cluster)
         yield cluster
 
 

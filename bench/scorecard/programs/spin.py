@@ -1,0 +1,11 @@
+"""About one second of pure Python."""
+
+import os
+
+TASKS = range(int(os.environ["TASKS"]))
+
+
+def spin(seed):
+    for _ in range(7_000_000):
+        seed = (seed * 48271 + 1) % 2147483647
+    return seed
