@@ -14,7 +14,7 @@ PROTOCOL: Final = 2
 
 Raise it with every change that a node of the previous release would misread or ignore in a way that harms a job.
 """
-REVISION: Final = 7
+REVISION: Final = 8
 """Counts the additions to PROTOCOL that a shim may use only if its peer knows them.
 
 It rises at most once between two releases.  3726d46 has revision 0, c3951ee9 has 2, c0c5855f 6, and e5507c1e 7.
@@ -40,6 +40,8 @@ TERMINALS_REVISION: Final = 7
 """The first revision that carries the unread bytes of a tree's own pseudo terminals from one host to the next."""
 WATCHES_REVISION: Final = 7
 """The first revision that knows Cause.SHARED_WATCH, and restores an epoll entry for a closed terminal."""
+DORMANT_REVISION: Final = 8
+"""The first revision that recalls a guest before it uses a dormant descriptor."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

@@ -16,6 +16,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from migrated.core.descriptor_uses import BY_ARGUMENT, INDIRECT
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import (
     HOOK_MARK,
@@ -40,6 +41,7 @@ from migrated.core.syscall_table import (
     STATS_OPTION,
     TABLE,
     entry_for,
+    numbers_of,
 )
 from migrated.core.x86 import PAGE_BYTES
 
@@ -53,7 +55,6 @@ _MARK_AT: Final = _ARGUMENTS_AT + 5 * 8
 _FORMAT: Final = struct.Struct("=HBBI")
 _IDS_MAX: Final = 200
 """The most ids that the filter lists: a conditional jump skips at most 255 instructions."""
-_NUMBERS: Final = {name: number for number, (name, _) in TABLE.items()}
 _PASSED_IF_INJECTED: Final = (
     "open stat sendmsg ioctl fcntl flock epoll_ctl madvise userfaultfd semop semctl timer_create prctl arch_prctl exit "
     "set_tid_address get_robust_list prlimit64 setpriority kcmp kill rt_sigaction rt_sigqueueinfo rt_tgsigqueueinfo "
@@ -115,6 +116,16 @@ def failing(number: int, error: int) -> bytes:
     """The instructions to put before a filter, so that the call `number` fails with the errno `error`."""
     fails = _Instruction(_RETURN, _ERRNO | error)
     return _pack((_Instruction(_LOAD, _NUMBER_AT), _Instruction(_IF_EQUAL, number, 0, 1), fails))
+
+
+def watching(descriptors: Sequence[int]) -> bytes:
+    """The instructions to put before a filter, so that it intercepts every call that may use these descriptors."""
+    notify = (_Instruction(_RETURN, NOTIFY),)
+    tests = tuple(one for fd in descriptors for one in (_Instruction(_IF_EQUAL, fd, 0, 1), *notify))
+    code = _if_called(INDIRECT, _unless_injected(notify))
+    for position, calls in BY_ARGUMENT.items():
+        code += _if_called(calls, _unless_injected((_load_argument(position), *tests)))
+    return _pack(code) if descriptors else b""
 
 
 def uses_notifications(program: bytes) -> bool:
@@ -214,6 +225,14 @@ def _if_equal(at: int, value: int, then: _Code, *masking: _Instruction) -> _Code
 
 def _allow_calls(names: str) -> _Code:
     """Allow the calls with these names; otherwise fall through."""
-    *others, last = (_NUMBERS[name] for name in names.split())
-    tests = (_Instruction(_IF_EQUAL, number, len(others) - at) for at, number in enumerate(others))
-    return (_Instruction(_LOAD, _NUMBER_AT), *tests, _Instruction(_IF_EQUAL, last, 0, 1), *_ALLOWED)
+    return _if_called(numbers_of(names), _ALLOWED)
+
+
+def _if_called(numbers: Sequence[int], then: _Code) -> _Code:
+    """Run `then` for the calls with these numbers; otherwise fall through."""
+    tests = (_Instruction(_IF_EQUAL, number, len(numbers) - at) for at, number in enumerate(numbers))
+    return (_Instruction(_LOAD, _NUMBER_AT), *tests, _Instruction(_JUMP, len(then)), *then)
+
+
+def _unless_injected(then: _Code) -> _Code:
+    return (*_if_marked(PASS_MARK, (_Instruction(_JUMP, len(then)),)), *then)

@@ -681,6 +681,12 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     469: ("file_setattr", RECALL),
 }
 """Number -> the call's name and rule."""
+_NUMBERS: Final = {name: number for number, (name, _) in TABLE.items()}
+
+
+def numbers_of(names: str) -> tuple[int, ...]:
+    """The numbers of the calls with these names, which spaces separate."""
+    return tuple(_NUMBERS[name] for name in names.split())
 
 
 def entry_for(number: int) -> tuple[str, Rule]:

@@ -10,6 +10,7 @@
   own ids, without any of these overrides.
 * ioctl(2) PAGEMAP_SCAN: in ranges whose pages openMosix sends itself, CRIU finds none.  It would otherwise pin each of
   them in a pipe, which takes 0.1 s per GiB.
+* getdents64(2): descriptors that stay at home are missing from /proc/PID/fd, so CRIU does not touch them.
 * exit_group(2) with an error: CRIU's sockets and pipes are first duplicated (aborted_dump.py).
 
 All other calls proceed.  Sources: seccomp_unotify(2), linux/seccomp.h, CRIU's compel/src/lib/infect.c, criu/seccomp.c
@@ -36,6 +37,7 @@ from migrated.linux.libc import libc
 from migrated.linux.poll import readable
 from migrated.linux.procfs import status_fields
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
+from migrated.linux.syscalls import copy_descriptor
 from migrated.ptrace.fd_state import read_limits
 
 _SYS_SECCOMP, _SYS_PRLIMIT64, _SYS_PTRACE, _SYS_EXIT_GROUP, _SYS_IOCTL = 317, 302, 101, 231, 16
@@ -43,6 +45,8 @@ _SET_OPTIONS, _GET_FILTER, _SUSPEND_SECCOMP = 0x4200, 0x420C, 1 << 21
 _FIRST_AT, _SECOND_AT, _OPTIONS_AT = 16, 24, 40
 _SCAN_RANGE, _SCAN_RANGE_AT = struct.Struct("QQ"), 16  # in struct pm_scan_arg; walk_end follows
 _Ranges = Mapping[int, Sequence[Run]]
+_Numbers = Mapping[int, Collection[int]]
+_SYS_GETDENTS64, _DIRENT = 217, struct.Struct("=16xHx")  # d_reclen of struct linux_dirent64; the name follows
 _IPC_CALLS = {31: ("shm", 1, 13, 0), 66: ("sem", 2, 18, 28), 71: ("msg", 1, 11, 0)}
 """shmctl, semctl, msgctl -> kind of object, index of the command argument, the command that reads one slot of the table
 (SHM_STAT), and the offset of the object count in the result of the next command (SHM_INFO)."""
@@ -61,20 +65,24 @@ _COUNTS_BYTES = 32  # the part that struct shm_info, seminfo and msginfo have in
 
 @contextlib.contextmanager
 def overridden_syscalls(
-    shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges | None = None
+    shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges | None = None, hidden: _Numbers | None = None
 ) -> Iterator[None]:
     """Intercept some system calls of the processes started in this block, and answer them in a thread.
 
     Those processes must exit before the block ends.
     `shown`: the ids of the System V objects that CRIU sees, by kind ("shm", "sem", "msg"); None for all.
     `unscanned`: by PID, the ranges in which CRIU finds no pages.
+    `hidden`: by PID, the descriptors that it does not find.
     The calling thread keeps the filter afterwards.  Raises OSError.
     """
     reader, writer = os.pipe()
-    server = threading.Thread(target=_serve, args=(reader, shown, unscanned or {}), name="CRIU's questions")
+    server = threading.Thread(
+        target=_serve, args=(reader, shown, unscanned or {}, hidden or {}), name="CRIU's questions"
+    )
     server.start()  # before the filter, which it would inherit
     try:
-        os.write(writer, struct.pack("i", _listener(_filter(ipc=shown is not None, scans=bool(unscanned)))))
+        program = _filter(ipc=shown is not None, scans=bool(unscanned), listings=bool(hidden))
+        os.write(writer, struct.pack("i", _listener(program)))
         yield
     finally:
         os.close(writer)
@@ -109,12 +117,12 @@ def _thread_statuses(pid: int) -> Iterator[dict[str, str]]:
                 yield status_fields(f"{pid}/task/{tid}")
 
 
-def _filter(*, ipc: bool, scans: bool = False) -> list[tuple[int, int, int, int]]:
+def _filter(*, ipc: bool, scans: bool = False, listings: bool = False) -> list[tuple[int, int, int, int]]:
     """The BPF program as (opcode, jump if true, jump if false, operand).
 
-    `ipc`, `scans`: also intercept System V calls, and PAGEMAP_SCAN.
+    `ipc`, `scans`, `listings`: also intercept System V calls, PAGEMAP_SCAN, and getdents64.
     """
-    calls = list(_IPC_CALLS) if ipc else []
+    calls = [*(_IPC_CALLS if ipc else ()), *([_SYS_GETDENTS64] if listings else ())]
     to_end = len(calls) + 12
     scan = [
         (_LOAD, 0, 0, 0),
@@ -144,18 +152,18 @@ def _filter(*, ipc: bool, scans: bool = False) -> list[tuple[int, int, int, int]
     ]
 
 
-def _serve(control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges) -> None:
+def _serve(control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges, hidden: _Numbers) -> None:
     if not (message := os.read(control_fd, 4)):
         return  # there is no filter
     (listener,) = struct.unpack("i", message)
     try:
-        _answer_all(listener, control_fd, shown, unscanned)
+        _answer_all(listener, control_fd, shown, unscanned, hidden)
     finally:
         os.close(listener)  # a later call then fails instead of blocking for ever
 
 
 def _answer_all(
-    listener: int, control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges
+    listener: int, control_fd: int, shown: Mapping[str, Collection[int]] | None, unscanned: _Ranges, hidden: _Numbers
 ) -> None:
     limits_of = functools.cache(read_limits)  # CRIU queries the limits one by one
     while control_fd not in readable([control_fd, listener]):
@@ -170,6 +178,8 @@ def _answer_all(
                 answer = _CONTINUE
             elif call == _SYS_IOCTL:
                 answer = _answer_scan(caller, arguments, unscanned)
+            elif call == _SYS_GETDENTS64:
+                answer = _answer_listing(caller, arguments, hidden)
             elif call == _SYS_PRLIMIT64:
                 answer = _answer_prlimit(caller, arguments, limits_of)
             else:
@@ -198,6 +208,31 @@ def _answer_scan(caller: int, arguments: list[int], unscanned: _Ranges) -> _Answ
             _write(caller, request + _SCAN_RANGE_AT + _SCAN_RANGE.size, struct.pack("Q", end))
             return 0, 0, 0
     return _CONTINUE
+
+
+def _answer_listing(caller: int, arguments: list[int], hidden: _Numbers) -> _Answer:
+    fd, address, size = arguments[:3]
+    path = os.readlink(f"/proc/{caller}/fd/{fd}")
+    if not (names := {b"%d" % one for pid in hidden if path.endswith(f"/{pid}/fd") for one in hidden[pid]}):
+        return _CONTINUE
+    directory, buffer, shown = copy_descriptor(caller, fd), ctypes.create_string_buffer(size), b""
+    try:
+        while not shown and (count := libc.syscall(_SYS_GETDENTS64, directory, buffer, size)):
+            if count < 0:
+                return 0, -ctypes.get_errno(), 0
+            shown = b"".join(_entries_except(names, buffer.raw[:count]))
+    finally:
+        os.close(directory)
+    _write(caller, address, shown)
+    return len(shown), 0, 0
+
+
+def _entries_except(names: Collection[bytes], entries: bytes) -> Iterator[bytes]:
+    while entries:
+        (length,) = _DIRENT.unpack_from(entries)
+        if entries[_DIRENT.size : length].partition(b"\0")[0] not in names:
+            yield entries[:length]
+        entries = entries[length:]
 
 
 def _answer_ipc(caller: int, call: int, arguments: list[int], shown: Mapping[str, Collection[int]]) -> _Answer:

@@ -69,7 +69,7 @@ def _shared_memory(root: int, pid: int) -> Reason:
     others += f" and {len(sharers) - _SHOWN} more" if len(sharers) > _SHOWN else ""
     memory = _describe_memory(next(iter(sharers.values())))
     ancestor = _common_ancestor([root, *sharers])
-    if ancestor and not survey(ancestor).reasons:
+    if ancestor and not survey(ancestor, for_move=True).reasons:
         return Why.SHARED_WITHIN_TREE(memory=memory, others=others, ancestor=ancestor)
     return Why.SHARED_BEYOND_TREE(memory=memory, others=others)
 

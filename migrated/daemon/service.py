@@ -117,7 +117,7 @@ class MigrationService:
         """Return the reasons why this process cannot move; empty if it can.  Raises ProcessVanished."""
         if self._homes.entry(self.root_of(pid)) or self._placers.entry(pid):
             return []
-        found = survey(pid)
+        found = survey(pid, for_move=True)
         return found.reasons or quick_page_table_reasons(found)
 
     async def move(

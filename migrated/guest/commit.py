@@ -27,7 +27,7 @@ async def wait_for_commit(guest: GuestState, arrival: Arrival, decision: Awaitab
     """
     await guest.at("guest-gate")
     ready_at_s = now()
-    await guest.link.send(AtBarrier(arrival.streamed_bytes))
+    await guest.link.send(AtBarrier(arrival.streamed_bytes, REVISION))
     async with asyncio.timeout(BARRIER_TIMEOUT_S):
         go = await decision
     if not isinstance(go, Go):

@@ -230,7 +230,7 @@ async def _take_frozen(
     untrace_frozen(home, freezer)
     until_asleep(freezer.tree)
     check_spare_descriptors()
-    found = survey(home.pid)
+    found = survey(home.pid, for_move=True)
     if found.reasons == [IN_VFORK] or (streamed and not can_be_streamed(one.facts for one in found.all_processes)):
         raise NotNow(home.pid)
     home.description.survey = _movable(home.pid, found)

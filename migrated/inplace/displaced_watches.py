@@ -50,7 +50,7 @@ def find_displaced(files: Mapping[int, list[OpenFile]], own_pids: Mapping[int, i
             by_inode[file.inode][pid, file.fd] = file
     terminal_inode = os.fstat(terminal).st_ino if terminal >= 0 else None
     for pid, own in files.items():
-        for file in (one for one in own if one.link == SET):
+        for file in (one for one in own if one.link == SET and one.details):
             file.displaced = []
             for (fd, events, data), inode, holder in _entries(pid, file.fd, by_inode):
                 if holder != (pid, fd):

@@ -17,7 +17,7 @@ from migrated.deputy.remote_calls import reap_child, run_in_deputy
 from migrated.inplace.restore_threads import clone_with_id
 from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
 from migrated.linux.poll import readable
-from migrated.ptrace.fd_state import read_open_files
+from migrated.ptrace.fd_state import ALL_NUMBERS, read_open_files
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
 from omprotocol.timeouts import scaled
@@ -42,7 +42,7 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
     try:
         child.prepare(parent.site)
         child.call(Call.PRCTL, _PR_SET_PDEATHSIG, signal.SIGKILL)
-        for entry in read_open_files(pid):
+        for entry in read_open_files(pid, without_details=ALL_NUMBERS):
             if entry.kind in UNINHERITED_KINDS or entry.fd in parent.own_fds:
                 child.call(Call.CLOSE, entry.fd)
         if reasons := session_reasons(pid, body):

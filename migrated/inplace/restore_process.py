@@ -67,7 +67,7 @@ from migrated.mfs.server.open_fd_access import open_served
 from migrated.probe.fds import SET
 from migrated.probe.maps import Mapping, read_layout, read_mappings, read_status, read_threads, without
 from migrated.probe.paths import read_path
-from migrated.ptrace.fd_state import CREATION_FLAGS, is_same_open_file, read_open_files
+from migrated.ptrace.fd_state import ALL_NUMBERS, CREATION_FLAGS, is_same_open_file, read_open_files
 from migrated.ptrace.guard_regions import set_guards
 from migrated.ptrace.madvise import restore_mlocks
 from migrated.ptrace.process_state import BodyState, OpenFile
@@ -141,7 +141,8 @@ class InPlaceRestore:
         Does not change the process. Raises ProcessGone.
         """
         state, deputy = self._state, self._deputy
-        home = [entry for entry in read_open_files(self.pid) if entry.fd not in deputy.own_fds]
+        present = read_open_files(self.pid, without_details=self._injected)
+        home = [entry for entry in present if entry.fd not in deputy.own_fds]
         follow_renames(home, state.files, self._inode_at)
         self.is_other_program = is_other_program(deputy, state.program)
         self._epoll_sets = [entry for entry in home if entry.link == SET]
@@ -297,7 +298,7 @@ class InPlaceRestore:
 
     def put(self, fd: int, numbers: list[int]) -> None:
         """Inject the shim's descriptor `fd` at each of `numbers` in the process. Raises InPlaceRestoreFailed."""
-        flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in read_open_files(self.pid)}
+        flags = {entry.fd: entry.flags & _O_CLOEXEC for entry in read_open_files(self.pid, without_details=ALL_NUMBERS)}
         leave_sets(self._tracees[0], self._epoll_sets, numbers)
         self._put(fd, {number: flags.get(number, 0) for number in numbers})
 

@@ -131,6 +131,7 @@ class Jail:
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
             flocks=needs.intercepts_flocks,
+            watched_fds=needs.watched_fds,
         )
         self.request(request, [*inherited.values()])
 

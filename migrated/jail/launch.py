@@ -14,10 +14,11 @@ import os
 import signal
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from migrated.core.syscall_filter import watching
 from migrated.criu.locate import CriuInstallation
 from migrated.criu.restore import RestoreRequest, start_restore
 from migrated.images.processes import tasks
@@ -98,6 +99,7 @@ def launch(
     stats: bool,
     polls: bool = False,
     flocks: bool = False,
+    watched_fds: Sequence[int] = (),
     lazy_pages: bool = False,
 ) -> Launch:
     """Start CRIU to restore the guest of `chain`.
@@ -136,7 +138,7 @@ def launch(
         intercepted = filter_program(
             members, future_pids, stats=stats, polls=polls, flocks=flocks, is_at_home=is_at_home, may_exec=spec.may_exec
         )
-        program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + intercepted
+        program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watching(watched_fds) + intercepted
         started_by = partial(_start_intercepted, chain, program)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if chain.needs_launcher:

@@ -36,6 +36,8 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     """For this and the next two, see `filter_program`."""
     polls: bool = False
     flocks: bool = False
+    watched_fds: list[int] = []
+    """See `JailNeeds`."""
     lazy_pages: bool = False
 
 

@@ -16,6 +16,8 @@ class JailNeeds:
     intercepts_stats: bool = False
     intercepts_polls: bool = False
     intercepts_flocks: bool = False
+    watched_fds: list[int] = field(default_factory=list)
+    """Every call that may use one of these descriptors is intercepted."""
     tracked: dict[str, int] = field(default_factory=dict)
     """The root's descriptors whose file offsets the jail reports, by the key to report them under."""
     terminal_fd: int | None = None

@@ -254,6 +254,7 @@ class Subreaper:
             stats=request.stats,
             polls=request.polls,
             flocks=request.flocks,
+            watched_fds=request.watched_fds,
             lazy_pages=request.lazy_pages,
         )
 

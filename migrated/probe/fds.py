@@ -11,7 +11,7 @@ import contextlib
 import os
 import resource
 import stat
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 import msgspec
 
@@ -110,14 +110,14 @@ def descriptor_limit_reason(pid: int) -> Reason:
     return NO_REASON
 
 
-def socket_links(pid: int) -> dict[str, int]:
+def socket_links(pid: int, skipped: Container[int] = ()) -> dict[str, int]:
     """Map the /proc link text of each socket of `pid` to its lowest descriptor.  Empty if the process is gone."""
     found: dict[str, int] = {}
     with contextlib.suppress(OSError):
         for number in sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd")):
             with contextlib.suppress(OSError):  # closed meanwhile
                 link = os.readlink(f"/proc/{pid}/fd/{number}")
-                if link.startswith("socket:["):
+                if link.startswith("socket:[") and number not in skipped:
                     found.setdefault(link, number)
     return found
 

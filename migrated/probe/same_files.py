@@ -7,6 +7,7 @@ compares the copy with that list at the post-restore barrier.
 
 from __future__ import annotations
 
+import itertools
 import os
 import stat
 from collections.abc import Collection, Iterable, Mapping
@@ -80,6 +81,14 @@ def without_mappings(images: dict[str, bytes], addresses: Mapping[int, Collectio
         files = listed[pid].files
         for place in [place for place in files if place.startswith(_MAPPED) and _addresses(place).start in starts]:
             del files[place]
+    return images | {IMAGE: msgspec.msgpack.encode(listed)}
+
+
+def without_descriptors(images: dict[str, bytes], numbers: Collection[int]) -> dict[str, bytes]:
+    """The images, with a list that omits these descriptors of every process."""
+    listed = msgspec.msgpack.decode(images[IMAGE], type=dict[int, _Listed])
+    for process, number in itertools.product(listed.values(), numbers):
+        process.files.pop(f"fd/{number}", None)
     return images | {IMAGE: msgspec.msgpack.encode(listed)}
 
 

@@ -17,7 +17,8 @@ PIPES: Final = ("pipe", "fifo")
 class Survey(msgspec.Struct, frozen=True):
     """The survey of a process and of its living descendants, the `members`.
 
-    `zombies`: descendants that have ended and have not been reaped yet.
+    `zombies`: descendants that have ended and have not been reaped yet.  `dormant`: the numbers of the descriptors
+    that stay at home unused, and that `descriptors` omits for the whole tree (see survey/dormant.py).
     """
 
     facts: ProcessStatus
@@ -25,6 +26,7 @@ class Survey(msgspec.Struct, frozen=True):
     reasons: list[Reason]
     members: list[Survey] = []
     zombies: list[int] = []
+    dormant: frozenset[int] = frozenset()
 
     @property
     def all_processes(self) -> list[Survey]:

@@ -6,7 +6,7 @@ Source: proc(5), asm-generic/resource.h.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from migrated.core.errors import ProcessGone
 from migrated.images.eventfd import counts_as_semaphore
@@ -26,13 +26,18 @@ _SYS_KCMP = 312
 _KCMP_FILE, _LESS = 0, 1
 _DETAILS = ("tfd:", "eventfd-count:", "sigmask:", "inotify ", "clockid:", "NSpid:")
 _INOTIFY_EVENTS = 0xFFF
+ALL_NUMBERS = range(1 << 31)
 CREATION_FLAGS = os.O_CREAT | os.O_EXCL | os.O_TRUNC | os.O_NOCTTY
 PATH_ONLY_FLAGS = CREATION_FLAGS | os.O_NOFOLLOW | os.O_TMPFILE
 """Flags of open(2) that must be left out when a file is reopened through /proc/PID/fd."""
 
 
-def read_open_files(pid: int) -> list[OpenFile]:
-    """Return all descriptors of a stopped process, in ascending order. Raises ProcessGone, OSError."""
+def read_open_files(pid: int, without_details: Container[int] = ()) -> list[OpenFile]:
+    """Return all descriptors of a stopped process, in ascending order. Raises ProcessGone, OSError.
+
+    `without_details` must include any eventfd that a running process shares: on older kernels, examining it changes
+    its count for a moment.
+    """
     try:
         numbers = sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
     except (FileNotFoundError, ProcessLookupError) as error:
@@ -49,7 +54,7 @@ def read_open_files(pid: int) -> list[OpenFile]:
             info = fdinfo_lines(pid, fd)
         fields = fields_of(info)
         _, twin = first_with_same_file((pid, fd), firsts.setdefault(link, []))
-        details = details_of(pid, fd, link, info)
+        details = [] if fd in without_details else details_of(pid, fd, link, info)
         flags, offset = int(fields["flags"], 8), int(fields["pos"])
         timer = read_timer_descriptor(fields)
         found.append(

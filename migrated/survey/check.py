@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from functools import partial
 
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct, of_child
@@ -33,6 +34,7 @@ from migrated.probe.status import (
 from migrated.probe.tree import Survey
 from migrated.registry.table import RESOURCES
 from migrated.resources.interface.check import Check, Tables
+from migrated.survey.dormant import dormant_numbers
 from omprotocol.reason import Reason
 
 _BY_PATH = ("file", "deleted", "directory", "fifo", "null")
@@ -50,10 +52,10 @@ _NAMESPACE_WORDS = {
 }
 
 
-def survey(pid: int) -> Survey:
+def survey(pid: int, *, for_move: bool = False) -> Survey:
     """Survey `pid` and its descendants.  A descendant's reasons are listed only if the root has none.
 
-    Raises ProcessVanished.
+    `for_move`: deputies will remain, so inherited descriptors can stay behind.  Raises ProcessVanished.
     """
     facts = read_facts(pid)
     if facts.kernel_thread:
@@ -70,6 +72,8 @@ def survey(pid: int) -> Survey:
     checks = [resource.check(set(tables)) for resource in RESOURCES]
     for check in checks:
         tables = check.classify(tables)
+    dormant = dormant_numbers(facts, tables, partial(_one_descriptor, pid, checks=checks)) if for_move else frozenset()
+    tables = {holder: [entry for entry in table if entry.fd not in dormant] for holder, table in tables.items()}
     found = [Survey(facts=facts, descriptors=tables[pid], reasons=_own_reasons(facts, tables, checks))]
     for member in members:
         with contextlib.suppress(ProcessVanished, KeyError):  # it has ended meanwhile
@@ -88,6 +92,7 @@ def survey(pid: int) -> Survey:
         reasons=distinct(reasons),
         members=found[1:],
         zombies=zombies,
+        dormant=dormant,
     )
 
 

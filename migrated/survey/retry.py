@@ -35,14 +35,14 @@ async def survey_with_retries(pid: int) -> Survey:
     A refused process without children is surveyed twice, since it may have been forking.  This also checks root's
     access on network file systems, which can block and so is not part of `survey`.  Raises ProcessVanished.
     """
-    found = survey(pid)
+    found = survey(pid, for_move=True)
     alone = 0
     for _ in range(_TRIES):
         alone += not (found.members or found.zombies or {CONNECT_IN_PROGRESS, ABOUT_TO_LISTEN} & set(found.reasons))
         if not found.reasons or alone > 1:
             break
         await asyncio.sleep(_PAUSE_S)
-        found = survey(pid)
+        found = survey(pid, for_move=True)
     if found.reasons:
         return found
     return msgspec.structs.replace(found, reasons=await _in_flight_reasons(found) or await _root_reasons(found))

@@ -160,10 +160,12 @@ class ImageFiles(Message, tag="Images"):
 class AtBarrier(Message, tag="AtGate"):
     """From the host: the copy is complete, and waits at the post-restore barrier without having run.
 
-    `streamed_bytes`: what the last pass of the page stream has carried.
+    `streamed_bytes`: what the last pass of the page stream has carried.  `revision`: see
+    `core.compatibility.REVISION`; hosts send it from revision 8 on.
     """
 
     streamed_bytes: int = 0
+    revision: int = 0
 
 
 class Go(Message, tag="Go"):

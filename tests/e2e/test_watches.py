@@ -125,5 +125,6 @@ def test_watches_that_a_host_cannot_serve_are_refused(home: Node, directory: str
         assert "watches for files being opened or read" in refusal(home, watcher, 2)
     with watcher_of(home, directory, CREATE) as watcher:
         child = ask(watcher, "os.fork() or (select.select([], [], [], 60), os._exit(0))")
+        ask(watcher, "os.dup(fd), os.close(fd)")  # at the same number in both, it would be left at home
         assert "it shares an inotify instance" in home.run(["migrate", child, "2"], check=False).stderr
         home.run(["kill", child])

@@ -175,6 +175,10 @@ class Why(Catalog):
     IO_URING = "descriptor {fd} is io_uring", _NO_IO_URING
     PIDFD_OF_OTHER = "descriptor {fd} is the pidfd of process {other}, which stays", _PARENT
     SHARED_EVENTFD = "descriptor {fd} is an eventfd that process {other}, which stays, has as well", _PARENT
+    DORMANT_ON_OLD_HOST = (
+        "its inherited descriptor {fd} must stay at home, and node {node} runs a release that does not support that",
+        "Upgrade openMosix on node {node}, or choose another node.",
+    )
     SHARED_INOTIFY = "it shares an inotify instance with process {other}, which stays", _PARENT
     WATCHES_READS = "descriptor {fd} watches for files being opened or read", _CLOSE
     WATCHES_ONCE = "descriptor {fd} has an inotify watch that fires only once", "It can move once that watch has fired."

@@ -96,14 +96,14 @@ class InotifyBacklog:
         return list(self._noted_bytes)
 
     @classmethod
-    def take(cls, pids: Iterable[int], *, is_news: bool = True) -> InotifyBacklog:
+    def take(cls, pids: Iterable[int], *, is_news: bool = True, skipped: Container[int] = ()) -> InotifyBacklog:
         """Duplicate the inotify descriptors of these processes. Raises OSError if one exits meanwhile.
 
         Pass `is_news=False` if it is unknown which queued events were already delivered. None are then replayed.
         """
         taken, us = cls(), os.getpid()
         for pid in pids:
-            for number in inotify_descriptors(pid):
+            for number in (one for one in inotify_descriptors(pid) if one not in skipped):
                 if not any(is_same_open_file((us, fd), (pid, number)) for fd in taken._noted_bytes):
                     taken._noted_bytes[fd := copy_descriptor(pid, number)] = 0
                     taken._inodes |= {(fd, mark.number): mark.inode for mark in read_marks(pid, number) if is_news}

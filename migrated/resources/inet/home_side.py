@@ -57,7 +57,7 @@ class HomeInet(HomeSide):
     @contextlib.contextmanager
     def holding(self) -> Iterator[None]:
         with contextlib.closing(self._network):
-            if reasons := uncarried_reasons(self.home.pids):
+            if reasons := uncarried_reasons(self.home.pids, self.home.tree.dormant):
                 raise CannotMove(self.home.pid, reasons)
             self._network.keep(take_sockets(self.home.tree))
             self._addresses.shared = self._network.shared
@@ -66,7 +66,7 @@ class HomeInet(HomeSide):
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.dumped is None:
-            prepare.add(SocketStates(socket_states({pid: pid for pid in self.home.pids})))
+            prepare.add(SocketStates(socket_states({pid: pid for pid in self.home.pids}, self.home.tree.dormant)))
         else:
             self._network.hold()
             self._addresses.inside = move.dumped.section(InternalConnections).inside

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 import msgspec
 
@@ -29,9 +29,11 @@ class SocketState(msgspec.Struct, array_like=True):
     signals: tuple[int, int] | None
 
 
-def socket_states(pids: Mapping[int, int]) -> list[SocketState]:
+def socket_states(pids: Mapping[int, int], dormant: Container[int] = ()) -> list[SocketState]:
     """Read the sockets that have extra state.  `pids`: PID in the tree -> PID on this machine.  Raises OSError."""
-    holders = {link: (pid, fd) for pid, host_pid in pids.items() for link, fd in socket_links(host_pid).items()}
+    holders = {
+        link: (pid, fd) for pid, host_pid in pids.items() for link, fd in socket_links(host_pid, dormant).items()
+    }
     states = []
     for pid, fd in holders.values():
         with copy_socket(pids[pid], fd) as sock:

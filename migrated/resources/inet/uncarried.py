@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import socket
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final
 
 from migrated.core.inet_options import IP, IPV6, SETTABLE, SOCKET, TCP, UDP
@@ -44,13 +44,13 @@ _FROM_THE_PEER: Final = ((IP, 32), (IPV6, 17))
 """IP_MULTICAST_IF and IPV6_MULTICAST_IF.  An accepted TCP socket has the interface of its client there."""
 
 
-def uncarried_reasons(pids: Iterable[int]) -> list[Reason]:
+def uncarried_reasons(pids: Iterable[int], dormant: Container[int] = ()) -> list[Reason]:
     """What the internet sockets of these stopped processes have that a move would lose.  Raises OSError.
 
     Not for running processes: a socket that one closes meanwhile would keep its port until it has been examined.
     """
     reasons = []
-    holders = {link: (pid, fd) for pid in pids for link, fd in socket_links(pid).items()}
+    holders = {link: (pid, fd) for pid in pids for link, fd in socket_links(pid, dormant).items()}
     for pid, fd in holders.values():
         with copy_socket(pid, fd) as sock:
             if sock.family in (socket.AF_INET, socket.AF_INET6) and (why := _uncarried(sock)):

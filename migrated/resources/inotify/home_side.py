@@ -42,9 +42,9 @@ class HomeInotify(HomeSide):
     @contextlib.contextmanager
     def holding(self) -> Iterator[None]:
         pids = [one.facts.pid for one in self.home.tree.all_processes]
-        if other := _other_holder(pids):  # the replay would take that process's events
+        if other := _other_holder(pids, self.home.tree.dormant):  # the replay would take that process's events
             raise CannotMove(self.home.pid, [Why.SHARED_INOTIFY(other=other)])
-        self.backlog = InotifyBacklog.take(pids)
+        self.backlog = InotifyBacklog.take(pids, skipped=self.home.tree.dormant)
         yield
         self.backlog.close()
         self._recalled_s.clear()
@@ -59,7 +59,7 @@ class HomeInotify(HomeSide):
     def _for_server(self, session: Session) -> FileServerArguments:
         if self.home.local_pids():  # a local guest leaves only without inotify instances
             return {}
-        backlog = InotifyBacklog.take([self.home.pid, *descendants(self.home.pid)])
+        backlog = InotifyBacklog.take([self.home.pid, *descendants(self.home.pid)], skipped=self.home.tree.dormant)
         backlog.state = self._states[session]
         return {"old_events": backlog}
 
@@ -121,9 +121,9 @@ class _Returning(ReturnSide):
                 queue_overflow(fd)
 
 
-def _other_holder(pids: Collection[int]) -> int:
+def _other_holder(pids: Collection[int], dormant: Collection[int]) -> int:
     """A process outside `pids` that holds one of its inotify instances, or 0."""
-    if not (own := _instances(pids)):
+    if not (own := [(pid, fd) for pid, fd in _instances(pids) if fd not in dormant]):
         return 0
     others = {int(name) for name in os.listdir("/proc") if name.isdigit()} - {*pids, os.getpid()}
     return next((other[0] for other in _instances(others) if any(is_same_open_file(other, one) for one in own)), 0)

@@ -18,6 +18,7 @@ from migrated.probe.fds import read_descriptors, socket_links
 from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.probe.maps import read_status
 from migrated.probe.other_holders import held_elsewhere
+from migrated.probe.sent_descriptors import sent_descriptors
 from migrated.probe.socket_state import copy_socket
 from migrated.probe.status import foreign_tracer
 from migrated.relay.descriptor_channel import SHARES_PASSED_FILE, DescriptorChannel
@@ -48,7 +49,6 @@ from migrated.resources.unix.messages import (
 )
 from migrated.resources.unix.passed_files import PassedFiles
 from migrated.resources.unix.peer_emulation import GETSOCKOPT, PeerEmulation
-from migrated.resources.unix.sent_descriptors import sent_descriptors
 from migrated.wire.messages import Captured, Message
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.rhythm import BEAT_S, next_beat

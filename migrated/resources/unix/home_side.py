@@ -99,7 +99,8 @@ class HomeUnix(HomeSide):
 
     def describe(self, prepare: Prepare, move: Move) -> None:
         if move.dumped is None:
-            prepare.add(SocketDetails(read_details({pid: pid for pid in self.home.pids}, {})))
+            details = read_details({pid: pid for pid in self.home.pids}, {})
+            prepare.add(SocketDetails([one for one in details if one.fd not in self.home.tree.dormant]))
         else:
             prepare.add(move.dumped.section(SocketDetails))
         if move.target.is_local:

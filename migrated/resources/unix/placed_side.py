@@ -21,6 +21,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux.credentials import Credentials
 from migrated.linux.seccomp_notify import SENDMMSG, SENDMSG, InterceptedCall, answer
+from migrated.probe.sent_descriptors import names_destination, read_memory, sent_descriptors
 from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.pending_syscalls import PendingSyscalls
@@ -30,7 +31,6 @@ from migrated.resources.unix.guest_side import report_closed_connections
 from migrated.resources.unix.internal import read_sockets
 from migrated.resources.unix.messages import InternalSockets
 from migrated.resources.unix.peer_emulation import GETSOCKOPT
-from migrated.resources.unix.sent_descriptors import names_destination, read_memory, sent_descriptors
 from migrated.wire.messages import Captured
 from migrated.wire.relay_spec import RelaySpec
 from omprotocol.rhythm import BEAT_S, next_beat

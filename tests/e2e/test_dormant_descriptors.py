@@ -1,0 +1,86 @@
+"""A forked worker moves although it has inherited descriptors that cannot, and is recalled before it uses one."""
+
+from __future__ import annotations
+
+import pytest
+
+from omlab.node import Node
+from tests.e2e.conftest import PYTHON, ask, start
+from tests.e2e.test_shared_descriptors import IS_AWAY, family
+from tests.support.tiers import slow
+
+pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
+EVENT_LOOP = (
+    "import fcntl, subprocess; counter = os.eventfd(5); (loop := select.epoll()).register(shared, select.EPOLLIN); "
+    "wake, waker = os.pipe2(os.O_NONBLOCK); pidfd = os.pidfd_open(os.getpid()); timer = libc.timerfd_create(1, 0); "
+    "libc.timerfd_settime(timer, 0, struct.pack('4q', 7, 0, 9000, 0), 0); netlink = socket.socket(16, 3); "
+    "device = os.open('/dev/net/tun', os.O_RDWR); master = os.open('/dev/ptmx', os.O_RDWR); "
+    "os.mkdir(folder := f'/tmp/dormant-{os.getpid()}'); "
+    "libc.inotify_add_watch(watches := libc.inotify_init(), folder.encode(), 0x100)"
+)
+DESCRIPTORS = (
+    "[(os.readlink(f'/proc/self/fd/{fd}'), fcntl.fcntl(fd, fcntl.F_GETFL), os.get_inheritable(fd)) "
+    "for fd in range(counter, watches + 1)]"
+)
+
+
+def test_a_worker_that_uses_none_stays_away_and_takes_nothing_from_its_parent(home: Node) -> None:
+    with family(home, "tcp", f"{EVENT_LOOP}; peer.send(b'data'); os.write(waker, b'x')") as job:
+        before = job.ask(DESCRIPTORS)
+        for node in "23":
+            assert not job.move(node)
+            assert job.ask("select.select([], [file := open(f'{folder}/new', 'w')], [])[1] == [file]") == "True"
+            assert job.is_away
+        assert not job.move("home")
+        assert not job.is_away
+        assert job.ask(DESCRIPTORS) == before
+        assert not job.move("2")
+        job.leave()
+        found = job.ask("len(loop.poll(0)), shared.recv(9), os.read(wake, 9), os.eventfd_read(counter)")
+        assert (found, job.ask("events(watches, 1)")) == ("(1, b'data', b'x', 5)", "[(256, 'new')]")
+
+
+@pytest.mark.parametrize(
+    ("use", "result"),
+    [
+        ("os.eventfd_read(counter)", "5"),
+        ("(poll := select.poll()).register(counter, 1); len(poll.poll(0))", "1"),
+        ("select.select([counter], [], [], 0)[0] == [counter]", "True"),
+        ("subprocess.getoutput('echo started')", "started"),
+        ("os.wait()[1] >> 8 if os.fork() else os._exit(os.eventfd_read(counter))", "5"),
+        slow("(own := select.epoll()).register(counter, 1); len(own.poll(0))", "1"),
+        slow("loop.modify(shared, select.EPOLLOUT); len(loop.poll(0))", "1"),
+        slow("os.major(os.fstat(device).st_rdev)", "10"),
+        slow("libc.timerfd_gettime(timer, times := (ctypes.c_long * 4)()); times[0]", "7"),
+        slow("os.dup2(0, counter) == counter", "True"),
+        slow("os.closerange(counter, counter + 2)", "None"),
+        slow(
+            "a, b = socket.socketpair(); socket.send_fds(a, [b'x'], [counter]); "
+            "os.eventfd_read(*socket.recv_fds(b, 1, 1)[1])",
+            "5",
+        ),
+    ],
+)
+def test_a_use_takes_place_at_home(home: Node, use: str, result: str) -> None:
+    with family(home, "tcp", EVENT_LOOP) as job:
+        assert not job.move("2")
+        assert job.ask(use) == result
+        assert not job.is_away
+
+
+def test_a_descriptor_in_the_workers_own_epoll_set_is_in_use(home: Node) -> None:
+    with family(home, "tcp", EVENT_LOOP) as job:
+        job.ask("(own := select.epoll()).register(counter)")
+        assert f"is an eventfd that process {job.process.pid}, which stays, has as well" in job.move("2")
+
+
+def test_the_parent_of_a_pool_goes_on_changing_its_event_loop(home: Node) -> None:
+    watch = "loop.register(os.eventfd(1), select.EPOLLIN); os.eventfd_write(counter, 1)"
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as parent:
+        ask(parent, "import multiprocessing; loop, counter = select.epoll(), os.eventfd(0); 0")
+        worker = ask(parent, "(pool := multiprocessing.get_context('fork').Pool(1)).apply(os.getpid)")
+        for node in ("2", "home"):
+            ask(parent, watch)
+            home.run(["migrate", worker, node])
+            assert ask(parent, f"pool.apply(eval, [{IS_AWAY!r}])") == str(node == "2")
+        assert ask(parent, "pool.terminate(); len(loop.poll(0)), os.eventfd_read(counter)") == "(2, 2)"
