@@ -42,6 +42,8 @@ WATCHES_REVISION: Final = 7
 """The first revision that knows Cause.SHARED_WATCH, and restores an epoll entry for a closed terminal."""
 DORMANT_REVISION: Final = 8
 """The first revision that recalls a guest before it uses a dormant descriptor."""
+DEPUTY_ACTS_REVISION: Final = 8
+"""The first revision that knows Cause.RECORD_LOCK and Cause.NEW_NAME."""
 FIRST_PROTOCOL: Final = 1
 """The protocol of release 0.1.0, which announces no version.
 

@@ -26,6 +26,7 @@ FLOCK_QUERY.
 """
 POSIX, FLOCK, OPEN_FILE = "POSIX", "FLOCK", "OFDLCK"
 """Lock kinds as named in /proc/PID/fdinfo: POSIX record locks, flock(2), and open file description locks."""
+_DATABASE_BYTES: Final = range(1 << 30, (1 << 30) + 512)
 _STRUCT: Final = struct.Struct("=hh4xqqi4x")
 
 
@@ -40,6 +41,15 @@ class FileLock(msgspec.Struct, frozen=True, array_like=True):
     end: int = TO_THE_END
 
 
+class LockTarget(msgspec.Struct, frozen=True):
+    """The descriptor through which a body is about to take a record lock, with its open(2) flags and its file."""
+
+    fd: int
+    flags: int
+    inode: int
+    path: bytes
+
+
 class LockOperation(enum.IntEnum):
     """The operation of a lock request.
 
@@ -49,6 +59,7 @@ class LockOperation(enum.IntEnum):
     CHANGE: have the original take, convert or release a lock.
     TEST: which lock conflicts with this one?
     CLOSED: no process on the host has the file open any more.
+    PROVIDED: which descriptor has the original got in order to take this new record lock?
     """
 
     HELD = 0
@@ -56,6 +67,7 @@ class LockOperation(enum.IntEnum):
     CHANGE = 2
     TEST = 3
     CLOSED = 4
+    PROVIDED = 5
 
 
 class LockRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -66,6 +78,7 @@ class LockRequest(msgspec.Struct, frozen=True, array_like=True):
     device: int
     inode: int
     lock: FileLock
+    waits: bool = False
 
 
 class LockReply(msgspec.Struct, frozen=True, array_like=True):
@@ -84,6 +97,11 @@ class LockReply(msgspec.Struct, frozen=True, array_like=True):
 pack = msgspec.msgpack.Encoder().encode
 unpack_lock_request = msgspec.msgpack.Decoder(LockRequest).decode
 unpack_lock_reply = msgspec.msgpack.Decoder(LockReply).decode
+
+
+def is_database_lock(start: int, end: int) -> bool:
+    """Whether a range lies in the lock-byte page of SQLite's file format.  Nothing asks who holds such a lock."""
+    return start in _DATABASE_BYTES and end in _DATABASE_BYTES
 
 
 def holder_number(pid: int, fd: int) -> int:

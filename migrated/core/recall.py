@@ -51,6 +51,10 @@ class Cause(enum.StrEnum):
     """The name is the argument of the new program."""
     SHARED_WATCH = "shared-watch"
     """The name is the number of a relay, for home to judge."""
+    RECORD_LOCK = "record-lock"
+    """The process stays away if its deputy can take the lock."""
+    NEW_NAME = "new-name"
+    """Of a placed job only.  It stays away once its deputy shows the name."""
 
 
 NEWER_CAUSES: Final = frozenset(
@@ -108,6 +112,8 @@ RULES: Final = {
     Cause.INSTRUCTION: RecallRule("it met an instruction that its host lacks"),
     Cause.HOME_PATH: RecallRule("it was about to {name}", RUNS_AWAY, False, needs_place=True),
     Cause.NATIVE: RecallRule("it started a program with {name}, and the processors differ"),
+    Cause.RECORD_LOCK: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
+    Cause.NEW_NAME: RecallRule("it was about to {name}", RUNS_AWAY, is_optional=True),
     Cause.SHARED_WATCH: RecallRule(
         "it was about to watch with epoll a descriptor that a process at home shares",
         RUNS_AWAY,

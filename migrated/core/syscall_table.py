@@ -24,7 +24,6 @@ NO_EXEC_PID: Final = MARKER_PID + 3
 """The same for a new program that has loaded code from a mount that is noexec at home."""
 STATS_OPTION: Final = "stats"
 POLLS_OPTION: Final = "polls"
-FLOCKS_OPTION: Final = "flocks"
 LOCAL_OPTION: Final = "local"
 LOOKUPS: Final = (59, 257, 262, 267, 269, 332, 439)
 """execve(2), and the calls that look up a path from a directory.  With STATS_OPTION they are also intercepted whenever
@@ -41,6 +40,8 @@ _NOT_IMPLEMENTED: Final = ANYWHERE
 """The number is reserved, and every kernel answers ENOSYS."""
 _NUMA_HINT: Final = ANYWHERE
 """Concerns the memory of the node on which the process runs, and changes only its speed."""
+_CACHE_HINT: Final = ANYWHERE
+"""Concerns only how the node caches or stores a file.  Programs do without it if a kernel or a file system lacks it."""
 
 
 def _if_any(argument: int, bits: int, then: Rule, otherwise: Rule) -> Rule:
@@ -140,6 +141,8 @@ _PRCTL: Final = ByArgument(
         (29, 30, 41, 42): ANYWHERE,  # TIMERSLACK, THP_DISABLE
         (36,): _if_any(1, INT, Recall(Cause.PRECAUTION, "become a subreaper"), ANYWHERE),
         (25, 37, 40, 52, 0x4155_5856): ANYWHERE,  # get only: TSC, CHILD_SUBREAPER, TID_ADDRESS, SPECULATION_CTRL, AUXV
+        (13, 34, 66, 68): ANYWHERE,  # get only: TIMING, MCE_KILL, MDWE, MEMORY_MERGE
+        (78,): ANYWHERE,  # FUTEX_HASH, which changes only the speed
         (0x5356_4D41,): ANYWHERE,  # SET_VMA, which only names a mapping
         (21, 22): _SECCOMP,
     },
@@ -150,6 +153,7 @@ _ARCH_PRCTL: Final = ByArgument(
     {
         (0x1001, 0x1002, 0x1003, 0x1004): ANYWHERE,  # set and get FS and GS
         (0x1011, 0x1021, 0x1022, 0x3001, 0x5005): ANYWHERE,  # get only: CPUID, XCOMP_SUPP, XCOMP_PERM, CET, SHSTK
+        (0x1024, 0x4001, 0x4003): ANYWHERE,  # get only: XCOMP_GUEST_PERM, UNTAG_MASK, MAX_TAG_BITS
         (0x1023,): Recall(Cause.AMX),  # REQ_XCOMP_PERM
     },
     RECALL,
@@ -221,6 +225,7 @@ _FCNTL: Final = ByArgument(
         (37, 38): Recall(Cause.SYSTEM_CALL, "use an OFD lock"),  # the next move would make the process its owner
         (9, 11, 16, 1027, 1028): ANYWHERE,  # GETOWN, GETSIG, GETOWN_EX, DUPFD_QUERY, CREATED_QUERY
         (1031, 1032, 1033, 1034): ANYWHERE,  # set and get: PIPE_SZ, SEALS
+        (1035, 1036): _CACHE_HINT,  # get and set: RW_HINT
         (8, 10, 15, 1024, 1026): _SIGNAL_DRIVEN,  # SETOWN, SETSIG, SETOWN_EX, SETLEASE, NOTIFY
     },
     RECALL,
@@ -369,7 +374,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     70: ("msgrcv", _SYSTEM_V),
     71: ("msgctl", _SYSTEM_V),
     72: ("fcntl", _FCNTL),
-    73: ("flock", ByOption(FLOCKS_OPTION, AT_HOME)),
+    73: ("flock", EMULATED),
     74: ("fsync", AT_HOME),
     75: ("fdatasync", AT_HOME),
     76: ("truncate", AT_HOME),
@@ -435,7 +440,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     136: ("ustat", RECALL),
     137: ("statfs", AT_HOME),
     138: ("fstatfs", EMULATED),
-    139: ("sysfs", RECALL),
+    139: ("sysfs", ANYWHERE),
     140: ("getpriority", _PRIORITY),
     141: ("setpriority", _PRIORITY),
     142: ("sched_setparam", _self_or_tree(0)),
@@ -660,7 +665,7 @@ TABLE: Final[dict[int, tuple[str, Rule]]] = {
     448: ("process_mrelease", ANYWHERE),
     449: ("futex_waitv", ANYWHERE),
     450: ("set_mempolicy_home_node", _NUMA_HINT),
-    451: ("cachestat", RECALL),
+    451: ("cachestat", _CACHE_HINT),
     452: ("fchmodat2", _chmod(2)),
     453: ("map_shadow_stack", RECALL),
     454: ("futex_wake", RECALL),

@@ -22,6 +22,7 @@ import msgspec
 
 from migrated.core.compatibility import ORPHANS_REVISION, PATHS_REVISION
 from migrated.core.errors import ProcessGone
+from migrated.core.file_locks import LockTarget
 from migrated.core.recall import NEWER_CAUSES, RULES, Cause
 from migrated.core.syscall_rules import Recall
 from migrated.core.x86 import ERESTARTNOINTR
@@ -120,7 +121,15 @@ class GuestRecalls:
             self.sandboxes.note(call)
             answer(listener, call, None)
 
-    def hold(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", path: str = "") -> None:
+    def hold(
+        self,
+        listener: int,
+        call: InterceptedCall,
+        cause: Cause,
+        name: str = "",
+        path: str = "",
+        lock: LockTarget | None = None,
+    ) -> None:
         """Hold a call that a resource kind cannot carry out, and ask home.  Raises ProcessGone.
 
         `path`: the call fails without a recall if home lacks this path.
@@ -129,8 +138,9 @@ class GuestRecalls:
         if self._listener < 0 or is_in_vain or (cause is Cause.HOME_PATH and self._home_revision < PATHS_REVISION):
             answer(listener, call, None)
         else:
-            name = with_file(name, call) if cause in (Cause.SYSTEM_CALL, Cause.PRECAUTION) else name
-            self._hold(self._about(path, recall_request(call.tid, cause, name)), partial(self._end_call, call))
+            name = with_file(name, call) if lock or cause in (Cause.SYSTEM_CALL, Cause.PRECAUTION) else name
+            wanted = msgspec.structs.replace(recall_request(call.tid, cause, name), lock=lock)
+            self._hold(self._about(path, wanted), partial(self._end_call, call))
 
     def hold_thread(self, tid: int, cause: Cause, name: str, end: Callable[[int], None]) -> None:
         """Ask home about a thread that its tracer holds.  See `on_host.AskHome`.  Raises ProcessGone."""
@@ -180,7 +190,7 @@ class GuestRecalls:
             end.answer(message.mode, message.content)
         elif end is not None:
             end(message.error)
-        elif not wanted.path:  # such an answer can be had again, and must be fresh
+        elif not (wanted.path or wanted.lock):  # such an answer can be had again, and must be fresh
             self._declined[wanted] = message.error
 
     def restart(self, *, for_a_move: bool) -> None:

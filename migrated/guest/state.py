@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
 from migrated.core.errors import ProcessGone
+from migrated.core.file_locks import LockTarget
 from migrated.core.recall import Cause
 from migrated.core.syscall_rules import Rule
 from migrated.core.syscall_table import entry_for, entry_without_exec_for
@@ -113,8 +114,10 @@ class GuestState:
             self.relays.report_peeked_reads()
         self.link.post(message)
 
-    def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
-        self.recalls.hold(listener, call, cause, name)
+    def recall(
+        self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", lock: LockTarget | None = None
+    ) -> None:
+        self.recalls.hold(listener, call, cause, name, lock=lock)
 
     def recall_for(self, request: HeldRequest, namespace: int = -1) -> bool:
         """Ask for a recall if the request comes from the guest.  Returns whether it does.

@@ -18,7 +18,7 @@ from migrated.inplace.event_fd_diff import can_make, can_set, is_far_below
 from migrated.ptrace.process_state import OpenFile
 from omprotocol.reason import Reason
 
-_AS_OPENED = os.O_ACCMODE | os.O_PATH | os.O_SYNC
+AS_OPENED = os.O_ACCMODE | os.O_PATH | os.O_SYNC
 """The flags that cannot be changed after open(2)."""
 _PATH_KINDS = frozenset({"file", "directory", "device"})
 # A directory offset from the body is valid at home, because MFS passes offsets through unchanged.
@@ -131,7 +131,7 @@ def _plan_file(plan: DescriptorPlan, at_home: dict[int, OpenFile], entry: OpenFi
         own is None
         or own.link != entry.link
         or own.kind != entry.kind
-        or (own.flags ^ entry.flags) & _AS_OPENED
+        or (own.flags ^ entry.flags) & AS_OPENED
         or _is_copy(own, entry)
         or entry.is_parted
     ):

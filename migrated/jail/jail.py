@@ -130,7 +130,6 @@ class Jail:
             heard=True,
             stats=needs.intercepts_stats,
             polls=needs.intercepts_polls,
-            flocks=needs.intercepts_flocks,
             watched_fds=needs.watched_fds,
         )
         self.request(request, [*inherited.values()])

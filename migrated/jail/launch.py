@@ -98,7 +98,6 @@ def launch(
     heard: bool,
     stats: bool,
     polls: bool = False,
-    flocks: bool = False,
     watched_fds: Sequence[int] = (),
     lazy_pages: bool = False,
 ) -> Launch:
@@ -106,7 +105,7 @@ def launch(
 
     The guest inherits `fds` under CRIU's `keys`.  Helper processes avoid the PIDs in `taken`.  `freeze_dir` is the
     guest's cgroup.  With `heard`, the supervisor intercepts system calls of the guest, such as those that send signals;
-    for `stats`, `polls` and `flocks`, see `filter_program`.  For `lazy_pages`, see RestoreRequest.
+    for `stats` and `polls`, see `filter_program`.  For `lazy_pages`, see RestoreRequest.
     """
     spec = chain.spec
     joins = spec.pgid not in (0, spec.pid)
@@ -136,7 +135,7 @@ def launch(
         )
         is_at_home = spec.root == "local"
         intercepted = filter_program(
-            members, future_pids, stats=stats, polls=polls, flocks=flocks, is_at_home=is_at_home, may_exec=spec.may_exec
+            members, future_pids, stats=stats, polls=polls, is_at_home=is_at_home, may_exec=spec.may_exec
         )
         program = (b"" if spec.has_ipv6 else WITHOUT_IPV6) + watching(watched_fds) + intercepted
         started_by = partial(_start_intercepted, chain, program)

@@ -33,9 +33,8 @@ class RestoreBody(_Request, frozen=True, tag="restore"):
     heard: bool = False
     """Whether to intercept system calls; the supervisor must then serve the listener."""
     stats: bool = False
-    """For this and the next two, see `filter_program`."""
+    """For this and the next, see `filter_program`."""
     polls: bool = False
-    flocks: bool = False
     watched_fds: list[int] = []
     """See `JailNeeds`."""
     lazy_pages: bool = False

@@ -15,7 +15,6 @@ class JailNeeds:
     """Whether the body must start frozen, so that system calls can be injected before it runs."""
     intercepts_stats: bool = False
     intercepts_polls: bool = False
-    intercepts_flocks: bool = False
     watched_fds: list[int] = field(default_factory=list)
     """Every call that may use one of these descriptors is intercepted."""
     tracked: dict[str, int] = field(default_factory=dict)

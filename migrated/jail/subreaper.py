@@ -253,7 +253,6 @@ class Subreaper:
             heard=request.heard,
             stats=request.stats,
             polls=request.polls,
-            flocks=request.flocks,
             watched_fds=request.watched_fds,
             lazy_pages=request.lazy_pages,
         )

@@ -82,11 +82,10 @@ def filter_program(
     *,
     stats: bool,
     polls: bool = False,
-    flocks: bool = False,
     is_at_home: bool = False,
     may_exec: bool = True,
 ) -> bytes:
-    """Build the filter.  With `stats` it intercepts STATS too, with `polls` POLLS, and with `flocks` flock(2).
+    """Build the filter.  With `stats` it intercepts STATS too, and with `polls` POLLS.
 
     Most calls on a process are not intercepted if their target is in `members` or in `unborn`, the ids for children and
     threads created on the host.  `is_at_home`: the jail is on the home node, where 32-bit programs may run.
@@ -95,7 +94,6 @@ def filter_program(
     options = {
         syscall_table.STATS_OPTION: stats,
         syscall_table.POLLS_OPTION: polls,
-        syscall_table.FLOCKS_OPTION: flocks,
         syscall_table.LOCAL_OPTION: is_at_home,
     }
     entries = syscall_table.entry_for if may_exec else syscall_table.entry_without_exec_for

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from migrated.core.file_locks import LockTarget
 from migrated.core.recall import Cause
 from migrated.wire.messages import Message
 
@@ -13,6 +14,7 @@ class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[mi
     Cause.MAPPED the process arrived with that mapping, and no thread is held.
 
     `path`: the call looks up this path below /dev, /proc or /sys, or with `is_read` opens it.  Home may answer that.
+    `lock`: for Cause.RECORD_LOCK.
     """
 
     is_effect = False
@@ -24,6 +26,7 @@ class RecallWanted(Message, frozen=True, tag="RecallWanted"):  # type: ignore[mi
     is_writable: bool = False
     path: bytes = b""
     is_read: bool = False
+    lock: LockTarget | None = None
 
 
 class RecallDeclined(Message, tag="RecallDeclined"):

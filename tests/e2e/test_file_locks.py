@@ -9,8 +9,10 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, start, tmp_on_disk
+from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start, tmp_on_disk
 from tests.e2e.test_onward import where
+from tests.e2e.test_shared_descriptors import IS_AWAY, family
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 disk = tmp_on_disk("overlay")
@@ -137,8 +139,71 @@ def test_the_holder_of_a_record_lock_is_named(home: Node, moved: str, command: i
         migrate(home, holder if moved == "holder" else asker, 2)
         assert ask(holder, f"{opened}; fcntl.lockf(file, fcntl.LOCK_EX)") == "None"
         assert ask(asker, f"{opened}; {HOLDER.format('file', command)}") == str(holder.pid)
+        assert ask(holder, IS_AWAY) == str(moved == "holder")
         migrate(home, holder, 3)
         assert ask(asker, HOLDER.format("file", command)) == str(holder.pid)
+
+
+@pytest.mark.parametrize(
+    ("at_home", "away"),
+    [
+        ("0", "fcntl.lockf(file := open(path), fcntl.LOCK_SH)"),
+        ("file = open(path, 'r+'); lock()", "file.close(); file = open(path, 'r+'); lock()"),
+        ("file = open('/etc/passwd'); file.seek(2)", "file.close(); file = open(path, 'a'); lock()"),
+        slow("file = open(path, 'r+')", "file.close(); fcntl.lockf(file := open(path), fcntl.LOCK_SH)"),
+        slow("0", "fcntl.lockf(file := open(path, 'r+'), fcntl.LOCK_SH); lock(); os.dup(file.fileno())"),
+        slow("0", "file = open(path, 'r+'); lock(); os.rename(path, path + '.new')"),
+        slow("0", "file = open(path, 'r+'); lock(); os.unlink(path)"),
+        slow("0", "file = open(path, 'r+'); libc.mmap(0, 4, 3, 1, file.fileno(), 0); lock()"),
+    ],
+)
+def test_a_record_lock_is_taken_without_a_recall_and_comes_home(home: Node, at_home: str, away: str) -> None:
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job, start(home, PYTHON, "/tmp/evaluator.py") as asker:
+        set_up = f"import fcntl; path = '/tmp/record-{job.pid}'; lock = lambda: fcntl.lockf(file, fcntl.LOCK_EX, 3)"
+        state = "os.lseek(file.fileno(), 0, 1), os.get_blocking(file.fileno()), os.get_inheritable(file.fileno())"
+        assert ask(job, f"{set_up}; open(path, 'w').write('data'); {at_home}; 0") == "0"
+        ask(asker, f"{set_up}; place = os.open(path, os.O_PATH) if {'mmap' not in away} else 0; 0")
+        holder = HOLDER.format("open(f'/proc/self/fd/{place}' if place else path)", 5)
+        migrate(home, job, 2)
+        assert ask(job, f"{away}; os.lseek(file.fileno(), 2, 0); {IS_AWAY}") == "True"
+        assert ask(asker, holder) == str(job.pid)
+        if "mmap" not in away:  # otherwise the asker's open has recalled it
+            migrate(home, job, "home")
+        assert (ask(job, f"{state}, {IS_AWAY}"), ask(asker, holder)) == ("(2, True, False, False)", str(job.pid))
+        assert (ask(job, "file.close()"), ask(asker, holder)) == ("None", "0")
+
+
+def test_a_lock_on_a_log_that_the_parent_shares_survives_the_return(home: Node) -> None:
+    with family(home, "pipe", "import fcntl; log = open('/tmp/locked-log', 'wb', 0); log.write(b'a')") as job:
+        assert not job.move("2")
+        assert job.ask(f"fcntl.lockf(log, fcntl.LOCK_EX); log.write(b'b'); {IS_AWAY}") == "True"
+        assert not job.move("home")
+        assert not is_free(home, "/tmp/locked-log", "lockf")
+        job.leave("log.write(b'c')")
+        assert job.ask("log.write(b'd'); open(log.name).read()") == "abcd"
+
+
+def test_two_nodes_count_under_a_record_lock(home: Node) -> None:
+    step = "fcntl.lockf(fd := os.open('/tmp/count', os.O_RDWR), 2), os.pwrite(fd, b'%d' % (int(os.read(fd, 9)) + 1), 0)"
+    home.path_of("/tmp/count").write_text("0")
+    with start(home, PYTHON, "/tmp/evaluator.py") as one, start(home, PYTHON, "/tmp/evaluator.py") as other:
+        migrate(home, one, 2)
+        migrate(home, other, 3)
+        for job in (one, other):
+            ask(job, f"import fcntl; print(flush=True); [({step}, os.close(fd)) for _ in range(30)]; {IS_AWAY}")
+        assert (read_line(one), read_line(other), home.path_of("/tmp/count").read_text()) == ("True", "True", "60")
+        assert "/tmp/count" not in home.run(["ls", "-l", f"/proc/{one.pid}/fd"]).stdout
+
+
+def test_a_deadlock_with_a_process_that_is_away_is_reported(home: Node) -> None:
+    lock = "fcntl.lockf(file, fcntl.LOCK_EX, 1, {})".format
+    with start(home, PYTHON, "/tmp/evaluator.py") as job, start(home, PYTHON, "/tmp/evaluator.py") as other:
+        migrate(home, job, 2)
+        for byte, process in enumerate((job, other)):
+            assert ask(process, f"import fcntl; file = open('/tmp/deadlock', 'a'); {lock(byte)}") == "None"
+        ask(other, f"print(flush=True); {lock(0)}")
+        home.wait_for(lambda: home.path_of(f"/proc/{other.pid}/syscall").read_text().startswith("72 "), "its fcntl")
+        assert ask(job, lock(1)) == "[Errno 35] Resource deadlock avoided"
 
 
 def test_a_child_that_was_forked_away_is_named_as_the_holder(home: Node) -> None:

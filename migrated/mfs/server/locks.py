@@ -9,6 +9,7 @@ The host's kernel keeps no locks on these files and forwards every request.
   in the body, the server recognises the request by asking the home shim (`core.file_locks`) and does nothing. The
   deputy carries out later changes to such a lock. The same goes for any flock on a file that the deputy has open too,
   since other processes at home may share that description.
+* The deputy also takes a **new record lock** if the home shim has given it a descriptor for that.
 * A **blocking request** never delays other requests. It is retried until it succeeds or the kernel interrupts it.
 * Before the guest learns that it has a lock, its kernel drops the file's cache (`LockResult.node_id`), as with NFS.
 
@@ -39,6 +40,7 @@ from migrated.core.file_locks import (
     LockReply,
     LockRequest,
     holder_number,
+    is_database_lock,
     pack,
     unpack_lock_reply,
 )
@@ -243,8 +245,15 @@ class Locks:
             self._ask(request, LockOperation.HELD, None)
         elif request.file.is_restored and request.lock.type != NONE and is_flock and request.file.node.handles == 1:
             self._ask(request, LockOperation.SHARED, None)
+        elif not is_flock and self._may_be_for_deputy(request):
+            self._ask(request, LockOperation.PROVIDED, None)
         else:
             self._apply_locally(request, is_flock=is_flock)
+
+    def _may_be_for_deputy(self, request: _Request) -> bool:
+        lock = request.lock
+        is_first = not request.tests and lock.type != NONE and request.place not in self._records
+        return self.desk is not None and is_first and not is_database_lock(lock.start, lock.end)
 
     def _apply_locally(self, request: _Request, *, is_flock: bool) -> None:
         body = b""
@@ -308,7 +317,7 @@ class Locks:
             wanted = FileLock(lock.pid, -1, kind, lock.type, lock.start, lock.end)
         else:
             wanted = msgspec.structs.replace(original, type=lock.type, start=lock.start, end=lock.end)
-        question = LockRequest(request.unique, asked, device, inode, wanted)
+        question = LockRequest(request.unique, asked, device, inode, wanted, request.waits)
         request.asked = asked
         assert self.desk is not None
         try:
@@ -341,7 +350,9 @@ class Locks:
             self._adopt(request, descriptors[0])
         elif answer.error:
             self._failed(request, answer.error)
-        elif asked is LockOperation.SHARED:
+        elif asked is LockOperation.PROVIDED and answer.lock is None:
+            self._apply_locally(request, is_flock=False)
+        elif asked in (LockOperation.SHARED, LockOperation.PROVIDED):
             if answer.lock is None:
                 request.file.is_restored = False  # it was opened while away, before the last move
             else:

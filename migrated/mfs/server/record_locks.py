@@ -34,6 +34,9 @@ class RecordLocks:
     def __init__(self) -> None:
         self._records: dict[OwnerAndFile, _Record] = {}
 
+    def __contains__(self, place: OwnerAndFile) -> bool:
+        return place in self._records
+
     def holders(self) -> dict[int, int]:
         """The descriptors that hold locks, and the guest's PID of each owner."""
         return {record.fd: record.pid for record in self._records.values()}

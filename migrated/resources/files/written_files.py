@@ -15,6 +15,7 @@ import socket
 from collections import defaultdict
 from collections.abc import Container, Iterator
 
+from migrated.core.file_locks import POSIX
 from migrated.core.reasons.losing import WhyLost
 from migrated.deputy.file_locks import read_file_locks
 from migrated.linux.credentials import acting_as
@@ -100,6 +101,8 @@ class WrittenFiles:
         """Returns copies of the open files that it has closed."""
         copies: list[int] = []
         for pid, numbers in self._holders.pop(key, {}).items():
+            locked = {lock.fd for lock in read_file_locks(pid) if lock.kind == POSIX}  # the body has reopened the file
+            numbers = [fd for fd in numbers if fd not in locked]
             if pid in self._home.deputies and (still_open := [fd for fd in numbers if _key_of(pid, fd) == key]):
                 with contextlib.suppress(OSError):  # the deputy has been killed
                     copies += [copy_descriptor(pid, fd) for fd in still_open]

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from dataclasses import dataclass, field
 from typing import ClassVar, NamedTuple, Protocol
 
+from migrated.core.file_locks import LockTarget
 from migrated.core.recall import Cause
 from migrated.inplace.attachments import Attachments
 from migrated.jail.guest_records import GuestSpec
@@ -55,7 +56,9 @@ class Guest(Protocol):
     def cleanup(self) -> contextlib.ExitStack:
         """Holds what the kinds have opened.  It is closed when the jail is gone."""
 
-    def recall(self, listener: int, call: InterceptedCall, cause: Cause, name: str = "") -> None:
+    def recall(
+        self, listener: int, call: InterceptedCall, cause: Cause, name: str = "", lock: LockTarget | None = None
+    ) -> None:
         """Hold an intercepted call until the process is at home, where it starts over.  Raises ProcessGone."""
 
     def post_output(self, message: Message) -> None:

@@ -2,7 +2,9 @@
 
 A restore in place cannot take a record lock over from a local guest.  Nor can it give a deputy the open file that holds
 an flock(2) without releasing its record locks on that file, or find a local guest's flock(2) on a file that is only in
-flight.  A precaution precedes each of these, and most record locks (see `unnamed_locks`).
+flight.  A precaution precedes each of these.
+
+Before most record locks (see `unnamed_locks`), home is asked to prepare the deputy (see `lock_descriptors`).
 """
 
 from __future__ import annotations
@@ -10,10 +12,12 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import stat
 import struct
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from migrated.core.file_locks import NONE
+from migrated.core.compatibility import DEPUTY_ACTS_REVISION
+from migrated.core.file_locks import NONE, LockTarget
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
 from migrated.deputy.lock_competitors import competitors_stopped
@@ -22,6 +26,7 @@ from migrated.linux.cached_stat import stat_cached
 from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.linux.syscalls import copy_descriptor
+from migrated.probe.fds import open_flags
 from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
@@ -39,18 +44,33 @@ class GuestLocks(GuestSide):
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         inodes = arrival.prepare.section(LockedInodes)
-        self._record_locked = inodes.record_locked
+        self._record_locked = set(inodes.record_locked)
+        self._any_locked = arrival.locked_inodes
         arrival.locked_inodes.update(inodes.any_locked)
-        arrival.needs.intercepts_flocks = bool(self._record_locked) or self.guest.spec.root == "local"
         if arrival.prepare.section(LocksAtHome).record_locks:
             if self.guest.spec.root != "local":  # only then is the sender a shim of this node
                 raise ValueError("only a local guest can take over locks")
             arrival.needs.adjusting = True
 
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
-        if is_held := self._needs_home(call):
-            self.guest.recall(listener, call, Cause.PRECAUTION, action_of(call))
-        return is_held
+        if not self._needs_home(call):
+            return False
+        if target := self._target_for_deputy(call):
+            self._record_locked.add(target.inode)
+            self._any_locked.add(target.inode)
+        self.guest.recall(listener, call, Cause.RECORD_LOCK if target else Cause.PRECAUTION, action_of(call), target)
+        return True
+
+    def _target_for_deputy(self, call: InterceptedCall) -> LockTarget | None:
+        """None unless the call takes a record lock on a file of the tree's file server, and home can serve that."""
+        can_serve = self.guest.spec.root == "mfs" and self.guest.home_revision >= DEPUTY_ACTS_REVISION
+        if can_serve and call.number == Call.FCNTL and call.integer(1) in _CHANGES:
+            link = f"/proc/{call.tid}/fd/{(fd := call.integer(0))}"
+            with contextlib.suppress(OSError):  # closed meanwhile
+                file = stat_cached(link)
+                if stat.S_ISREG(file.st_mode) and file.st_dev == stat_cached(f"/proc/{call.tid}/root").st_dev:
+                    return LockTarget(fd, open_flags(call.tid, fd), file.st_ino, os.fsencode(os.readlink(link)))
+        return None
 
     def _needs_home(self, call: InterceptedCall) -> bool:
         is_local = self.guest.spec.root == "local"

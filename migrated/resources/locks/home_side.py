@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from migrated.core.errors import ProcessGone
 from migrated.core.file_locks import FLOCK, NONE, POSIX, READ, FileLock
 from migrated.core.reasons.returning import WhyNotBack
+from migrated.core.recall import Cause
 from migrated.deputy.file_locks import change_lock, read_file_locks
 from migrated.deputy.lock_competitors import can_stop_competitors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks
@@ -27,11 +28,14 @@ from migrated.resources.interface.file_server import FileServerPart
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Images, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
+from migrated.resources.locks.lock_descriptors import LockDescriptors
 from migrated.resources.locks.lock_images import has_file_locks, with_file_locks
 from migrated.resources.locks.messages import LockedInodes, LocksAtHome
 from migrated.resources.locks.return_side import ReturningLocks, captured_files
 from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded, Message, Prepare
+from migrated.wire.recall_messages import RecallWanted
+from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -61,11 +65,24 @@ class HomeFileLocks(HomeSide):
         self._for_local_guest: list[TakenLock] = []
         self._superseded: list[FileLock] = []
         """The deputies' read locks that an arriving local guest takes too."""
+        self._descriptors = LockDescriptors(home)
+        home.recall_judges[Cause.RECORD_LOCK] = self
+
+    async def allows(self, wanted: RecallWanted) -> bool:
+        server = self.home.session and self.home.session.file_server_pid
+        try:
+            return bool(server and wanted.lock and self._descriptors.provide(wanted.pid, wanted.lock, server))
+        except (OSError, MosixError) as error:
+            _log.info("home.lock_needs_recall", extra={"pid": wanted.pid, "why": str(error)})
+            return False
+
+    def recall_failed(self, wanted: RecallWanted) -> None:
+        """The file server takes the lock."""
 
     @contextlib.contextmanager
     def serving(self, session: Session) -> Iterator[FileServerPart | None]:
         if session.has_file_server:
-            self.sessions[session] = locks = SessionLocks(lambda: self.home.deputies, self.home.mark_effect)
+            self.sessions[session] = locks = SessionLocks(self.home, session, self._descriptors)
             yield FileServerPart(lambda: {"locks": locks.for_server()}, [locks.server_end])
             self.sessions.pop(session).close()
         else:
@@ -135,6 +152,7 @@ class HomeFileLocks(HomeSide):
 
     @contextlib.contextmanager
     def returning(self, back: Return) -> Iterator[ReturnSide]:
+        self._descriptors.catch_up(back.states)
         with contextlib.closing(ReturningLocks(self.home, back, self._take_for_return(back))) as side:
             yield side
             if back.is_home:

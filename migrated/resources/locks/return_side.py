@@ -45,6 +45,7 @@ class ReturningLocks(ReturnSide):
                 self._follow(lock, tree)
         self.back.locked_in_flight = {one.lock.fd: one.fd for one in self._taken if one.lock.pid == IN_FLIGHT}
         for process in tree:
+            _keep_record_locked(process)
             locks = (with_first_holder(one, process.inherited) for one in self._taken)
             process.locks += [one for one in locks if one.lock.pid == process.state.pid and one.lock.fd != _MAPPED]
             holders = {one.inode: one.fd for one in self._taken if one.lock.fd == _MAPPED}
@@ -86,6 +87,15 @@ class ReturningLocks(ReturnSide):
         """Close the shim's duplicates.  Idempotent."""
         taken, self._taken = self._taken, []
         close_taken_locks(taken)
+
+
+def _keep_record_locked(process: ProcessReturn) -> None:
+    """An injected descriptor, such as that of a shared log, would release the deputy's record locks on its file."""
+    numbers = {lock.fd for lock in read_file_locks(process.state.pid) if lock.kind == POSIX}
+    locked = {(one.inode, one.target) for one in process.present if one.fd in numbers}
+    for file in process.files:
+        if (file.inode, file.link) in locked:
+            process.injected.pop(file.fd, None)
 
 
 def _has_record_lock(pid: int, descriptors: Container[Holder]) -> bool:

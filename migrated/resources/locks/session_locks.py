@@ -20,7 +20,7 @@ import errno
 import os
 import socket
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -36,15 +36,19 @@ from migrated.core.file_locks import (
     pack,
     unpack_lock_request,
 )
-from migrated.deputy.create import Deputy
+from migrated.core.recall import Cause
 from migrated.deputy.file_locks import change_lock, conflicting_lock, read_file_locks
 from migrated.deputy.remote_calls import close_descriptors
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks, copy_taken_locks
 from migrated.images.open_files import DumpedFile
 from migrated.linux.cached_stat import stat_cached
+from migrated.linux.clock import now
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.locks import Locks
 from migrated.ptrace.fd_state import is_same_open_file
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.locks.lock_descriptors import LockDescriptors
+from migrated.wire.recall_messages import RecallWanted
 
 _BYTES = 4096
 _POLL_S = 0.01
@@ -60,14 +64,11 @@ class Phase(enum.Enum):
 
 
 class SessionLocks:
-    """The lock service for one session that has a file server.  Needs a running event loop.
+    """The lock service for one session that has a file server.  Needs a running event loop."""
 
-    `deputies` returns the tree's deputies by PID.  `before_change` is called before any change to a deputy.
-    """
-
-    def __init__(self, deputies: Callable[[], Mapping[int, Deputy]], before_change: Callable[[], None]) -> None:
-        self._deputies = deputies
-        self._before_change = before_change
+    def __init__(self, home: Home, session: Session, descriptors: LockDescriptors) -> None:
+        self._home, self._session, self._descriptors = home, session, descriptors
+        self._has_recalled = False
         self.phase = Phase.ARRIVING
         self._shared_page = SharedLockPage()
         self._shared_page.arriving = True
@@ -160,7 +161,8 @@ class SessionLocks:
         return next(same, None)
 
     def _answer(self, request: LockRequest) -> LockReply:
-        number, wanted, deputies = request.number, request.lock, self._deputies()
+        number, wanted, deputies = request.number, request.lock, self._home.deputies
+        file = request.device, request.inode
         if request.asked is LockOperation.HELD:
             held = (one for one in _locks_on(wanted.pid, request) if one not in self._found and _is_same(one, wanted))
             if (found := next(held, None)) is None:
@@ -172,7 +174,10 @@ class SessionLocks:
         if request.asked is LockOperation.SHARED:
             holders = _open_file(deputies, request)
             return LockReply(number, lock=replace(wanted, pid=holders[0][0], fd=holders[0][1]) if holders else None)
-        self._before_change()
+        if request.asked is LockOperation.PROVIDED:
+            provided = self._descriptors.number_of(wanted.pid, file)
+            return LockReply(number, lock=None if provided is None else replace(wanted, fd=provided))
+        self._home.mark_effect()
         if request.asked is LockOperation.CLOSED:
             for pid, fd in _open_file(deputies, request, (wanted.pid, wanted.fd)):
                 close_descriptors(pid, deputies[pid], [fd])
@@ -181,10 +186,22 @@ class SessionLocks:
             raise ProcessGone(wanted.pid)
         if request.asked is LockOperation.TEST:
             return LockReply(number, lock=conflicting_lock(deputies[wanted.pid], wanted))
-        change_lock(deputies[wanted.pid], wanted)
-        return LockReply(
-            number, left=wanted.kind == FLOCK or wanted.type != NONE or any(_locks_on(wanted.pid, request))
-        )
+        try:
+            change_lock(deputies[wanted.pid], wanted)
+        except OSError as error:
+            if error.errno == errno.EAGAIN and request.waits and wanted.kind == POSIX:
+                self._recall_if_it_may_deadlock(wanted.pid)
+            raise
+        if not (left := wanted.kind == FLOCK or wanted.type != NONE or any(_locks_on(wanted.pid, request))):
+            self._descriptors.release(wanted.pid, file)
+        return LockReply(number, left=left)
+
+    def _recall_if_it_may_deadlock(self, pid: int) -> None:
+        """The file server waits for a lock by trying again, so the kernel cannot report EDEADLK."""
+        if not self._has_recalled and any(lock.kind == POSIX for lock in read_file_locks(pid)):
+            self._has_recalled = True
+            wanted = RecallWanted(Cause.PRECAUTION, pid, name="wait for a record lock while it held another")
+            self._home.recalls.put_nowait((self._session.link, wanted, now()))
 
 
 def _is_file(pid: int, fd: int, request: LockRequest) -> bool:

@@ -1,7 +1,8 @@
-"""The record locks that may be taken and tested away, because their users never ask which process holds them.
+"""The record locks that the file server may take and test, because their users never ask which process holds them.
 
 F_GETLK gives the PID of the process that has made the call, and programs send signals to it.  A lock in the file server
-has no PID, and a jail cannot show that of a process outside it.  So any other record lock or test needs home.
+has no PID, and a jail cannot show that of a process outside it.  So the deputy takes any other record lock, which is
+slower, and any other test needs home.
 """
 
 from __future__ import annotations
@@ -10,15 +11,13 @@ import fcntl
 import os
 from typing import Final
 
-from migrated.core.file_locks import NONE, OFD_GETLK, from_kernel
+from migrated.core.file_locks import NONE, OFD_GETLK, from_kernel, is_database_lock
 from migrated.core.x86 import Call
 from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from omprotocol.known_programs import LOCKED_WITHOUT_PID
 
 TESTS: Final = (fcntl.F_GETLK, OFD_GETLK)
-_DATABASE_BYTES: Final = range(1 << 30, (1 << 30) + 512)
-"""The lock-byte page of SQLite's file format."""
 _FLOCK_BYTES: Final = 32
 
 
@@ -28,7 +27,7 @@ def involves_pid(call: InterceptedCall) -> bool:
     if len(raw) < _FLOCK_BYTES:
         return False  # the kernel reports that
     kind, start, end, _ = from_kernel(raw)
-    if kind == NONE or (start in _DATABASE_BYTES and end in _DATABASE_BYTES):
+    if kind == NONE or is_database_lock(start, end):
         return False
     return call.integer(1) in TESTS or not os.readlink(f"/proc/{call.tid}/fd/{call.integer(0)}").endswith(
         LOCKED_WITHOUT_PID
