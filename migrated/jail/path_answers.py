@@ -7,7 +7,7 @@ import os
 import stat
 from typing import Final
 
-from migrated.jail.served_paths import OF_AN_ANCESTOR, SERVED, is_fetched
+from migrated.jail.served_paths import OF_AN_ANCESTOR, SERVED, TO_A_DISK, is_fetched
 from migrated.wire.recall_messages import RecallDeclined, RecallWanted
 
 _BYTES_MAX: Final = 4 << 20
@@ -26,8 +26,10 @@ def answer_about_path(wanted: RecallWanted, pid: int) -> RecallDeclined | None:
     here = f"/proc/{pid}{path.removeprefix('/proc/self')}" if path.startswith("/proc/self/") else path
     try:
         if not is_fetched(path):
-            os.lstat(here)
-            return None
+            mode = os.lstat(here).st_mode
+            if not (TO_A_DISK.fullmatch(path) and mode & stat.S_IXOTH):  # sysfs has no executable files
+                return None
+            return RecallDeclined(wanted, 0, mode, os.fsencode(os.readlink(here)) if wanted.is_read else b"")
         status = os.stat(here)
         if OF_AN_ANCESTOR.fullmatch(path) and status.st_uid != os.stat(f"/proc/{pid}").st_uid:
             return None  # root reads more there than the user would

@@ -38,7 +38,9 @@ _TABLE: Final = {
         "pagetypeinfo slabinfo vmallocinfo kpagecount kpageflags kpagecgroup interrupts irq softirqs timer_list "
         "kallsyms execdomains version version_signature cmdline config.gz filesystems cgroups crypto "
         "sys/vm sys/kernel/ostype sys/kernel/osrelease sys/kernel/version",
-        _READ_AT_HOME: "sys self/mounts self/mountinfo self/cgroup self/net/if_inet6 self/net/ipv6_route",
+        _READ_AT_HOME: "sys self/mounts self/mountinfo self/cgroup self/net/if_inet6 self/net/ipv6_route "
+        "self/net/route self/net/dev self/net/snmp self/net/snmp6 self/net/netstat self/net/sockstat "
+        "self/net/sockstat6 diskstats partitions",
     },
     "/sys": {
         _NODE: "devices/system devices/cpu devices/cpu_atom devices/cpu_core kernel/mm",
@@ -61,6 +63,8 @@ ANCESTORS: Final = ("/proc/parent", "/proc/leader")
 """The stand-ins that cover the directories of a guest's parent and session leader, which in a jail are placeholders."""
 OF_AN_ANCESTOR: Final = re.compile(r"/proc/(parent|leader|\d+)/(comm|cmdline|stat|status)")
 """The files there that are fetched from home if they are the user's.  Programs read them to identify their shell."""
+TO_A_DISK: Final = re.compile(r"/sys/block(/[^/]+)?|/sys/devices/.+")
+"""Home also answers for the directories and links there.  Readers of /proc/diskstats tell disks from partitions so."""
 _OF_A_PROCESS: Final = re.compile(r"/proc/(\d+)(/task/\d+)?(?=/|$)")
 
 

@@ -108,16 +108,35 @@ def test_the_usual_paths_cause_no_recall(home, shell):
     assert "it was about to" not in home.run(["mosctl", "explain", str(shell.pid)]).stdout
 
 
+def test_the_counters_of_home_are_read_without_a_recall(home, shell):
+    disk = f"/sys/block/{max(os.listdir('/sys/block'))}"
+    command = f"cut -c1-6 /proc/net/dev /proc/diskstats; realpath -e {disk} /sys/block/none; stat -c %F {disk} {disk}/"
+    assert ask(shell, f"{{ {command}; }}") == at_home(home, command)
+    received = "grep eth1 /proc/net/dev | cut -d: -f2"
+    counts = [int(line.split()[0]) for line in (at_home(home, received), ask(shell, received), at_home(home, received))]
+    assert counts == sorted(counts)
+    assert ask(shell, WHERE) == "away"
+
+
+def test_a_placed_job_renames_itself_without_a_recall(home):
+    wait_until_placing(home)
+    with start(home, "mosrun", "-2", PYTHON, "/tmp/recalled.py", user="om") as process:
+        for name in ("first", "a-name-that-is-too-long"):
+            assert ask(process, f"libc.prctl(15, b'{name}')") == "0"
+            assert home.path_of(f"/proc/{process.pid}/comm").read_text() == f"{name[:15]}\n"
+        assert (is_placed(home, process.pid), ask(process, IS_IN_JAIL)) == (True, "True")
+
+
 @pytest.mark.parametrize(
     ("way", "command"),
     [
         ("placed", "ls /dev"),
         ("placed", "true <>/dev/fuse && echo opened"),
-        ("placed", "cut -c1-6 /proc/net/dev"),
+        ("placed", "cut -c1-20 /proc/net/dev_mcast"),
         ("placed", "cat /sys/class/net/eth1/address"),
         ("moved", "stat -c '%F %t %T %i' /dev/fuse"),
         ("moved", "ls /sys/class/net"),
-        ("moved", "cut -c1-6 /proc/self/net/dev"),
+        ("moved", "cut -c1-20 /proc/self/net/dev_mcast"),
         ("moved", "cat /proc/1/comm"),
         ("placed", "head -c3 /read-only/zero | wc -c"),
     ],
@@ -477,11 +496,11 @@ def test_a_program_without_hooks_stays_at_home_with_a_handler_that_interrupts(ho
     [
         ("placed", "no-library-pie", "open /proc/{pid}/comm"),
         ("placed", "no-library", "open ../proc"),
-        ("placed", "no-library", "open /proc/self/net/dev"),
+        ("placed", "no-library", "open /proc/self/net/tcp"),
         ("moved", "no-library", "stat {terminal}"),
         ("moved", "no-library-pie", "open /read-only/zero"),
         slow("moved", "no-library-pie", "open process-{pid}/comm"),
-        slow("placed", "no-library", "open /proc/thread-self/net/dev"),
+        slow("placed", "no-library", "open /proc/thread-self/net/tcp"),
     ],
 )
 def test_a_program_without_hooks_finds_the_processes_and_devices_of_home(home, programs, way, name, command):

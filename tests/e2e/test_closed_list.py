@@ -36,6 +36,19 @@ def test_the_call_runs_at_home(home, process, action):
     assert re.search(rf"because it was about to {re.escape(action)}( \(/\S+\))?\.", why_it_came(home, process))
 
 
+def test_queries_and_hints_cause_no_recall(home, process):
+    calls = (
+        "libc.syscall(451, fd, bytes(16), (ctypes.c_long * 5)(), 0)",  # cachestat
+        "libc.fcntl(fd, 1036, ctypes.byref(ctypes.c_long(2)))",  # F_SET_RW_HINT
+        "libc.prctl(66, 0, 0, 0, 0)",  # PR_GET_MDWE
+    )
+    ask(process, "(fd := os.open(f'/tmp/hinted-{os.getpid()}', os.O_CREAT | os.O_RDWR))")
+    expected = [ask(process, f"checked({call})") for call in calls]
+    migrate(home, process, 2)
+    assert [ask(process, f"checked({call})") for call in calls] == expected
+    assert where(home, process) == 2
+
+
 def test_calls_within_the_tree_and_execs_run_away_undisturbed_by_signals(home, process):
     ask(process, "checked(libc.semctl(own := libc.semget(0, 1, 0o600), 0, 16, 1))")  # SETVAL: it is the last user
     migrate(home, process, 2)

@@ -1,18 +1,24 @@
-"""The names of a placed process.  A held process cannot show a new name, so a job that gives itself one is recalled."""
+"""The names of a placed process.  A held process cannot show a new name, so a rename waits for the usual deputy."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Final
 
+from migrated.core.compatibility import DEPUTY_ACTS_REVISION
 from migrated.core.recall import Cause
 from migrated.core.x86 import Call
+from migrated.deputy.cmdline import Names, read_names
 from migrated.jail.standing.syscalls import PR_SET_NAME
 from migrated.linux.seccomp_notify import InterceptedCall, answer
+from migrated.probe.sent_descriptors import read_memory
 from migrated.resources.interface.guest_side import Arrival
 from migrated.resources.names.guest_side import GuestNames
+from migrated.resources.names.messages import NamesChanged
 
 _FIRST_REPORT_S: Final = 2.0
+_NAME_BYTES: Final = 16
+_ACTION: Final = "change its name"
 
 
 class PlacedNames(GuestNames):
@@ -25,10 +31,14 @@ class PlacedNames(GuestNames):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if call.integer(0) != PR_SET_NAME:
             return False
-        if call.tid == self.guest.body:
-            self.guest.recall(listener, call, Cause.PRECAUTION, "change its name")
-        else:
+        if call.tid != self.guest.body or not (name := read_memory(call.tid, call.words[1], _NAME_BYTES)):
             answer(listener, call, None)
+        elif self.guest.home_revision < DEPUTY_ACTS_REVISION:
+            self.guest.recall(listener, call, Cause.PRECAUTION, _ACTION)
+        else:
+            names = Names(name.partition(b"\0")[0], read_names(call.tid).line)
+            self.guest.link.post(NamesChanged(pid=self.guest.spec.pid, names=names))
+            self.guest.recall(listener, call, Cause.NEW_NAME, _ACTION)
         return True
 
     async def run(self) -> None:

@@ -5,16 +5,30 @@ from __future__ import annotations
 import contextlib
 
 from migrated.core.errors import ProcessGone
+from migrated.core.recall import Cause
 from migrated.deputy.cmdline import read_names
-from migrated.resources.interface.home import Session
-from migrated.resources.interface.placer_side import PlacerSide
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.interface.placer_side import JobStart, PlacerSide
 from migrated.resources.names.home_side import HomeNames
 from migrated.resources.names.messages import NamesChanged
 from migrated.wire.messages import Message
+from migrated.wire.recall_messages import RecallWanted
 
 
 class PlacerNames(PlacerSide, HomeNames):
     """Keeps the latest names until there is a deputy, and asks for one if they are new."""
+
+    def __init__(self, home: Home, placement: JobStart) -> None:
+        super().__init__(home, placement)
+        home.recall_judges[Cause.NEW_NAME] = self
+
+    async def allows(self, wanted: RecallWanted) -> bool:
+        """Requests for a recall are judged only once the deputy exists."""
+        self._show()
+        return True
+
+    def recall_failed(self, wanted: RecallWanted) -> None:
+        """No recall is tried."""
 
     def handle(self, message: Message, session: Session) -> None:
         assert isinstance(message, NamesChanged)
