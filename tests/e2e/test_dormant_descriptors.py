@@ -68,6 +68,17 @@ def test_a_use_takes_place_at_home(home: Node, use: str, result: str) -> None:
         assert not job.is_away
 
 
+@pytest.mark.slow
+def test_a_local_guest_is_restored_in_place_for_a_use(home: Node) -> None:
+    with family(home, "tcp", EVENT_LOOP) as job:
+        assert not job.move("2")
+        job.ask("ours, its = socket.socketpair(); os.fork() or (its.recv(1), os._exit(os.eventfd_read(counter)))")
+        assert not job.move("home")
+        assert job.is_away
+        assert job.ask("os.eventfd_write(counter, 1); ours.send(b'x'); os.wait()[1] >> 8") == "6"
+        assert not job.is_away
+
+
 def test_a_descriptor_in_the_workers_own_epoll_set_is_in_use(home: Node) -> None:
     with family(home, "tcp", EVENT_LOOP) as job:
         job.ask("(own := select.epoll()).register(counter)")
