@@ -14,7 +14,7 @@ from omlab.node import Node
 
 _TABLES = "python make_tables.py"
 _JEST_SUITE = """\
-mkdir suite; cp spin.js suite; echo {} >suite/package.json
+mkdir suite; cp spin.js suite; echo '{"jest": {"roots": ["suite"]}}' >package.json
 for n in $(seq $TASKS); do
     echo "test('spin', () => expect(require('./spin').spin($n)).toMatchSnapshot())" >suite/$n.test.js
 done"""
@@ -59,7 +59,7 @@ def entries(tasks: int) -> list[Entry]:
         Entry("numba", PYTHON, "python numba_pool.py"),
         Entry("pytorch", PYTORCH, "xargs -a seeds -n1 -P2 python train.py", "sort output", "seq 2 >seeds"),
         Entry("pytest", PYTHON, "pytest -n auto -rA suite.py", "grep ^PASSED output | sort"),
-        Entry("jest", NODE, "jest -c suite/package.json --no-cache", "cat suite/__snapshots__/*", _JEST_SUITE),
+        Entry("jest", NODE, "jest", "cat suite/__snapshots__/*", _JEST_SUITE),
         Entry("node", NODE, "xargs -a seeds -n1 -P4 node spin.js", "sort output", "seq $TASKS >seeds"),
         Entry("julia", JULIA, "julia -p 2 pmap.jl"),
         Entry("future", R, "Rscript future.R"),
