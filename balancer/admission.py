@@ -111,7 +111,10 @@ class Admission:
             ticket, links = queue.tickets[0]
             # The jobs of a queue give up on a link one by one, or home would get them all.
             waits_since = ticket.since if self.is_running(ticket.build) else max(ticket.since, queue.admitted_at)
-            if (node := self._choose(ticket, links, now, may_await_link=now < waits_since + link_wait_s)) is None:
+            node = self._choose(ticket, links, now, may_await_link=now < waits_since + link_wait_s)
+            if node is None and self._slots.has_idle_cpu_at_home and not ticket.ordered_node:
+                node = HOME  # a slow processor is better than a wait
+            if node is None:
                 keys.remove(key)
                 continue
             queue.tickets.popleft()

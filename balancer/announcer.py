@@ -12,6 +12,7 @@ from balancer import utilisability
 from balancer.core_state import CoreState
 from balancer.events import Command, SendVector
 from balancer.load_fields import LoadFields, encode_fields
+from balancer.topology import ALL_FAST
 from balancer.vector import BLOCK, DRAINING, LSTAY, QUIET, STAY, URGENT, LoadEntry, stamp
 
 ONE_PROCESS = 0.9  # the measured load of a process that is always runnable is a little below 1
@@ -46,6 +47,7 @@ class Announcer:
         upper = core.filters.upper + core.filters.arriving + core.leases.reserved_load()
         offer = core.offer()
         limits_cpus = offer.cpus < settings.cpus or None
+        topology = None if settings.topology == ALL_FAST else settings.topology
         core.gossip.publish(
             LoadEntry(
                 core.node,
@@ -58,7 +60,7 @@ class Announcer:
                 offer.mem_free,
                 utilisability.percent(core.efficiency, offer.cpus),
                 flags,
-                encode_fields(LoadFields(settings.starts_programs, settings.processor_model, limits_cpus)),
+                encode_fields(LoadFields(settings.starts_programs, settings.processor_model, limits_cpus, topology)),
             ),
             now,
         )
@@ -70,7 +72,7 @@ class Announcer:
         load = core.load()
         if load > core.peak_load:
             core.peak_load = load
-        has_idle_cpu = load < max(1.0, settings.cpus) - 0.5
+        has_idle_cpu = load < max(1.0, settings.fast_cpus) - 0.5
         self._idle_now = core.gossip.plan.urgent and self._announced_load - load >= ONE_PROCESS and has_idle_cpu
         self.publish(now)
         commands: list[Command] = []

@@ -85,7 +85,8 @@ def _why_it_stays(
     if not isinstance(choice, Stay):
         action = "is to move first" if isinstance(choice, MoveTo) else "was suspended"
         return f"process {choice.pid} {action} ({choice.why})"
-    if view.policy == "ours" and round(own.load) <= own.cpus and not own.draining and not own.moving_out:
+    has_own_core = round(own.load) <= own.topology.fast_cpus(own.cpus)
+    if view.policy == "ours" and has_own_core and not own.draining and not own.moving_out:
         return OWN_PROCESSOR
     return choice.why
 

@@ -10,6 +10,7 @@ import msgspec
 
 from balancer.decay import SLOW
 from balancer.migration_cost import MoveCost
+from balancer.topology import ALL_FAST, Topology
 
 
 class OwnFacts(msgspec.Struct, frozen=True, gc=False):
@@ -28,6 +29,7 @@ class OwnFacts(msgspec.Struct, frozen=True, gc=False):
     draining: bool = False  # everything must leave
     moving_out: bool = False  # no further move may start until a lease request is answered or a move ends
     steady_s: float = 0.0  # for how long the load has not been lower than now
+    topology: Topology = ALL_FAST
 
 
 class PeerFacts(msgspec.Struct, frozen=True, gc=False):
@@ -46,6 +48,12 @@ class PeerFacts(msgspec.Struct, frozen=True, gc=False):
     incompatible: str = ""  # why it accepts only processes whose home it is
     starts_programs: bool | None = None  # it accepts programs that are placed at exec; None = unknown
     limits_cpus: bool = False  # see `LoadFields`
+    topology: Topology = ALL_FAST
+
+
+def speed_at(node: OwnFacts | PeerFacts, load: float) -> float:
+    """The mean speed of the node's busy processors at this load."""
+    return node.speed * node.topology.pace(load, node.cpus)
 
 
 class ProcessFacts(msgspec.Struct, frozen=True, gc=False):

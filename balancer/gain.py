@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from balancer.cost import node_cost
 from balancer.decay import CPUJOB, IOJOB
-from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts
+from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts, speed_at
 
 
 def lasting_s(process: ProcessFacts, own: OwnFacts, limits: Limits) -> float:
@@ -21,21 +21,19 @@ def lasting_s(process: ProcessFacts, own: OwnFacts, limits: Limits) -> float:
 
 def relief(own: OwnFacts, process: ProcessFacts, nodes: int) -> float:
     """How much this node's cost falls when the process leaves."""
-    with_it = node_cost(own.load, own.speed, own.cpus, own.mem_used, own.mem_total, nodes)
-    without = node_cost(
-        own.load - process.demand, own.speed, own.cpus, own.mem_used - process.rss_bytes, own.mem_total, nodes
-    )
-    return with_it - without
+    without = _cost(own, own.load - process.demand, own.mem_used - process.rss_bytes, nodes)
+    return _cost(own, own.load, own.mem_used, nodes) - without
 
 
 def burden(peer: PeerFacts, process: ProcessFacts, nodes: int) -> float:
     """How much a peer's cost rises when the process arrives."""
     used = max(0.0, peer.mem_total - peer.mem_free)
-    before = node_cost(peer.load, peer.speed, peer.cpus, used, peer.mem_total, nodes)
-    after = node_cost(
-        peer.load + process.demand, peer.speed, peer.cpus, used + process.rss_bytes, peer.mem_total, nodes
-    )
-    return after - before
+    after = _cost(peer, peer.load + process.demand, used + process.rss_bytes, nodes)
+    return after - _cost(peer, peer.load, used, nodes)
+
+
+def _cost(node: OwnFacts | PeerFacts, load: float, mem_used: float, nodes: int) -> float:
+    return node_cost(load, speed_at(node, load), node.cpus, mem_used, node.mem_total, nodes)
 
 
 def io_loss_s(calls: float, size_bytes: float, limits: Limits) -> float:

@@ -20,6 +20,7 @@ from typing import Annotated
 
 import msgspec
 
+from balancer.topology import Topology
 from balancer.vector import Aged
 
 MAX_FIELDS_BYTES = 128
@@ -40,6 +41,7 @@ class LoadFields(msgspec.Struct, frozen=True, omit_defaults=True):
     starts_programs: bool | None = None  # it accepts programs that are placed at exec
     processor_model: int | None = None  # a checksum; nodes with the same one compile the same code for -march=native
     limits_cpus: bool | None = None  # its guests may use only the processors that it announces, though it has more
+    topology: Topology | None = None
 
 
 UNKNOWN = LoadFields()

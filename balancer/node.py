@@ -166,7 +166,7 @@ class BalancerCore:
         """Whether a tick between the regular ones is worth its CPU time. `started`: the processes that are new."""
         if self.are_all_brief or self.settings.stay or not self.members or self.departures.is_full:
             return False
-        queued = self.load() - self.departures.load() - max(1.0, self.settings.cpus)
+        queued = self.load() - self.departures.load() - max(1.0, self.settings.fast_cpus)
         if started > 0:
             return queued + started > 0.5
         return queued > 0.5 and self.steadiness.lasted_s(now) < NEW_CROWD_S
@@ -194,6 +194,7 @@ class BalancerCore:
             settings.draining,
             self.departures.is_full,
             self.steadiness.lasted_s(now),
+            topology=settings.topology,
         )
         usable = {process.home for process in processes}.union(*(process.also_allowed for process in processes))
         return View(
@@ -253,7 +254,9 @@ class BalancerCore:
     def has_room(self, more: int = 0, more_bytes: float = 0.0) -> bool:
         """True when `more` additional processes would each get a CPU of the fastest known kind, and memory."""
         settings = self.settings
-        return self.load() + more <= settings.cpus and self.fastest <= settings.speed and self.has_memory(more_bytes)
+        return (
+            self.load() + more <= settings.fast_cpus and self.fastest <= settings.speed and self.has_memory(more_bytes)
+        )
 
     def has_memory(self, more_bytes: float = 0.0) -> bool:
         """True when so much more would fit, even after the processes here have grown for the duration of a move."""
@@ -292,8 +295,8 @@ class BalancerCore:
         return self.departures.begin(choice, process, now)
 
     def _decide_more(self, now: float) -> list[Command]:
-        """Decide again without waiting for the tick, if this node is draining or has more load than CPUs."""
-        crowded = self.settings.draining or self.load() - self.departures.load() > self.settings.cpus
+        """Decide again without waiting for the tick, if this node is draining or has more load than fast cores."""
+        crowded = self.settings.draining or self.load() - self.departures.load() > self.settings.fast_cpus
         return self._decide(now) if self.policy.asks_first and crowded and self.departures.may_begin(now) else []
 
     def _view_of_staying(self, now: float) -> View:

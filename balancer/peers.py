@@ -9,7 +9,9 @@ import msgspec
 from balancer.facts import PeerFacts
 from balancer.gossip import Gossip
 from balancer.load import EXPORT_MARGIN
+from balancer.load_fields import decode_fields
 from balancer.speed import STANDARD_SPEED
+from balancer.topology import ALL_FAST, Topology
 from balancer.trust import TrustBook
 from balancer.vector import BLOCK, DRAINING, LoadEntry
 
@@ -106,6 +108,7 @@ class PeerBook:
                     incompatible,
                     (fields := gossip.fields_of(node, now)).starts_programs,
                     bool(fields.limits_cpus),
+                    fields.topology or _assumed_topology(gossip, cpus, now),
                 )
             )
         return tuple(peers + self._mark_invalid(gossip, peers, now) if gossip.absurd else peers)
@@ -127,3 +130,11 @@ class PeerBook:
         self.told.pop(node, None)
         self._told_memory.pop(node, None)
         self.floors.pop(node, None)
+
+
+def _assumed_topology(gossip: Gossip, cpus: float, now: float) -> Topology:
+    """An earlier release does not tell its cores.  Assume that they are like ours, or its hyperthreads attract jobs."""
+    for own, _ in gossip.own_entry(now):
+        if (topology := decode_fields(own.fields).topology) and topology.fast < own.cpus:
+            return topology.scaled(cpus / own.cpus)
+    return ALL_FAST

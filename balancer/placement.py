@@ -10,7 +10,7 @@ from __future__ import annotations
 from balancer.candidates import peer_reason
 from balancer.cost import share
 from balancer.draw import Draw
-from balancer.facts import View
+from balancer.facts import View, speed_at
 from balancer.memory import USABLE, fits, slowdown
 from balancer.trace import Trace
 
@@ -22,7 +22,9 @@ def place(
 ) -> tuple[int, ...]:
     """The nodes to ask, best first, at most `limits.place_tries`. Empty if the program should start here."""
     own = view.own
-    here = share(own.load + 1, own.speed, own.cpus) * slowdown(own.mem_used + rss_bytes, own.mem_total)
+    here = share(own.load + 1, speed_at(own, own.load + 1), own.cpus) * slowdown(
+        own.mem_used + rss_bytes, own.mem_total
+    )
     paging = view.limits.overcommit and own.mem_used + rss_bytes > USABLE * own.mem_total
     if allowed is not None and own.node not in allowed:
         here = float("inf")
@@ -37,7 +39,7 @@ def place(
             if trace is not None:
                 trace.note("place", reason, node=peer.node)
             continue
-        there = share(peer.load + 1, peer.speed, peer.cpus)
+        there = share(peer.load + 1, speed_at(peer, peer.load + 1), peer.cpus)
         if paging:
             there *= slowdown(peer.mem_total - peer.mem_free + rss_bytes, peer.mem_total)
         if trace is not None:

@@ -9,6 +9,7 @@ from balancer.decay import DecayRates
 from balancer.facts import DEFAULT_LIMITS, Limits
 from balancer.gossip import GossipPlan
 from balancer.speed import STANDARD_SPEED
+from balancer.topology import ALL_FAST, Topology
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -32,3 +33,9 @@ class Settings(msgspec.Struct, frozen=True):
     starts_programs: bool = False  # accept programs that other nodes place at exec
     processor_model: int | None = None  # see `LoadFields`
     allowance: Allowance = UNLIMITED
+    topology: Topology = ALL_FAST
+
+    @property
+    def fast_cpus(self) -> float:
+        """How many processes run at full speed here."""
+        return self.topology.fast_cpus(self.cpus)

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from balancer.draw import Draw
+from balancer.topology import ALL_FAST, Topology
 
 JOBS_PER_CPU_MAX: Final = 8
 """On a host.  Up to this, jobs that exceed the cluster and are not queued are spread evenly; the rest stay at home."""
@@ -30,6 +31,8 @@ HOSTS_BUSY: Final = "was too busy or too slow"
 HOSTS_FAILED: Final = "had just failed to start a program"
 HOSTS_LACK_MEMORY: Final = "had too little free memory for it"
 HOSTS_NOT_ALLOWED: Final = "was not among those that it may use"
+_CLEARLY_FASTER: Final = 1.3
+"""By this factor a host must beat a slow processor that is idle at home, since placing has its costs."""
 _NOISE: Final = 0.5
 _SLOWEST_CPUS: Final = 0.1
 
@@ -44,6 +47,12 @@ class NodeSize(msgspec.Struct, frozen=True, array_like=True):
     free_bytes: float = math.inf
     limits_cpus: bool = False
     """It has more processors than `cpus`, and further jobs would take those."""
+    topology: Topology = ALL_FAST
+
+    @property
+    def fast_cpus(self) -> float:
+        """How many jobs run at full speed."""
+        return self.topology.fast_cpus(self.cpus)
 
 
 def slowness_of(cpus: float) -> float:
@@ -76,9 +85,10 @@ class _Host:
         return self.jobs + self.others
 
 
-def _rate(cpus: float, speed: float, load: float) -> float:
-    """The work per second of one more job."""
-    return speed * min(1.0, cpus / (load + 1))
+def _rate(size: NodeSize, load: float, serving: float = 0.0) -> float:
+    """The work per second of one more job.  `serving`: the processors that are not available to jobs."""
+    pace = 1.0 if _has_free_cpu(size.fast_cpus, load + serving) else size.topology.pace(size.cpus, size.cpus)
+    return size.speed * pace * min(1.0, max(0.0, size.cpus - serving) / (load + 1))
 
 
 def _has_free_cpu(cpus: float, load: float) -> bool:
@@ -138,18 +148,24 @@ class Slots:
 
     @property
     def has_room_at_home(self) -> bool:
-        """Whether home has a processor that neither its jobs nor the service of those away need."""
+        """Whether home has a fast core that neither its jobs nor the service of those away need."""
+        return _has_free_cpu(self.home.fast_cpus, self.home_load + self._serving)
+
+    @property
+    def has_idle_cpu_at_home(self) -> bool:
+        """Like `has_room_at_home`, but a second hyperthread or an efficiency core counts too."""
         return _has_free_cpu(self.home.cpus, self.home_load + self._serving)
 
     @property
     def is_crowded(self) -> bool:
-        """Whether a process waits for a processor at home, or would if the placed jobs were here."""
-        return self.jobs_away > 0 or self.home_load > max(1.0, self.home.cpus) + _NOISE
+        """Whether a process lacks a fast core at home, or would if the placed jobs were here."""
+        return self.jobs_away > 0 or self.home_load > max(1.0, self.home.fast_cpus) + _NOISE
 
     @property
     def share_at_home(self) -> float:
-        """The part of a processor that each job would get if none were placed."""
-        return min(1.0, self.home.cpus / max(1.0, self.home_load + self.jobs_away))
+        """The part of a processor that each job would get if none were placed, or its pace if that is lower."""
+        load = max(1.0, self.home_load + self.jobs_away)
+        return min(self.home.topology.pace(load, self.home.cpus), self.home.cpus / load)
 
     def cpus_of(self, node: int) -> float:
         """The processors of a host."""
@@ -160,9 +176,9 @@ class Slots:
         return self._hosts[node].load
 
     def has_room_on(self, node: int) -> bool:
-        """Whether a host has a free processor."""
+        """Whether a host has a free fast core."""
         host = self._hosts[node]
-        return _has_free_cpu(host.size.cpus, host.load)
+        return _has_free_cpu(host.size.fast_cpus, host.load)
 
     def better_hosts(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> list[int]:
         """The hosts with memory for one more job that would run it faster than home, best first.
@@ -174,7 +190,7 @@ class Slots:
         found, lot = [], self._draw.random()  # in a fixed order, all homes would pick the same idle host
         for node, host, obstacle in self._offers(now, allowed, need_bytes):
             if not obstacle:
-                found.append((-_rate(host.size.cpus, host.size.speed, host.load), host.load, hash((node, lot)), node))
+                found.append((-_rate(host.size, host.load), host.load, hash((node, lot)), node))
         return [node for *_, node in sorted(found)]
 
     def why_at_home(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> str:
@@ -188,7 +204,9 @@ class Slots:
 
     def _offers(self, now: float, allowed: Container[int] | None, need_bytes: int) -> Iterator[tuple[int, _Host, str]]:
         """Each host that takes jobs, with what speaks against one more, if anything does."""
-        at_home = _rate(max(0.0, self.home.cpus - self._serving), self.home.speed, self.home_load)
+        at_home = _rate(self.home, self.home_load, self._serving) * (
+            _CLEARLY_FASTER if self.has_idle_cpu_at_home else 1
+        )
         for node, host in self._hosts.items():
             size, load = host.size, host.load
             if not host.is_offered:
@@ -202,4 +220,4 @@ class Slots:
             else:
                 is_full = load >= JOBS_PER_CPU_MAX * max(1.0, size.cpus)
                 is_full |= size.limits_cpus and not _has_free_cpu(size.cpus, load)
-                yield node, host, HOSTS_BUSY if is_full or _rate(size.cpus, size.speed, load) <= at_home else ""
+                yield node, host, HOSTS_BUSY if is_full or _rate(size, load) <= at_home else ""

@@ -52,6 +52,7 @@ class Node:
             "SHELL": "/bin/bash",
             "LANG": os.environ.get("LANG", "C.UTF-8"),
             "OMLAB_NODE": str(self.number),
+            "OPENMOSIX_SHARED_CORES": "1",
             "OPENMOSIX_HPC": "/run/openmosix/hpc",
             **(environment or {}),
         }

@@ -6,6 +6,8 @@ import os
 from typing import Final
 
 EMULATED_VARIABLE: Final = "OPENMOSIX_EMULATED_CPUS"
+SHARED_VARIABLE: Final = "OPENMOSIX_SHARED_CORES"
+"""Set in virtual nodes.  They share the cores of one machine, so none has a better core to offer than another."""
 
 
 def cpu_count() -> int:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.cost import share
 from balancer.draw import Draw
-from balancer.facts import MoveTo, PeerFacts, ProcessFacts, Stay, View
+from balancer.facts import MoveTo, OwnFacts, PeerFacts, ProcessFacts, Stay, View, speed_at
 from balancer.gossip import GossipPlan
 from balancer.memory import slowdown
 from balancer.placement import place
@@ -23,6 +23,13 @@ SLACK = 0.25  # a load this close to a whole number of processes counts as that 
 def _paging(view: View) -> bool:
     """True if memory is short here and the nodes have swap. A target then needs no free memory; its cost decides."""
     return view.limits.overcommit and slowdown(view.own.mem_used, view.own.mem_total) > 1
+
+
+def _has_faster_core(peer: PeerFacts, own: OwnFacts) -> bool:
+    """True if some process here has a hyperthread or an efficiency core, and an idle core of the peer is faster."""
+    uses_slow_cpu = min(own.load, own.cpus) >= own.topology.fast + 1 - SLACK
+    has_idle_core = peer.load + 1 <= peer.topology.fast_cpus(peer.cpus) + SLACK
+    return uses_slow_cpu and has_idle_core and peer.speed > speed_at(own, own.cpus)
 
 
 class OursPolicy:
@@ -72,13 +79,16 @@ class OursPolicy:
                 trace.note("node", reason, node=peer.node)
             return False
         own = view.own
-        here = own.load / own.cpus / own.speed * slowdown(own.mem_used, own.mem_total)
-        there = (peer.load + 1) / peer.cpus / peer.speed
-        if own.load < own.cpus:
-            here = share(own.load, own.speed, own.cpus) * slowdown(own.mem_used, own.mem_total)
-            there = share(peer.load + 1, peer.speed, peer.cpus)
+        own_speed, peer_speed = speed_at(own, own.load), speed_at(peer, peer.load + 1)
+        here = own.load / own.cpus / own_speed * slowdown(own.mem_used, own.mem_total)
+        there = (peer.load + 1) / peer.cpus / peer_speed
+        # A process that only lacks a fast core must not go to a slower processor, though the others would gain.
+        if own.load < own.cpus + (1 - SLACK if own.topology.fast < own.cpus else 0):
+            here = share(own.load, own_speed, own.cpus) * slowdown(own.mem_used, own.mem_total)
+            there = share(peer.load + 1, peer_speed, peer.cpus)
         fills_idle_cpu = own.load >= own.cpus + 1 - SLACK and peer.load + 1 <= peer.cpus + SLACK
         better = here - there > (0.0 if fills_idle_cpu else view.limits.hysteresis / min(1.0, own.cpus))
+        better = better or _has_faster_core(peer, own)
         if trace is not None:
             trace.note(
                 "node",

@@ -46,6 +46,7 @@ from balancer.simulate.outages import Outages
 from balancer.simulate.streams import StreamJob
 from balancer.simulate.world import Outage, StartCost, World, clock_error_s, spoken
 from balancer.speed import STANDARD_SPEED
+from balancer.topology import ALL_FAST
 
 QUIET_S = 40.0  # after this long without a change, skip ahead to the next event
 PING_PONG_S = 30.0
@@ -71,14 +72,22 @@ class Simulation:
         count = len(world.speeds)
         cpus = world.cpus or (1.0,) * count
         memory = world.memory or (8e9,) * count
-        self.machines = {i + 1: Machine(i + 1, world.speeds[i], cpus[i], memory[i]) for i in range(count)}
+        topologies = world.topologies or (ALL_FAST,) * count
+        self.machines = {
+            i + 1: Machine(i + 1, world.speeds[i], cpus[i], memory[i], topologies[i]) for i in range(count)
+        }
         base = settings or Settings()
         self.cores: dict[int, BalancerCore] = {}
         draw = Draw(seed)
         self.network = Network(self.machines, world.loss, Draw(draw.getrandbits(63)))
         for node, machine in self.machines.items():
             own = msgspec.structs.replace(
-                base, policy=policy, speed=round(machine.speed * STANDARD_SPEED), cpus=machine.cpus, plan=plan
+                base,
+                policy=policy,
+                speed=round(machine.speed * STANDARD_SPEED),
+                cpus=machine.cpus,
+                plan=plan,
+                topology=machine.topology,
             )
             self.cores[node] = BalancerCore(node, own, draw.getrandbits(63), 1)
         self.jobs = [Job(i + 1, a.at_s, a.size_s, a.rss_bytes, a.home) for i, a in enumerate(stream)]

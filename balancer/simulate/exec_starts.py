@@ -24,8 +24,13 @@ class ExecStarts:
     def hear(self, core: BalancerCore, machine: Machine, now: float) -> None:
         """Pass on what a node's balancer knows after a tick."""
         peers = core.peers.facts(core.gossip, core.trust, now)
-        hosts = [NodeSize(p.node, p.cpus, p.speed, p.load) for p in peers if not (p.refuses or p.distrust)]
-        self._slots[machine.node].offer(NodeSize(machine.node, machine.cpus, machine.speed), hosts, now)
+        hosts = [
+            NodeSize(p.node, p.cpus, p.speed, p.load, topology=p.topology)
+            for p in peers
+            if not (p.refuses or p.distrust)
+        ]
+        home = NodeSize(machine.node, machine.cpus, machine.speed, topology=core.settings.topology)
+        self._slots[machine.node].offer(home, hosts, now)
 
     def choose(self, job: Job, home: Machine, now: float) -> int:
         """The host for a job, or its home."""

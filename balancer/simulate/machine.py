@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from balancer.events import ProcessSample
 from balancer.memory import THRASH, USABLE
+from balancer.topology import ALL_FAST, Topology
 
 
 class Job:
@@ -75,14 +76,16 @@ class Machine:
         "share",
         "share_sum",
         "speed",
+        "topology",
         "updated_s",
         "version",
     )
 
-    def __init__(self, node: int, speed: float, cpus: float, mem_total: float) -> None:
+    def __init__(self, node: int, speed: float, cpus: float, mem_total: float, topology: Topology = ALL_FAST) -> None:
         self.node = node
         self.speed = speed
         self.cpus = cpus
+        self.topology = topology
         self.mem_total = mem_total
         self.mem_used = 0.0
         self.jobs: dict[int, Job] = {}
@@ -105,8 +108,12 @@ class Machine:
 
     @property
     def is_crowded(self) -> bool:
-        """True when its jobs have to share CPUs, or want more memory than there is."""
-        return len(self.jobs) > self.cpus or bool(self.held) or self.mem_used > USABLE * self.mem_total
+        """True when its jobs lack fast cores, or want more memory than there is."""
+        return (
+            len(self.jobs) > self.topology.fast_cpus(self.cpus)
+            or bool(self.held)
+            or self.mem_used > USABLE * self.mem_total
+        )
 
     def retime(self) -> float:
         """Recompute the CPU shares. Returns the seconds until the next job is done, or infinity if none runs."""
@@ -118,7 +125,7 @@ class Machine:
         self.share = min(1.0, self.cpus / count)
         if self.mem_used > USABLE * self.mem_total * (1 + 1e-9):
             self.share /= THRASH
-        self.rate = self.share * self.speed
+        self.rate = self.share * self.speed * self.topology.pace(count, self.cpus)
         first = min([job.target for job in self.jobs.values()])
         return max(0.0, (first - self.progress) / self.rate)
 
@@ -132,8 +139,8 @@ class Machine:
         self.mem_used += job.rss_bytes
 
     def charge(self, cpu_s: float) -> None:
-        """Take CPU time from the running jobs, unless a CPU is free. The caller must call `retime`."""
-        if len(self.jobs) >= self.cpus:
+        """Take CPU time from the running jobs, unless a fast core is free. The caller must call `retime`."""
+        if len(self.jobs) >= self.topology.fast_cpus(self.cpus):
             for job in self.jobs.values():
                 job.target += cpu_s * self.speed / len(self.jobs)
 

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from balancer.topology import Topology
 from balancer.vector import Aged
 
 _ABSURD = (-4.0, math.nan, 1e18, math.inf, -math.inf)
@@ -38,6 +39,7 @@ class World(msgspec.Struct, frozen=True):
     jumpers: tuple[int, ...] = ()  # nodes whose clock jumps back and forth
     detect_s: float = 6.0  # time until all nodes know of a crash; see `omsim target deaths`
     start_cost: StartCost | None = None  # if given, the policy "ours" places at exec, whatever `places` says
+    topologies: tuple[Topology, ...] = ()  # by default, every processor is a fast core
 
 
 class Outage(msgspec.Struct, frozen=True):

@@ -48,6 +48,7 @@ from omdiscd.balancing.away import AwayWatch
 from omdiscd.balancing.budget import Budget
 from omdiscd.balancing.bursts import BURST, Bursts
 from omdiscd.balancing.capacity import Capacity
+from omdiscd.balancing.cores import own_topology
 from omdiscd.balancing.delivery import CpuDelivery
 from omdiscd.balancing.exits import Exits
 from omdiscd.balancing.explaining import Explaining
@@ -419,6 +420,7 @@ class Balancing:
             policy=form.policy,
             speed=self._admin.speed,
             cpus=self._capacity.processors,
+            topology=own_topology(),
             stay=settings.stay or not form.automatic,
             lstay=settings.lstay,
             block=settings.block or self._lending.is_owner_active,

@@ -181,7 +181,7 @@ class PlacementService:
         self._lifetimes.observe_delivery(cpu_s, delay_s, min(1.0, cpus / max(1.0, load)))
         if self._has_hosts.is_set():
             self._note_sizes([one for one, _ in busy[:OBSERVED_MAX]])
-        self.is_crowded = load > max(1.0, cpus) + _BUSY
+        self.is_crowded = load > max(1.0, self._core.settings.fast_cpus) + _BUSY
         if self.is_crowded and not self._why_off() and self._hosts(now):
             self._learn([one for one, _ in busy if one.program and not one.locked][:OBSERVED_MAX], now)
         self._tell()
@@ -233,7 +233,10 @@ class PlacementService:
         core = self._core
         crossing = self._balancing.portable_only
         peers = filter(_takes_jobs, core.peers.facts(core.gossip, core.trust, now, homes=crossing))
-        return [NodeSize(one.node, one.cpus, one.speed, one.load, one.mem_free, one.limits_cpus) for one in peers]
+        return [
+            NodeSize(one.node, one.cpus, one.speed, one.load, one.mem_free, one.limits_cpus, one.topology)
+            for one in peers
+        ]
 
     def _tell_all(self) -> None:
         self._told.clear()
@@ -252,7 +255,7 @@ class PlacementService:
         for message in (wanted, self._rules(hosts)):
             if self._told.get(type(message)) != message and self._catcher.send(message):
                 self._told[type(message)] = message
-        home = NodeSize(self._node.number, settings.cpus, relative_speed(settings.speed))
+        home = NodeSize(self._node.number, settings.cpus, relative_speed(settings.speed), topology=settings.topology)
         models = ((host.node, self._core.gossip.fields_of(host.node, now).processor_model) for host in hosts)
         alike = frozenset(node for node, model in models if model is not None and model == self._model)
         hosts = [] if self._why_off() else hosts
