@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ from omlab.node import DAEMON_LOG
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.test_placed_recovery import end_standing_jail
 from tests.support.clusters import configure, own_cluster, wait_for_map
-from tests.support.placed_lab import PLACING, PLACING_DAEMON, PlacedLab, processes_named, wait_until_placing
+from tests.support.placed_lab import PLACING, PlacedLab, processes_named, wait_until_placing
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER = "om"
@@ -33,14 +34,14 @@ WAIT = ": > waits; until test -e go; do sleep 0.05; done"
 
 @pytest.fixture(scope="module")
 def lab(run_label: str) -> Iterator[PlacedLab]:
-    """Its helpers write a line for each request and intercepted call.  A job that is at home stays there."""
+    """Its helpers write a line for each request and intercepted call."""
     with own_cluster(2, f"{run_label}-compilers", start_daemon=False, real_time=True) as cluster:
         with contextlib.ExitStack() as daemons:
             for node in cluster.nodes.values():
                 configure(node, f'{PLACING}policy = "none"\n[migration]\npoint_interval_s = 5\n')
                 node.path_of(probes.TRACE).touch()
                 node.path_of(probes.TRACE).chmod(0o666)
-                command = ["prlimit", f"--fsize={SERVERS_LIMIT}:", *PLACING_DAEMON, probes.__file__, "-n", "-i", "eth1"]
+                command = ["prlimit", f"--fsize={SERVERS_LIMIT}:", sys.executable, probes.__file__, "-n", "-i", "eth1"]
                 daemons.enter_context(contextlib.closing(node.popen(command, stdout=DAEMON_LOG, stderr=DAEMON_LOG)))
             for node in cluster.nodes.values():
                 node.wait_for_daemon()
@@ -94,6 +95,16 @@ def project(lab: PlacedLab) -> Project:
     command = f"mosrun -2 gcc -v {FLAGS} main.c -o /dev/null 2>&1"
     lab.home.wait_for(lambda: "/run/openmosix/compilers/tmp/cc" in made.sh(command), "the compiler jail")
     return made
+
+
+def until_stayed_or_recalled(lab: PlacedLab, job: NodeProcess, cause: str) -> None:
+    """The job itself cannot tell, because mosrun then has it moved to its node."""
+
+    def is_recorded() -> bool:
+        starts = (one for one in lab.ask("balancing.decisions")["starts"] if one["pid"] == job.pid)
+        return any(one["what"] != "placed" and cause in one["why"] for one in starts)
+
+    lab.home.wait_for(is_recorded, f"a record with {cause!r}")
 
 
 def until_explained(lab: PlacedLab, job: NodeProcess, words: str) -> None:
@@ -153,17 +164,19 @@ def test_jobs_in_two_mounts_of_a_directory_keep_their_parents(lab: PlacedLab, pr
             lab.home.wait_for((project.directory / "one/lib/waits").exists, "the job's wait")
             for directory, goes in (("two/lib", "."), ("one/lib", "../../two/lib")):
                 with start(directory, goes) as other:
-                    assert other.communicate(b"", 60)[0] == b"home\ntwo\n"
+                    assert other.communicate(b"", 60)[0].split()[1:] == [b"two"]
+                until_stayed_or_recalled(lab, other, "mount")
             project.sh("touch one/lib/go")
             assert first.communicate(b"", 60)[0] == b"away\none\n"
     finally:
         lab.home.run(["umount", "-l", f"{top}/two/lib"])
 
 
-def test_a_lock_recalls_the_job(project: Project) -> None:
-    project.before_assembling(f"{WHERE}; flock -n lock true; {WHERE}")
+def test_a_lock_recalls_the_job(lab: PlacedLab, project: Project) -> None:
+    project.before_assembling(f"{WHERE}; flock -n lock true && echo locked")
     with project.start() as job:
-        assert project.finish(job) == b"away\nhome\n"
+        assert project.finish(job) == b"away\nlocked\n"
+    until_stayed_or_recalled(lab, job, "lock a file")
 
 
 def test_a_job_comes_home_with_a_program_that_has_been_removed(lab: PlacedLab, project: Project) -> None:
@@ -220,11 +233,14 @@ def test_a_job_that_fills_the_room_for_temporary_files_is_recalled(lab: PlacedLa
     end_standing_jail(lab)
 
 
-def test_a_job_whose_late_write_has_failed_runs_again_at_home(project: Project) -> None:
+def test_a_job_whose_late_write_has_failed_runs_again_at_home(lab: PlacedLab, project: Project) -> None:
     """Its body makes requests until it is killed, and none of them may cost it its point."""
     fails = f"echo | dd of=large bs=1 seek={SERVERS_LIMIT} conv=notrunc status=none"
-    project.before_assembling(f"{fails}; {WHERE}; for n in $(seq 1000); do echo > busy; done")
-    with project.start() as job:
+    project.before_assembling(f"{WAIT}; {fails}; {WHERE}; for n in $(seq 1000); do echo > busy; done")
+    with project.start() as job, contextlib.ExitStack() as undo:
+        project.until_waiting(job)
+        lab.host.run(["mosctl", "block"])  # or the job is moved there again after its recovery
+        undo.callback(lab.host.run, ["mosctl", "noblock"])
         assert project.finish(job) == b"home\n"
     assert (project.directory / "large").stat().st_size == SERVERS_LIMIT + 1
 
