@@ -14,8 +14,10 @@ import stat
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from migrated.core.login_rights import LOGIN_CAPABILITIES
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import Credentials, acting_as
+from migrated.linux.syscalls import set_effective_capabilities
 from migrated.probe.maps import own_id, read_status
 
 AT_FDCWD: Final = -100
@@ -69,6 +71,8 @@ def open_path(
             raise Unresolved from error
         here, left, links = root if path.startswith(b"/") else start, _names(path), 0
         with acting_as(user_of(status)):
+            if os.geteuid() and (held := int(status["CapPrm"], 16) & LOGIN_CAPABILITIES):
+                set_effective_capabilities(held)  # without them, the thread's links in /proc may not be followed
             while left:
                 name, is_in_proc = left.pop(), status_of(here)[0] == proc_device
                 if is_in_proc and name in own_names:

@@ -23,6 +23,7 @@ _IOVECS: Final = [c_int, c_char_p, c_ulong, c_char_p, c_ulong, c_ulong]
 # Name -> result and arguments.  A variadic function lists its fixed arguments only.  ctypes passes a further Python
 # int as a C int, so the caller wraps one that may be wider in c_long or c_ulong.
 _PROTOTYPES: Final[dict[str, tuple[type[Any], list[type[Any]]]]] = {
+    "capget": (c_int, [c_void_p, c_void_p]),
     "capset": (c_int, [c_void_p, c_void_p]),
     "connect": (c_int, [c_int, c_void_p, c_uint]),
     "fallocate64": (c_int, [c_int, c_int, c_int64, c_int64]),

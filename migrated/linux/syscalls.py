@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from migrated.linux.libc import libc
 from migrated.linux.procfs import status_field
 
+_CAPABILITY_VERSION_3 = 0x20080522
 CAP_SYS_ADMIN = 21
 CAP_SYS_RESOURCE = 24
 CLONE_FS = 0x00000200
@@ -66,6 +67,15 @@ def unshare(flags: int) -> None:
 def set_namespace(fd: int, kind: int) -> None:
     """Move the calling thread into the namespace that `fd` refers to.  `kind` is a CLONE_NEW* flag."""
     _check(libc.setns(ctypes.c_int(fd), ctypes.c_int(kind)), f"setns {kind:#x}")
+
+
+def set_effective_capabilities(mask: int) -> None:
+    """Put those of the calling thread's permitted capabilities into effect that are in `mask`, and no others."""
+    header, halves = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 3 * 2)()
+    _check(libc.capget(header, halves), "capget")
+    for half, (_, permitted, inheritable) in enumerate(halves):
+        halves[half][:] = [permitted & mask >> 32 * half, permitted, inheritable]
+    _check(libc.capset(header, halves), "capset")
 
 
 def set_effective_ids(uid: int, gid: int, groups: tuple[int, ...]) -> None:
