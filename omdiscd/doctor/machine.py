@@ -13,9 +13,11 @@ from pathlib import Path
 
 import msgspec
 
+from migrated.clusterfs.entry_link import unlisted_mount_point
 from migrated.core.compatibility import dotted
 from migrated.criu.locate import MINIMUM_VERSION, find_criu
 from migrated.linux import kernel_features
+from migrated.mfs.mount_point import mounted_here
 from migrated.ptrace.freezer import hierarchies
 from omdiscd.configuration.settings import DaemonSettings, Options, load_settings
 from omdiscd.doctor.abilities import check_abilities
@@ -32,7 +34,15 @@ def check_machine(
     paths: Paths, read: Callable[[], DaemonSettings], in_force: DaemonSettings | None = None
 ) -> list[Finding]:
     """Check this machine. `read` returns the settings on disk; `in_force` are those of the running daemon, if any."""
-    return [*_kernel(), _criu(), _cgroups(), _key(paths), *_configuration(read, in_force), *check_abilities(paths)]
+    return [
+        *_kernel(),
+        _criu(),
+        _cgroups(),
+        _key(paths),
+        *_configuration(read, in_force),
+        *_plain_mount(paths),
+        *check_abilities(paths),
+    ]
 
 
 def _kernel() -> list[Finding]:
@@ -90,6 +100,16 @@ def _key(paths: Paths) -> Finding:
             return Finding("key", "failed", f"{path} is missing; run `mosctl join`, or `mosctl key init`")
         cure = "" if any(cause.advice for cause in error.causes) else " Cure: remove it, then run `mosctl join`"
         return Finding("key", "failed", error.message + cure)
+
+
+def _plain_mount(paths: Paths) -> list[Finding]:
+    if (path := mounted_here(paths.run_dir)) in (None, str(unlisted_mount_point(paths.run_dir))):
+        return []
+    why = (
+        f"{path} is a plain mount, so a program that walks / reaches all nodes; exclude it from backups and restores. "
+        "Unless [mfs] plain_mount is set, the daemon's log gives the cause"
+    )
+    return [Finding("mfs", "skipped", why)]
 
 
 def _configuration(read: Callable[[], DaemonSettings], in_force: DaemonSettings | None) -> list[Finding]:

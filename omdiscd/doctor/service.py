@@ -54,6 +54,7 @@ class Probed(msgspec.Struct):
     """Another node's answer to a probe: the paths on which it heard us, its accounts, and our test of its ports.
 
     `untried` is why it could not request that test, or empty.  `accepted`: its `accept_other_accounts`.
+    `times_s`: its time of day when it got the probe, and when it answered.
     """
 
     heard: list[str]
@@ -62,6 +63,7 @@ class Probed(msgspec.Struct):
     untried: str
     has_seeds: bool = False
     accepted: AcceptedAccounts = False
+    times_s: tuple[float, float] | None = None
 
 
 class Doctor:
@@ -207,7 +209,9 @@ class Doctor:
     async def _network(self, member: MemberView, users: verdicts.UserNames) -> list[Finding]:
         began = time.monotonic()
         await self._send_beacons(member.node)
+        asked_s = time.time()
         probed = checked(await self._node.call_peer(member.node, PROBE_VERB, {}, 2 * PEER_TIMEOUT_S), Probed)
+        clocks = verdicts.clocks((asked_s, time.time()), probed.times_s)
         heard = self._membership.paths_heard(member.node, began)
         here = await self._ports.tried_by(member.node)
         untried = []
@@ -217,6 +221,7 @@ class Doctor:
         accepts_all = theirs is not None and theirs.accepts_other_accounts
         return [
             *verdicts.accounts(users, probed.users, are_accepted=accepts_all or probed.accepted),
+            clocks,
             *verdicts.datagrams(network, self._has_seeds or probed.has_seeds, heard, probed.heard),
             *verdicts.streams(dict(probed.tried), dict(here), untried),
         ]
@@ -226,6 +231,7 @@ class Doctor:
         return bool(self._node.config.network.seeds) or self._settings.numbering.table is not None
 
     async def _probe(self, peer: PeerCaller, _args: dict[str, Any]) -> dict[str, Any]:
+        asked_s = time.time()
         heard = self._membership.paths_heard(peer.node, time.monotonic() - BEACONS_AGO_S)
         await self._send_beacons(peer.node)
         try:
@@ -234,7 +240,8 @@ class Doctor:
             tried, untried = [], error.message
         users = await asyncio.to_thread(_ordinary_users)
         accepted = self._migration.accepted_accounts
-        return msgspec.structs.asdict(Probed(heard, users, tried, untried, self._has_seeds, accepted))
+        times_s = asked_s, time.time()
+        return msgspec.structs.asdict(Probed(heard, users, tried, untried, self._has_seeds, accepted, times_s))
 
     async def _send_beacons(self, node: int) -> None:
         for _ in range(BEACONS):

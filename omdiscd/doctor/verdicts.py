@@ -16,6 +16,7 @@ from omdiscd.doctor.finding import Finding, judged
 
 USERS_MAX = 5000
 _SHOWN = 3
+_CLOCK_TOLERANCE_S = 2.0
 UserNames = Annotated[list[tuple[int, Annotated[str, msgspec.Meta(max_length=64)]]], msgspec.Meta(max_length=USERS_MAX)]
 """The uid and name of each ordinary account."""
 _SWITCHES = {
@@ -92,6 +93,23 @@ def accounts(own: UserNames, theirs: UserNames, *, are_accepted: AcceptedAccount
     remedy = "give each user the same uid on all nodes (usermod -u), or run 'mosctl accounts' as root"
     failure = f"{differences}; {remedy}"
     return judged("users", [failure] if conflicts else [], "names and uids agree")
+
+
+def clocks(own_s: tuple[float, float], theirs_s: tuple[float, float] | None) -> Finding:
+    """The check `clock`, from each node's time of day at the question and at the answer of one request.
+
+    The question arrives after it was sent, and so does the answer.  A delay therefore never counts as a difference.
+    """
+    if theirs_s is None:
+        return Finding("clock", "skipped", "its release does not tell the time")
+    difference_s, direction = max((own_s[0] - theirs_s[0], "behind"), (theirs_s[1] - own_s[1], "ahead of"))
+    if difference_s <= _CLOCK_TOLERANCE_S:
+        return Finding("clock", "ok", f"the same time, within {_CLOCK_TOLERANCE_S:g} s")
+    why = (
+        f"its clock is {difference_s:.0f} s {direction} this node's, so the time jumps for a job that moves; "
+        "synchronise both, as with `timedatectl set-ntp true`"
+    )
+    return Finding("clock", "failed", why)
 
 
 def datagrams(network: NetworkSection, has_seeds: bool, here: Collection[str], there: Collection[str]) -> list[Finding]:

@@ -259,5 +259,6 @@ def test_a_plain_mount_becomes_a_link_once_no_job_needs_it(everywhere: Cluster) 
         migrate(home, guest, 2, "om")
         restart("")
         wait_until_mounted_at("/mfs")
+        assert "/mfs is a plain mount" in says(home, "mosctl doctor 1")
         assert ask(guest, "read /mfs/here/tmp/which") == "node 2"
     wait_until_mounted_at(MOUNT_POINT)

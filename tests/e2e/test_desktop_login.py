@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 import pytest
 
+from migrated.core.reasons.placing import NotPlaced
 from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import FIRST_POINTS_ONLY, ask, migrate, read_line
 from tests.e2e.test_placed_recovery import end_standing_jail
@@ -56,6 +58,14 @@ def test_a_job_is_placed_and_moved_with_the_same_capabilities(lab: PlacedLab, lo
         assert not lab.ask("guests")["guests"]
 
 
+def test_a_job_stays_away_when_it_changes_a_file_through_proc(lab: PlacedLab) -> None:
+    """The kernel lets the shim follow that link only if it has the job's capabilities."""
+    with start(lab, *AMBIENT, *JOB) as job:
+        assert sets_of(job) == SETS[AMBIENT]
+        migrate(lab.home, job, 2)
+        assert ask(job, "chmod 600 /proc/self/fd/5 5>own && readlink /mfs/here") == "2"
+
+
 def test_a_job_with_another_capability_is_not_placed(lab: PlacedLab) -> None:
     with start(lab, *SSH, "--inh-caps=+wake_alarm,+net_raw", "mosrun", "-2", *JOB) as job:
         assert sets_of(job)[0] > WAKE_ALARM
@@ -73,6 +83,24 @@ def test_a_restarted_job_has_what_it_had_and_its_caller_has(lab: PlacedLab, save
     lab.home.path_of(f"/tmp/go-{job.pid}").touch()
     done = lab.home.run([*restarted, "mosrun", "--restart", f"/tmp/saved-{job.pid}"])
     assert parsed(done.stdout) == SETS[kept]
+
+
+def doctor(lab: PlacedLab, *shell: str) -> dict[str, str]:
+    """The checks that are not ok, with their states and texts."""
+    said = lab.home.run([*shell, "mosctl", "doctor", "--json"], directory="/tmp", check=False).stdout
+    findings = {one["check"]: one for one in json.loads(said)["data"]["findings"]}
+    wanted = (findings[check] for check in ("clock", "shell", "move", "placement"))
+    return {one["check"]: f"{one['state']}: {one['text']}" for one in wanted if one["state"] != "ok"}
+
+
+def test_the_doctor_names_what_keeps_the_jobs_of_its_shell_at_home(lab: PlacedLab) -> None:
+    assert doctor(lab, *AMBIENT) == {}
+    assert doctor(lab, *SSH, "--inh-caps=+net_raw") == {
+        "placement": f"failed: a test program of this shell ran at home: {NotPlaced.START_PRIVILEGED()}"
+    }
+    with_device = doctor(lab, *SSH, "sh", "-c", 'exec "$@" 7</dev/fuse', "sh")
+    assert ["/dev/fuse" in with_device[check] for check in ("move", "placement")] == [True, True]
+    assert "locked" in doctor(lab, *SSH, "nomig")["shell"]
 
 
 def test_a_job_is_recovered_with_the_same_capabilities(lab: PlacedLab) -> None:

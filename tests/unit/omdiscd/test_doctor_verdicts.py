@@ -97,3 +97,11 @@ def test_a_fuse_timeout_is_a_problem(tmp_path: Path) -> None:
     (problem,) = fuse_timeouts(tmp_path)
     assert problem.startswith("fs.fuse.max_request_timeout is 30,")
     assert "`sysctl fs.fuse.max_request_timeout=0`" in problem
+
+
+def test_clocks_that_differ_are_told_apart_from_slow_answers() -> None:
+    assert verdicts.clocks((100.0, 130.0), (101.0, 102.0)).state == "ok"
+    assert verdicts.clocks((100.0, 130.0), (128.0, 129.0)).state == "ok"
+    assert "60 s ahead of this node's" in verdicts.clocks((100.0, 101.0), (160.1, 160.9)).text
+    assert "60 s behind this node's" in verdicts.clocks((100.0, 101.0), (40.1, 40.9)).text
+    assert verdicts.clocks((100.0, 101.0), None).state == "skipped"
