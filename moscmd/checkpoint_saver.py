@@ -56,7 +56,7 @@ def start_saver(job: ProtectedJob, pidfd: int, claim: CheckpointClaim) -> None:
     The saver is not a child of the job, keeps only standard error open, and exits with the job.
     """
     saver, leads_session = _Saver(job, pidfd), os.getsid(0) == os.getpid()
-    saver.name_outside_peers()
+    saver.name_known_risks()
     claim.assign(job.pid)
     is_after_nohup = signal.signal(signal.SIGHUP, signal.SIG_IGN) == signal.SIG_IGN
     wait_for_list, listed = os.pipe()
@@ -100,8 +100,11 @@ class _Saver:
         self._gets_hangup = self._stays_listed = self._has_failed_save = False
         self._retry_at_s, self._retry_pause_s = math.inf, _FIRST_RETRY_S
 
-    def name_outside_peers(self) -> None:
-        """Say what the job shares with other processes.  Call it in `mosrun`, before the fork."""
+    def name_known_risks(self) -> None:
+        """Say what is plain at the start, such as a pipe to another process.  Call it in `mosrun`, before the fork."""
+        is_new = self._job.pid == os.getpid()  # a restart has given its own remarks
+        if is_new and self._job.path.startswith(("/tmp/", "/dev/shm/")):
+            self._warn(f"a reboot may remove {self._job.path}; choose a file in another folder.")
         try:
             sharing = request("checkpoint.surroundings", {"pid": self._job.pid})["sharing"]
         except MosixError as error:
@@ -109,7 +112,6 @@ class _Saver:
             return
         self._note["logs"] = sharing["logs"]
         self._problems["save"] = self._describe([], sharing["hazards"])
-        is_new = self._job.pid == os.getpid()  # a restart has given its own remarks
         if is_new and not sharing["hazards"] and not self._note["is_batch_job"]:
             clauses = [f"{clause}, which is not saved with it" for clause in sharing["remarks"]]
             clauses += [f"{clause}, so after a reboot it goes to {self._job.path}.out" for clause in sharing["streams"]]

@@ -44,7 +44,7 @@ def save_own_program(program: list[str], path: str, every_s: int | None, *, as_j
     with contextlib.ExitStack() as on_failure:
         with _as_refusal(outcome):
             on_failure.callback((claim := CheckpointClaim(path)).release)
-            is_free = not os.path.lexists(path) or run_program(["make-way", real_path])["is_done"]
+            is_free = not os.path.lexists(path) or _make_way(real_path)
         if not is_free:
             text = f"{path} exists, and the program was not started: go on with --restart, or remove the file."
             raise MosixError("exists", text, EXIT_OWN_FAULT)
@@ -54,6 +54,13 @@ def save_own_program(program: list[str], path: str, every_s: int | None, *, as_j
     name, advice = os.path.basename(program[0]), _advice(path, program)
     job = ProtectedJob(os.getpid(), name, real_path, every_s or DEFAULT_EVERY_S, tmpdir, advice, as_json)
     start_saver(job, os.pidfd_open(job.pid), claim)
+
+
+def _make_way(path: str) -> bool:
+    """Rename `path` if it is the checkpoint of a job that has finished."""
+    if (previous := run_program(["make-way", path])["renamed_to"]) and os.isatty(2):
+        warn(f"the job of {path} has ended, so this is a new start. Its checkpoint is kept as {previous}.")
+    return bool(previous)
 
 
 def _make_tmpdir(path: str) -> str:

@@ -49,7 +49,7 @@ def _carry_out(words: list[str]) -> dict[str, Any]:
         case ["finish", path]:
             return {"is_done": mark_finished(path)}
         case ["make-way", path]:
-            return {"is_done": make_way(path)}
+            return {"renamed_to": make_way(path)}
         case ["save", pid, path, "check"]:
             return check(int(pid), path)
         case ["save", pid, path, then]:

@@ -104,11 +104,10 @@ class Checkpoints:
         commands = {caller.pid, *([parent_of(caller.pid)] if is_writer else [])}
         # A shutdown may have ended the other writers of a log already.
         logs = {file for job in jobs if job.is_due or job in running for file in job.logs}
-        sharing = outside_sharing(pid, commands | {job.saver_pid for job in running}, logs)
-        if (own := next((job for job in running if job.pid == pid), None)) is None:
-            return KnownSurroundings(SaverSettings(), sharing, is_for_saver=False)
-        saver = SaverSettings(own.path, own.every_s, own.tmpdir, own.is_hung_up)
-        return KnownSurroundings(saver, sharing, is_for_saver=own.saver_pid == parent_of(caller.pid))
+        own = next((job for job in running if job.pid == pid), None)
+        saver = SaverSettings(own.path, own.every_s, own.tmpdir, own.is_hung_up) if own else SaverSettings()
+        sharing = outside_sharing(pid, commands | {job.saver_pid for job in running}, logs, saver.tmpdir)
+        return KnownSurroundings(saver, sharing, own is not None and own.saver_pid == parent_of(caller.pid))
 
     async def _tell_traits(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         return dict(msgspec.to_builtins(await self._traits.of_job(_own_job(caller, args).pid)))

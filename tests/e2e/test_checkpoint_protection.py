@@ -162,6 +162,11 @@ def test_no_boot_restarts_the_first_half_of_a_pipeline(desk: Desk) -> None:
     assert "(cat), which was not saved with it" in desk.restart(status=REFUSED).stderr
 
 
+def test_a_process_that_the_job_has_detached_is_named(desk: Desk) -> None:
+    job = desk.start(*MOSRUN, "sh", "-c", f"(({UNTIL_GO}) >/dev/null 2>&1 &); {WAIT}")
+    assert "need --force: it has started the detached process" in desk.save(job.pid, "checkpoint").stderr
+
+
 @pytest.mark.parametrize("count", [2, slow(64)])
 def test_jobs_with_one_log_go_on_after_a_shutdown_and_lose_no_line(desk: Desk, count: int) -> None:
     job = "echo $0 began; until [ -e busy ]; do sleep 1; done; until [ -e go-20 ]; do :; done; echo $0 ended"

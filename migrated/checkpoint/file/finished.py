@@ -25,12 +25,13 @@ def mark_finished(path: str) -> bool:
     return is_finished
 
 
-def make_way(path: str) -> bool:
-    """Rename the checkpoint of a finished job.  Returns False if it is another file, or would replace another file."""
+def make_way(path: str) -> str:
+    """Rename the checkpoint of a finished job, and return its new path; "" if either path has any other file."""
     previous = path + _PREVIOUS_SUFFIX
-    if is_possible := _is_finished(path) and (not os.path.lexists(previous) or _is_finished(previous)):
-        os.rename(path, previous)
-    return is_possible
+    if not _is_finished(path) or (os.path.lexists(previous) and not _is_finished(previous)):
+        return ""
+    os.rename(path, previous)
+    return previous
 
 
 def _is_finished(path: str) -> bool:

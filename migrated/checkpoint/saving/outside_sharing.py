@@ -13,10 +13,12 @@ from migrated.checkpoint.file.surroundings import OutsideSharing
 from migrated.core.deleted_suffix import DELETED
 from migrated.linux.poll import readable
 from migrated.linux.process_title import NAMES
+from migrated.linux.procfs import read_proc
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fds import Descriptor, open_flags, read_descriptors
 from migrated.probe.file_users import FileKey, all_pids, descends_from, mapped_files
 from migrated.probe.other_holders import descriptors_elsewhere, identity
+from migrated.probe.relatives import is_outside
 from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
 from migrated.probe.tree import PIPES, internal_pipes
 from migrated.probe.unix_diag import unix_sockets
@@ -27,12 +29,18 @@ _STREAMS = {0: "its standard input", 1: "its standard output", 2: "its standard 
 _ERRORS = 2
 
 
-def outside_sharing(root: int, ignored: Collection[int], known_logs: Collection[FileKey]) -> OutsideSharing:
+def outside_sharing(
+    root: int, ignored: Collection[int], known_logs: Collection[FileKey], tmpdir: str
+) -> OutsideSharing:
     """Blocks.  Raises ProcessVanished.
 
     `ignored`: the commands that save jobs, which inherit their streams.  `known_logs`: the `logs` of earlier results.
+    `tmpdir`: the TMPDIR that only this job has, or "".
     """
-    return _Search(root, ignored, known_logs).result
+    search = _Search(root, ignored, known_logs)
+    if tmpdir:
+        search.add_orphan(tmpdir)
+    return search.result
 
 
 class _Search:
@@ -50,6 +58,17 @@ class _Search:
             else:
                 self._judge_stream(pid, entry, link)
         self._judge_memory()
+
+    def add_orphan(self, tmpdir: str) -> None:
+        """A process that the job has left in the background is no longer its descendant, but still has its TMPDIR."""
+        variable = os.fsencode(f"TMPDIR={tmpdir}")
+        for pid in all_pids():
+            with contextlib.suppress(OSError):  # it has ended
+                is_users = os.stat(f"/proc/{pid}").st_uid == self._root.uid
+                has_variable = is_users and variable in read_proc(pid, "environ").split(b"\0")
+                if has_variable and is_outside(pid, self._pids) and (other := self._outsider(pid)):
+                    self.result.hazards.append(f"it has started the detached {_name(other)}")
+                    return
 
     def _candidates(self) -> dict[tuple[str, int], tuple[int, Descriptor]]:
         """The first descriptor for each access mode and each link that an outside process would show in /proc."""
