@@ -263,6 +263,16 @@ def test_an_interrupted_job_shows_how_it_is_restarted(visit: Walk) -> None:
     visit.shows(".checkpoints .copy", "mosrun --restart '/tmp/week 1' --every 1")
 
 
+def test_a_job_that_is_not_protected_shows_why(visit: Walk) -> None:
+    script = "mosrun --checkpoint /tmp/piped --every 1 sh -c 'until [ -e /tmp/seen ]; do sleep 1; done' | cat"
+    with visit.home.popen(["sh", "-c", script], user="om"):
+        visit.open("/")
+        for words in "not protected", "is a pipe to process":
+            visit.shows(".checkpoints tbody", words)
+        visit.browser.wait("return document.querySelector('.checkpoints [data-saved]')?.textContent", "its age")
+        visit.home.run(["touch", "/tmp/seen"])
+
+
 def test_another_user_can_look_and_is_told_why_changes_are_refused(visit: Walk) -> None:
     with served(visit.home, "om", PORT + 1) as address:
         theirs = Walk(visit.cluster, visit.browser, address.base, SCREENSHOTS)

@@ -4,6 +4,8 @@ import shutil
 
 from msgspec.structs import replace
 
+from migrated.checkpoint.file.reader import read_checkpoint
+from migrated.checkpoint.file.records import JobFate
 from omdiscd.lifecycle import reboot
 from omdiscd.migration.checkpoint_jobs import JobList
 from omprotocol.paths import Paths
@@ -15,6 +17,15 @@ def test_the_stored_list_of_an_earlier_boot_opens():
     (job,) = listed.read()
     assert (job.uid, job.path, job.every_s, job.standing()) == (1000, "/home/om/job.ckpt", 3600, "saved")
     assert listed.find(1000, "/home/om/job.ckpt") == job
+
+
+def test_what_a_shutdown_of_e5507c1e_has_stored_opens():
+    stored = TESTS / "samples/checkpoints/e5507c1e"
+    (job,) = JobList(stored).read()
+    with (stored / "job.ckpt").open("rb") as file:
+        checkpoint = read_checkpoint(file)
+    assert (job.path, job.every_s, job.standing()) == ("/home/user/old/job.ckpt", 600, "saved")
+    assert (checkpoint.job.pid, checkpoint.fate, checkpoint.surroundings.temporary) == (job.pid, JobFate.ENDED, [])
 
 
 def test_the_boot_leaves_a_job_that_was_restarted_while_it_waited_for_the_daemon(tmp_path, monkeypatch):
