@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real scorecard corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -82,6 +82,9 @@ conformance: setup-lab ## what holds when a process moves; ARGS=--write renews d
 
 real: setup-lab ## programs of Debian, moved while they work; ARGS=--write renews docs/conformance.md (root, installs)
 	$(BIN)/python -m tests.real $(ARGS)
+
+scorecard: setup-lab ## twenty current tools on a second node; ARGS="NAME --resume --untimed" (root, installs)
+	$(BIN)/python -m bench.scorecard $(ARGS)
 
 corpus: setup-lab ## Debian's packages, built on three nodes and compared; ARGS="NAME --stress SEED" (root, installs)
 	$(BIN)/python -m tests.corpus $(ARGS)

@@ -64,6 +64,8 @@ def timed(nodes: Sequence[Node], command: str, programs: Collection[str] | None 
     began = time.monotonic()
     output = shell(nodes[0], command)
     seconds = time.monotonic() - began
+    if programs is None:  # workers may end after their parent, and are recorded only then
+        nodes[0].run(["timeout", "20", "pidwait", "--uid", str(ORDINARY_UID)], check=False)
     used_s = [
         cpu_s_of(node.path_of(_FILE).read_bytes()[offset:], programs)
         for node, offset in zip(nodes, offsets, strict=True)

@@ -1,4 +1,4 @@
-"""The tools with which openMosix is compared: distcc, icecream, and GNU parallel over ssh.
+"""The tools with which openMosix is compared: distcc and icecream.
 
 Their servers run in a virtual cluster, with node 1 as the client, and end with the cluster at the latest.
 """
@@ -17,8 +17,8 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.node_root import ORDINARY_HOME
 
-DISTCC, ICECREAM, PARALLEL = "distcc", "icecream", "parallel over ssh"
-PACKAGES = {DISTCC: ("distcc",), ICECREAM: ("icecc",), PARALLEL: ("parallel", "openssh-server", "openssh-client")}
+DISTCC, ICECREAM = "distcc", "icecream"
+PACKAGES = {DISTCC: ("distcc",), ICECREAM: ("icecc",)}
 _DISTCC_SLOTS = 4
 _DISTCC_HOME_COMPILES_BELOW = 8
 """From so many nodes on, preprocessing for the others takes all of node 1."""
@@ -33,16 +33,6 @@ _AS_IF_IDLE = (
 )
 """/proc/stat counts the work of all nodes, so iceccd would take an idle node for a busy one."""
 _TOOLCHAIN = f"{ORDINARY_HOME}/toolchain.tar"
-_SSH_PORT = 2222
-_SSH_CONFIG = f"""\
-Port {_SSH_PORT}
-IdentityFile {ORDINARY_HOME}/key
-UserKnownHostsFile /dev/null
-StrictHostKeyChecking no
-LogLevel ERROR
-"""
-OVER_SSH = f"parallel --will-cite -M -S 2/:,'2/ssh -F {ORDINARY_HOME}/ssh_config node2'"
-"""Runs two jobs at a time on each of the nodes 1 and 2."""
 
 
 def with_distcc(make: str, nodes: int) -> str:
@@ -88,16 +78,6 @@ def icecream(cluster: Cluster) -> Iterator[None]:
         names = " ".join(f"node{host.number}" for host in hosts)
         shell(home, f"echo 'int first;' >first.c; printf '%s\\n' {names} | xargs -P0 -I{{}} env {compile_on}")
         yield
-
-
-def start_sshd(home: Node, host: Node) -> None:
-    """Let the ordinary user of `home` log in at `host`."""
-    keys = "cat >ssh_config; ssh-keygen -q -t ed25519 -N '' -f key; cat key.pub"
-    public_key = shell(home, keys, _SSH_CONFIG.encode())
-    options = f"-h $PWD/host_key -p {_SSH_PORT} -oAuthorizedKeysFile=$PWD/keys -oStrictModes=no -oPidFile=none"
-    server = f"cat >keys; ssh-keygen -q -t ed25519 -N '' -f host_key; /usr/sbin/sshd -f /dev/null {options}"
-    # If it replaced the shell, it would lead a session, take itself for a daemon, and stay in the foreground.
-    shell(host, f"{server}; exit", public_key.encode())
 
 
 def _toolchain() -> Path:

@@ -1,4 +1,4 @@
-"""The source trees that the benchmarks build or read.  Each `install_` function puts one into a node."""
+"""The source trees that the benchmarks build.  Each `install_` function puts one into a node."""
 
 from __future__ import annotations
 
@@ -40,15 +40,6 @@ pub fn f{0}(words: &[u64]) -> u64 {{
 }}
 """
 _CRATE_FUNCTIONS = 8
-_MAKE_TREE = """\
-import os, sys
-for number in range(int(sys.argv[1])):
-    directory = f"tree/{number // 10_000}/{number // 100}"
-    if number % 100 == 0:
-        os.makedirs(directory)
-    with open(f"{directory}/{number}", "w") as file:
-        file.write(f"{number}\\n" * 200)
-"""
 
 
 def install_lua(node: Node, copies: int = 1) -> None:
@@ -63,17 +54,6 @@ def install_cxx(node: Node, units: int) -> None:
     shell(node, f"bash -es {units}", _MAKE_CXX.encode())
 
 
-def install_hello(node: Node) -> None:
-    """`hello`: GNU Hello, whose configure script runs several hundred checks."""
-    shell(node, "mkdir hello; tar -xzf - -C hello --strip-components=1", source_of("hello").read_bytes())
-
-
-def install_googletest(node: Node) -> None:
-    """`gtest`: a build directory for ninja, of GoogleTest and its samples."""
-    options = "-G Ninja -DBUILD_GMOCK=OFF -Dgtest_build_samples=ON"
-    shell(node, f"cp -r /usr/src/googletest .; cmake -S googletest -B gtest {options}")
-
-
 def install_crates(node: Node, count: int) -> None:
     """`crates`: a Cargo workspace of generated libraries."""
     code = "".join(map(_CRATE_FUNCTION.format, range(1, _CRATE_FUNCTIONS + 1)))
@@ -81,11 +61,6 @@ def install_crates(node: Node, count: int) -> None:
     each = f'mkdir -p c$n/src; cp lib.rs c$n/src; printf "{manifest}" >c$n/Cargo.toml'
     shell(node, f"mkdir crates; cd crates; cat >lib.rs; for n in $(seq {count}); do {each}; done", code.encode())
     shell(node, "cat >crates/Cargo.toml", b'[workspace]\nmembers = ["c*"]\n')
-
-
-def install_tree(node: Node, files: int) -> None:
-    """`tree`: so many small files, 100 in a directory."""
-    shell(node, f"/usr/bin/python3 - {files}", _MAKE_TREE.encode())
 
 
 def source_of(package: str) -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import statistics
+import textwrap
 from collections import Counter
 from collections.abc import Collection
 from pathlib import Path
@@ -10,11 +11,15 @@ from typing import Any
 
 import msgspec
 
+from balancer.lifetimes import LAUNCHER
 from balancer.simulate.plot import bar_chart
+from omdiscd.following.advice import NOT_LEARNED
 from omprotocol.reason import HOME_HAD_ROOM
 
 ALONE, OURS, LIMIT = "one node", "two nodes, openMosix", "one node, two cores"
 _WANTED_AWAY, _WANTED_OF_LIMIT, _LEAST_SPEEDUP = 0.35, 0.8, 0.95
+_OF_IDLE_PROCESSES = (NOT_LEARNED, LAUNCHER, "move one by one")
+_CAUSE_CHARACTERS = 130
 _HEADS = ("entry", "result", "away", "one node", "speed-up", "limit", "main cause of staying or recall")
 
 
@@ -78,14 +83,18 @@ def resume(path: Path, conditions: str) -> Scorecard:
 
 
 def main_cause(programs: list[dict[str, Any]]) -> str:
-    """The cause that concerns the most CPU time, among the programs in a report of `mostime --json`."""
+    """The cause that concerns the most CPU time, among the programs in a report of `mostime --json`.
+
+    The report has no CPU time for each cause, so the idle helpers of a pool would weigh as much as its workers.
+    Causes that are typical of such helpers therefore come last.
+    """
     cpu_ms: Counter[str] = Counter()
     for program in programs:
         for cause in program["causes"]:
             if cause.get("code") != HOME_HAD_ROOM:
                 share = cause["runs"] / max(program["runs"], 1)
                 cpu_ms[f"{cause['what']}: {cause['why']}"] += round(1000 * share * sum(program["cpu_s"].values()))
-    return max(cpu_ms, key=cpu_ms.__getitem__, default="")
+    return max(cpu_ms, key=lambda cause: (not cause.endswith(_OF_IDLE_PROCESSES), cpu_ms[cause]), default="")
 
 
 def table(scores: Collection[Score]) -> str:
@@ -106,7 +115,13 @@ def _cells(score: Score) -> list[str]:
     speedups = [f"{one:.2f}" for one in score.speedups().values()]
     times = [f"{score.seconds(ALONE):.1f} s", *speedups] if speedups else [""] * 3
     cause = statistics.mode(run.cause for run in score.runs[OURS])
-    return [score.name, score.verdict, f"{100 * score.share_away:.0f} %", *times, cause]
+    return [
+        score.name,
+        score.verdict,
+        f"{100 * score.share_away:.0f} %",
+        *times,
+        textwrap.shorten(cause, _CAUSE_CHARACTERS),
+    ]
 
 
 def plot(scores: Collection[Score]) -> str:

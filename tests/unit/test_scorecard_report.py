@@ -1,0 +1,53 @@
+"""The table of the scorecard, its main causes, and the file from which it resumes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from bench.scorecard.report import ALONE, LIMIT, OURS, Score, Scorecard, ScoredRun, main_cause, plot, resume, table
+from omdiscd.following.advice import NOT_LEARNED
+
+
+def score(name: str, ours: ScoredRun) -> Score:
+    alone = [ScoredRun(seconds, "same") for seconds in (9.0, 10.0, 30.0)]
+    return Score(name, {ALONE: alone, OURS: [ours], LIMIT: [ScoredRun(5.0, "same")]})
+
+
+SCORES = [
+    score("fast", ScoredRun(6.25, "same", share_away=0.4)),
+    score("slow", ScoredRun(12.5, "same", cause="stayed: why")),
+    score("wrong", ScoredRun(5.0, "other")),
+    score("failed", ScoredRun(0.0, "")),
+]
+
+
+def test_only_equal_results_get_a_speed_up() -> None:
+    assert table(SCORES).splitlines()[2:] == [
+        "| fast | equal | 40 % | 10.0 s | 1.60 | 2.00 |  |",
+        "| slow | equal | 0 % | 10.0 s | 0.80 | 2.00 | stayed: why |",
+        "| wrong | DIFFERENT | 0 % |  |  |  |  |",
+        "| failed | FAILED | 0 % |  |  |  |  |",
+        "",
+        "Entries: 4; equal results: 2; at least 35 % away: 1; at least 0.8 of the limit: 1; below 0.95: 1.",
+    ]
+    assert [name for name in ("fast", "wrong") if name in plot(SCORES)] == ["fast"]
+
+
+def test_the_main_cause_is_that_of_the_workers() -> None:
+    def program(cpu_s: float, causes: dict[str, int]) -> dict[str, object]:
+        listed = [{"what": "stayed", "why": why, "runs": runs} for why, runs in causes.items()]
+        return {"runs": sum(causes.values()), "cpu_s": {"0": cpu_s}, "causes": listed}
+
+    assert main_cause([program(1, {"a device": 50}), program(30, {NOT_LEARNED: 3, "a lock": 1})]) == "stayed: a lock"
+
+
+def test_it_resumes_only_under_the_same_conditions(tmp_path: Path) -> None:
+    (card := Scorecard("30 s", {one.name: one for one in SCORES})).save(path := tmp_path / "results.json")
+    assert resume(path, "30 s") == card
+    with pytest.raises(ValueError, match="was begun with 30 s"):
+        resume(path, "10 s")
+    path.write_text("[]")
+    with pytest.raises(ValueError, match="is not a scorecard"):
+        resume(path, "30 s")
