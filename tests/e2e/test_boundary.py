@@ -301,6 +301,16 @@ def test_a_process_away_reads_its_start_time_and_cpu_time_as_at_home(home):
             assert ask(process, "(file.read().split()[21], file.close())[0]") == started
 
 
+def test_a_process_counts_its_descriptors_away_and_identifies_its_sockets_at_home(home):
+    count, link = "len(os.listdir(f'/proc/{os.getpid()}/fd'))", "os.readlink(f'/proc/{os.getpid()}/fd/{sock.fileno()}')"
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        ask(process, "(sock := socket.create_server(('127.0.0.1', 0)))")
+        before = ask(process, count), ask(process, link)
+        migrate(home, process, 2)
+        assert (ask(process, count), ask(process, IS_IN_JAIL)) == (before[0], "True")
+        assert (ask(process, link), ask(process, IS_IN_JAIL)) == (before[1], "False")
+
+
 def test_a_process_finds_the_start_time_of_its_child_unchanged(home):
     start_of = "open(f'/proc/{%s}/stat').read().split()[21]"
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:

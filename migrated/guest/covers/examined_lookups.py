@@ -7,7 +7,8 @@ has no covers, and needs home for /proc/net too.
 
 A move also changes the start time of a process and the inode numbers of its sockets.  Programs that look after
 processes by their PIDs keep those numbers to know them again, so they need home before they read one.  Only the
-start time that a process has at home can be shown to it here: see process_stat.py.
+start time that a process has at home can be shown to it here: see process_stat.py.  A process may list its own
+descriptors, as monitors do to count them, and needs home only to read the link of a socket.
 
 The hooks in a C library (resources/identity/) ask only after a result that leaves a doubt: see QUESTION_FLAGS.  Of a
 program that makes its system calls itself, as one of Go does, each lookup is examined: see `syscall_table.LOOKUPS`.
@@ -35,12 +36,14 @@ from migrated.linux.credentials import acting_as
 from migrated.linux.procfs import has_other_user_namespace, read_path_argument
 from migrated.linux.seccomp_notify import NEWFSTATAT, InterceptedCall
 from migrated.linux.syscalls import open_on_mount
+from migrated.probe.fds import COUNTER
 from migrated.probe.maps import own_id, read_status
 
 _NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
 _PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
 _NETWORK: Final = re.compile(r"/proc(/\d+(/task/\d+)?)?/net")
 _WITH_NUMBERS: Final = re.compile(rb"/proc/(\d+|self(?=/stat))/(stat|fd)/?")
+_DESCRIPTOR: Final = re.compile(rb"/proc/(\d+)/fd/(\d+)")
 _ALIASES: Final = f"/{KERNEL_DIRECTORY}/"
 _AT_SYMLINK_NOFOLLOW: Final = 0x100
 _AT_FLAGS: Final = {"newfstatat": 3, "statx": 2, "faccessat2": 3}
@@ -87,7 +90,7 @@ def examine(call: InterceptedCall, originals: Container[int], *, is_local: bool)
         if is_local and has_other_user_namespace(call.tid):
             return None  # a sandbox, which has other processes than home's
         lookup = _decode(call)
-        return _need_of_numbers(lookup, originals) or _examine(lookup, is_local=is_local)
+        return _need_of_numbers(lookup, originals) or _need_of_socket(lookup) or _examine(lookup, is_local=is_local)
     except (OSError, OverflowError, KeyError, ProcessGone):
         return None  # the kernel reports the error
 
@@ -133,6 +136,8 @@ def _need_of_numbers(lookup: _Lookup, originals: Container[int]) -> HomeNeed | O
     own = own_id(status, "NStgid")
     if found[2] == b"stat" and found[1] in (b"self", b"%d" % own) and own in originals:
         return OwnStat(int(status["Tgid"]), own)
+    if found.groups() == (b"%d" % own, b"fd"):
+        return None
     if found[1] == b"self":
         return None  # a child that was forked away, and does not know itself by its PID
     proc = f"/proc/{lookup.tid}/root/proc"
@@ -142,6 +147,15 @@ def _need_of_numbers(lookup: _Lookup, originals: Container[int]) -> HomeNeed | O
     except FileNotFoundError:
         return None  # home may lack it too
     return HomeNeed(f"use {lookup.path.decode()}")
+
+
+def _need_of_socket(lookup: _Lookup) -> HomeNeed | None:
+    """For a readlink(2) of one of the caller's sockets by its PID.  An eventfd may stand for a dormant socket."""
+    found = _DESCRIPTOR.fullmatch(lookup.path) if lookup.verb == "readlink" else None
+    if found is None or int(found[1]) != own_id(read_status(lookup.tid), "NStgid"):
+        return None
+    is_socket = os.readlink(f"/proc/{lookup.tid}/fd/{int(found[2])}").startswith(("socket:", COUNTER))
+    return HomeNeed(f"use {lookup.path.decode()}") if is_socket else None
 
 
 def _walk(lookup: _Lookup, start: int, served: int, opened: contextlib.ExitStack) -> HomeNeed | None:

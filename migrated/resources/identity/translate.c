@@ -281,6 +281,13 @@ static int has_opened_jail(long fd, const char *path, long flags) {
     return status.inode == 1 || (hints & PROCESS_FILE && !status.bytes) || (hints & NUMBERED && hints & HAS_NUMBERS);
 }
 
+/* Whether a link names an open file of sysfs by its alias, or is below /proc/PID and leads to no path. */
+static int is_link_of_jail(const char *path, const char *text, long bytes) {
+    int at = prefix_length(path, "/proc/");
+    if (at && path[at] >= '1' && path[at] <= '9' && *text != '/') return 1;
+    return bytes >= (long)sizeof KERNEL_DIRECTORY && prefix_length(text, KERNEL_DIRECTORY);
+}
+
 /* Returns the result of a call that has returned `result`. If that may be the jail's, the guest shim examines the path
  * (guest/covers/examined_lookups.py), and the call is repeated, perhaps at home. */
 static long after_lookup(const struct registers *asked, long result) {
@@ -291,8 +298,8 @@ static long after_lookup(const struct registers *asked, long result) {
     if (result == -ENOENT) is_in_doubt = hints_in(path) & NUMBERED || is_led_away(directory, path);
     else if (result == -EACCES) is_in_doubt = is_open || number == EXECVE;
     else if (is_open) is_in_doubt = result >= 0 && has_opened_jail(result, path, flags);
-    else if ((number == READLINK || number == READLINKAT) && result >= (long)sizeof KERNEL_DIRECTORY)
-        is_in_doubt = prefix_length((char *)(number == READLINK ? asked->rsi : asked->rdx), KERNEL_DIRECTORY);
+    else if ((number == READLINK || number == READLINKAT) && result > 0)
+        is_in_doubt = is_link_of_jail(path, (char *)(number == READLINK ? asked->rsi : asked->rdx), result);
     if (!is_in_doubt) return result;
     if (is_open && result >= 0) call(&(struct registers){.rax = CLOSE, .rdi = result}, 0);
     struct registers question = {NEWFSTATAT, directory, (long)path, number, QUESTION_FLAGS, flags, 0, 0};
