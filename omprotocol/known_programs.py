@@ -46,8 +46,8 @@ class ProgramProfile(NamedTuple):
     """Suffixes of files that it maps for writing, and that nobody uses until it has renamed them."""
     replaces: tuple[bytes, ...] = ()
     """Suffixes of files that it looks up only to replace them."""
-    optional_counters: tuple[str, ...] = ()
-    """Beginnings of the directories of shared counters that it can do without, and that nobody watches."""
+    optional_counters: str = ""
+    """A pattern for the paths of shared counters that it can do without, and that nobody watches."""
     probes_tcp: bool = False
     """It creates TCP sockets only to see which protocols exist."""
     polls_cgroup: bool = False
@@ -115,7 +115,14 @@ _ROWS: Final = (
     ("make|gmake|ninja|samu|xargs|find|cargo|go|cmake|ctest", ProgramProfile(can_be_learned=False)),
     # Every Java virtual machine does this, but another program may use the network, or be watched with jstat.  HotSpot
     # ignores TMPDIR.  It reads the memory limit every 20 ms, to choose the number of its JIT threads.
-    ("bin/javac", ProgramProfile(optional_counters=("/tmp/hsperfdata_",), probes_tcp=True, polls_cgroup=True)),
+    ("bin/javac", ProgramProfile(optional_counters="/tmp/hsperfdata_.*", probes_tcp=True, polls_cgroup=True)),
+    # All runs of one of Go's tools map the same file of usage statistics: openMapped in golang.org/x/telemetry.
+    # They also map the packages that they import, from the build's directory or its cache.
+    (
+        r"pkg/tool/linux_amd64/\w+",
+        ProgramProfile(optional_counters=r".*/go/telemetry/local/.*\.count", maps_finished=("/_pkg_.a", "-d")),
+    ),
+    ("pkg/tool/linux_amd64/compile", ProgramProfile(is_worth_placing=True, waits_for_room=True)),
     ("xz|unxz|lzma|unlzma", ProgramProfile(compares_devices=True)),
     ("python[^/]*", ProgramProfile(imports_modules=True)),
     _interpreters("python|pypy", b"-W", b"-X"),

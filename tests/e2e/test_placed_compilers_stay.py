@@ -57,6 +57,13 @@ name = next(one for one in ("/sys/fs/cgroup/cpu.stat", "/sys/fs/cgroup/unified/c
 before = open(name).read()
 print("read", flush=True); input(); print(open(name).read() == before, flush=True); input()
 """
+LIKE_GO = """
+import contextlib, mmap, os
+os.makedirs("go/telemetry/local"); open("_pkg_.a", "w").write("package")
+with contextlib.suppress(OSError), open(os.path.abspath("go/telemetry/local/compile.v1.count"), "w+") as counters:
+    counters.truncate(1); mmap.mmap(counters.fileno(), 1)
+print(mmap.mmap(os.open("_pkg_.a", os.O_RDONLY), 0, prot=mmap.PROT_READ).read().decode(), flush=True); input()
+"""
 CONNECTS = """
 import errno, socket
 client = socket.socket(); client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -123,6 +130,12 @@ def test_a_module_that_is_half_written_comes_home(home: Node) -> None:
         assert process.pid in jobs(home)
         home.run(["migrate", str(process.pid), "home"])
         assert ask(process, "") == "ab"
+
+
+def test_the_compiler_of_go_maps_its_imports_away_and_does_without_its_counters(home: Node) -> None:
+    with placed_shell(home) as process:
+        assert ask(process, python_named(home, "pkg/tool/linux_amd64/compile", LIKE_GO)[1]) == "package"
+        assert process.pid in jobs(home)
 
 
 @pytest.mark.parametrize(("name", "is_same"), [("javac", "True"), ("java", "False")])

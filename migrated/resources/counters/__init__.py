@@ -1,1 +1,1 @@
-"""Keeps a placed program away while its virtual machine sets up its performance counters."""
+"""Keeps a placed program away while it sets up counters that it can do without."""

@@ -1,4 +1,4 @@
-"""The resource kind for the counters that a Java virtual machine keeps in a shared file, for jps and jstat.
+"""The resource kind for counters in a shared file: those of a Java virtual machine, and Go's usage statistics.
 
 That mapping causes a recall.  A placed program does without it if its profile allows that.
 """

@@ -1,15 +1,17 @@
-"""Keeps a program's virtual machine away from the directory of the counters.
+"""Keeps a program away from the files of its optional counters.
 
-Every new virtual machine opens and locks all files there, to find stale ones.  If it cannot create its own, it keeps
-its counters in memory and says nothing.
+If it cannot create its file, it keeps its counters in memory and says nothing.  A new Java virtual machine also locks
+all other files in that directory, to find stale ones.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import re
 
 from migrated.core.x86 import Call
+from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import OPENAT, InterceptedCall, answer
 from migrated.probe.status import read_profile
 from migrated.resources.interface.guest_side import GuestSide
@@ -21,13 +23,20 @@ class PlacedCounters(GuestSide):
     def intercept(self, listener: int, call: InterceptedCall) -> bool:
         if not (counters := read_profile(call.tid).optional_counters):
             return False
-        if call.number == OPENAT and call.integer(2) & os.O_CREAT and _link(call, "cwd").startswith(counters):
+        if call.number == OPENAT and call.integer(2) & os.O_CREAT and re.fullmatch(counters, _opened_path(call)):
             answer(listener, call, errno.EROFS)
-        elif call.number == Call.FLOCK and _link(call, f"fd/{call.integer(0)}").startswith(counters):
+        elif call.number == Call.FLOCK and re.fullmatch(counters, _link(call, f"fd/{call.integer(0)}")):
             answer(listener, call, errno.EWOULDBLOCK)  # while it held the lock, the file's creator could not get it
         else:
             return False
         return True
+
+
+def _opened_path(call: InterceptedCall) -> str:
+    try:
+        return os.path.join(_link(call, "cwd"), os.fsdecode(read_path_argument(call.tid, call.words[1])))
+    except (OSError, OverflowError):  # a bad address, which the kernel reports
+        return ""
 
 
 def _link(call: InterceptedCall, name: str) -> str:
