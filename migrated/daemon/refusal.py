@@ -26,12 +26,12 @@ _HARMLESS_DEVICES = ("/dev/shm/", "/dev/zero", "/dev/null")
 _SHOWN = 4
 
 
-def refusal(pid: int, reasons: Sequence[str], exit_status: int) -> MosixError:
+def refusal(pid: int, reasons: Sequence[str], exit_status: int, *, is_home: bool = True) -> MosixError:
     """Return the error "unmovable" for the survey's `reasons` (at least one).  May read the maps of all processes."""
     typed = [one if isinstance(one, Reason) and one.code != UNKNOWN else from_text(str(one), pid) for one in reasons]
     detailed = [_detailed(pid, reason) for reason in typed]
     line = listed(detailed)
-    stays = "" if Why.ENDED.is_among(typed) else STAYS
+    stays = "" if Why.ENDED.is_among(typed) else STAYS if is_home else "It keeps running on its host."
     sentences = (f"Process #{pid} is unmovable: {line}.", stays, line.advice)
     error = MosixError("unmovable", " ".join(filter(None, sentences)), exit_status)
     error.reasons = detailed

@@ -295,7 +295,8 @@ class Migration:
         except Exception as error:
             self._report_attempt(attempt.failed(error))
             if isinstance(error, MosixError) and error.code == "unmovable" and error.reasons and not by_balancer:
-                raise await asyncio.to_thread(refusal, pid, error.reasons, error.exit_status) from None
+                is_home = attempt.origin == self._node.number
+                raise await asyncio.to_thread(refusal, pid, error.reasons, error.exit_status, is_home=is_home) from None
             raise
         if not report.get("already"):
             self._report_attempt(attempt.done(report))
