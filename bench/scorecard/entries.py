@@ -78,21 +78,21 @@ def entries(tasks: int) -> list[Entry]:
             "make -C cxx -j4",
             "cat cxx/src/*.o",
             f"echo '{_CXX_MAKEFILE}' >cxx/Makefile",
-            partial(projects.install_cxx, units=math.ceil(tasks * 0.6)),
+            partial(projects.install_cxx, units=tasks),
         ),
         Entry(
             "ccache",
             COMPILERS,
             "make -C lua -j4 CC='ccache clang'",
             "cat lua/*/*.o",
-            install=partial(projects.install_lua, copies=math.ceil(tasks / 15)),
+            install=partial(projects.install_lua, copies=math.ceil(tasks / 8)),
         ),
         Entry(
             "cargo",
             COMPILERS,
             "cargo build --release --offline --manifest-path crates/Cargo.toml",
             "cat crates/target/release/*.rlib",
-            install=partial(projects.install_crates, count=math.ceil(tasks / 2)),
+            install=partial(projects.install_crates, count=math.ceil(tasks * 0.75)),
         ),
         Entry(
             "go", COMPILERS, "go build -p 4 main.go", "cat main", install=partial(_install_go, imports=1 + tasks // 9)
