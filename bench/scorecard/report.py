@@ -86,7 +86,7 @@ def main_cause(programs: list[dict[str, Any]]) -> str:
     """The cause that concerns the most CPU time, among the programs in a report of `mostime --json`.
 
     The report has no CPU time for each cause, so the idle helpers of a pool would weigh as much as its workers.
-    Causes that are typical of such helpers therefore come last.
+    Causes that are typical of such helpers therefore come last.  Of two equal causes, a return comes first.
     """
     cpu_ms: Counter[str] = Counter()
     for program in programs:
@@ -94,7 +94,11 @@ def main_cause(programs: list[dict[str, Any]]) -> str:
             if cause.get("code") != HOME_HAD_ROOM:
                 share = cause["runs"] / max(program["runs"], 1)
                 cpu_ms[f"{cause['what']}: {cause['why']}"] += round(1000 * share * sum(program["cpu_s"].values()))
-    return max(cpu_ms, key=lambda cause: (not cause.endswith(_OF_IDLE_PROCESSES), cpu_ms[cause]), default="")
+
+    def rank(cause: str) -> tuple[bool, int, bool]:
+        return not cause.endswith(_OF_IDLE_PROCESSES), cpu_ms[cause], not cause.startswith("stayed")
+
+    return max(cpu_ms, key=rank, default="")
 
 
 def table(scores: Collection[Score]) -> str:
