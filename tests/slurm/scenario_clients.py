@@ -17,7 +17,7 @@ CLIENTS = CHECKOUT / "build/slurm-clients/bin"
 WORKFLOWS = Path(__file__).with_name("workflows")
 COMMANDS = {
     "submitit": "python with_submitit.py",
-    "dask": "DASK_DISTRIBUTED__ADMIN__SYSTEM_MONITOR__INTERVAL=1d python with_dask.py",
+    "dask": "python with_dask.py",
     "snakemake": "snakemake --executor slurm --jobs 3 --slurm-status-command squeue",
 }
 
