@@ -36,16 +36,17 @@ _TOOLCHAIN = f"{ORDINARY_HOME}/toolchain.tar"
 
 
 def with_distcc(make: str, nodes: int) -> str:
-    """A make command, changed to compile with distcc on the first `nodes` nodes."""
+    """A make command, changed to compile with distcc on the first `nodes` nodes, with the -j that distcc advises."""
     hosts = [f"node{number}/{2 if nodes == 2 else _DISTCC_SLOTS}" for number in range(2, nodes + 1)]
     if nodes < _DISTCC_HOME_COMPILES_BELOW:
         hosts.insert(0, "localhost/2")
-    return f"DISTCC_HOSTS='{' '.join(hosts)}' DISTCC_FALLBACK=0 {make} CC='distcc gcc'"
+    variables = f"DISTCC_HOSTS='{' '.join(hosts)}' DISTCC_FALLBACK=0"
+    return f"{variables} {make} -j$({variables} distcc -j) CC='distcc gcc' CXX='distcc g++'"
 
 
-def with_icecream(make: str) -> str:
-    """A make command, changed to compile with icecream."""
-    return f"ICECC_VERSION={_TOOLCHAIN} {make} CC='icecc gcc'"
+def with_icecream(make: str, nodes: int) -> str:
+    """A make command, changed to compile with icecream.  Its README advises as many jobs as the cluster can serve."""
+    return f"ICECC_VERSION={_TOOLCHAIN} {make} -j{_ICECREAM_SLOTS * nodes} CC='icecc gcc' CXX='icecc g++'"
 
 
 def start_distcc(home: Node, hosts: list[Node]) -> None:
@@ -57,8 +58,8 @@ def start_distcc(home: Node, hosts: list[Node]) -> None:
 
 @contextlib.contextmanager
 def icecream(cluster: Cluster) -> Iterator[None]:
-    """Run the scheduler on node 1 and iceccd on all nodes.  Blocks until every host has node 1's compiler."""
-    home, *hosts = cluster.nodes.values()
+    """Run the scheduler on node 1 and iceccd on all nodes.  Blocks until all have logged in."""
+    home = cluster.nodes[1]
     home.path_of(_TOOLCHAIN).write_bytes(_toolchain().read_bytes())
     with contextlib.ExitStack() as servers:
 
@@ -74,9 +75,6 @@ def icecream(cluster: Cluster) -> Iterator[None]:
         for node in cluster.nodes.values():
             serve(node, "iceccd", "--scheduler-host", home.address, "-m", str(_ICECREAM_SLOTS))
         home.wait_for(lambda: log.read_text().count("login node") >= len(cluster.nodes), "icecream's nodes")
-        compile_on = f"ICECC_VERSION={_TOOLCHAIN} ICECC_PREFERRED_HOST={{}} icecc gcc -c first.c -o first-{{}}.o"
-        names = " ".join(f"node{host.number}" for host in hosts)
-        shell(home, f"echo 'int first;' >first.c; printf '%s\\n' {names} | xargs -P0 -I{{}} env {compile_on}")
         yield
 
 

@@ -12,12 +12,19 @@ from omlab.node_root import CHECKOUT
 CACHE = CHECKOUT / "build/bench"
 C_COMPILER = ("gcc", "cc1", "as")
 """The processes of a gcc run."""
+CXX_COMPILER = ("g++", "cc1plus", "as")
 LUA_FILES = 34
 LUA_FLAGS = "-std=gnu99 -O2 -Wall -Wextra -DLUA_COMPAT_5_3 -DLUA_USE_LINUX"
 _LUA_MAKEFILE = f"""\
 CC = gcc
 CFLAGS = {LUA_FLAGS}
 all: $(patsubst %.c,%.o,$(sort $(wildcard */*.c)))
+"""
+_COPY_GOOGLETEST = """\
+mkdir -p units/1; cd units; cp -r /usr/src/googletest/google{test,mock}/{include,src} .
+cp src/*.cc /usr/src/googletest/googletest/samples/* 1; rm 1/*-all.cc src/*.cc
+for n in $(seq 2 $1); do cp -r 1 $n; done
+echo 'CXXFLAGS = -O2 -I. -Iinclude' >Makefile
 """
 _CXX_DIRECTORIES, _CXX_HEADERS = 12, 300
 CXX_FLAGS = " ".join(["-O1", *(f"-Iinc{number}" for number in range(_CXX_DIRECTORIES))])
@@ -52,6 +59,11 @@ def install_lua(node: Node, copies: int = 1) -> None:
 def install_cxx(node: Node, units: int) -> None:
     """`cxx`: the C++ files src/u0.cc and so on.  Each reads many small headers, which CXX_FLAGS find."""
     shell(node, f"bash -es {units}", _MAKE_CXX.encode())
+
+
+def install_googletest_units(node: Node, copies: int) -> None:
+    """`units`: so many copies of the C++ files of GoogleTest, GoogleMock and their samples, and a Makefile."""
+    shell(node, f"bash -es {copies}", _COPY_GOOGLETEST.encode())
 
 
 def install_crates(node: Node, count: int) -> None:

@@ -1,99 +1,134 @@
-"""The speed-up of an unchanged `make -j` against the number of nodes, beside distcc and icecream.
+"""The speed of an unchanged `make -j` under openMosix, relative to distcc and icecream.
 
-    python -m bench.scaling [--nodes 2,4,8,16] [--peers distcc,icecream] [--rounds N] [--copies N] [--gigabit]
+    python -m bench.scaling [--nodes 2,4,8] [--projects c,c++] [--peers distcc,icecream] [--rounds N] [--gigabit]
     python -m bench.scaling --load FILE... --plot FILE
 
-The nodes share two cores, so each gets a CPU quota.  Their /usr differ.  The build compiles copies of Lua, with three
-jobs for each node.  Each round has a new cluster, so openMosix has no link open and no file cached; it knows
-compilers by name.  The other tools run while no daemon of openMosix does, and icecream has sent its compiler to the
-hosts beforehand.  The limit is one node with the quotas of all.  The methods change their order from round to round,
-all objects are compared, and the table shows medians.  Needs root, two idle cores, and Debian's packages that it names
-when they are missing.  One round of 8 nodes takes about three minutes.
+The speed of a machine drifts by more than the tools differ.  So openMosix and one peer build at the same time, each on
+a new cluster of its own, with equal CPU quotas on the same cores.  Both get the files in the same order, which each
+round shuffles anew.  Neither has compiled anything before its first build; then the build is repeated.  All objects are
+compared.  Needs root, an idle machine, and Debian's packages that it names when they are missing.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
+import math
 import os
+import random
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
 
 from bench import peers, rig
 from bench.own_work import Timed, start_accounting, timed
-from bench.projects import C_COMPILER, LUA_FILES, install_lua
-from bench.scaling_report import ALONE, LIMIT, OURS, Scaled, load, plot, save, table
+from bench.projects import C_COMPILER, CXX_COMPILER, install_googletest_units, install_lua
+from bench.scaling_report import BUILDS, OURS, BuildPair, Scaled, load, plot, save, table
 from bench.spread_jobs import one_core_each
 from omdiscd.balancing.capacity import BELIEVED_S
 from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node import Node
 
-TOTAL_QUOTA_PERCENT = 160
-"""Of all nodes together.  The rest of the two cores is for the network and for this program."""
-JOBS_PER_NODE = 3
+CORE_QUOTA_PERCENT = 90
+"""Of all nodes on one core together.  The rest is for the network and for this program."""
+LEAST_QUOTA_PERCENT = 20
+"""A smaller node stands still for so long that the benchmark measures its quota, not the tool."""
 _PEERS = (peers.DISTCC, peers.ICECREAM)
-_GOSSIP_S = 2.0
+_SETTLE_S = BELIEVED_S + 2.0
+"""The time in which the daemons learn of the quotas and loads of all nodes."""
 
 
-class Round:
-    """One build by each method, on a new cluster of `count` nodes."""
+class BuiltProject(NamedTuple):
+    """Sources that `install` copies into `directory`, once for each `nodes_per_copy` nodes."""
 
-    def __init__(self, count: int, options: argparse.Namespace) -> None:
-        self._count = count
-        self._options = options
-        self.quota_percent: int = options.quota or TOTAL_QUOTA_PERCENT // count
-        self.copies: int = options.copies or max(2, count // 2)
-        self._make = f"make -s -C lua -j{options.jobs or JOBS_PER_NODE * count}"
+    directory: str
+    install: Callable[[Node, int], None]
+    nodes_per_copy: int
+    compiler: tuple[str, ...]
+    packages: tuple[str, ...]
 
-    def run(self, methods: Sequence[str]) -> dict[str, Timed]:
-        """Raises if a build fails."""
-        cores, differs = one_core_each(self._count), not self._options.same_usr
-        runs = {}
-        with rig.nodes_on(cores, different_usr=differs) as cluster:
-            self._furnish(cluster)
-            if self._options.gigabit:
+
+PROJECTS = {
+    "c": BuiltProject("lua", install_lua, 1, C_COMPILER, ("gcc",)),
+    "c++": BuiltProject("units", install_googletest_units, 4, CXX_COMPILER, ("g++", "googletest")),
+}
+
+
+def quota_of(nodes: int, cores: int) -> tuple[int, bool]:
+    """The quota of each node in percent, and whether two such clusters have room to build at the same time."""
+    alone = CORE_QUOTA_PERCENT // math.ceil(nodes / cores)
+    return (alone // 2, True) if alone // 2 >= LEAST_QUOTA_PERCENT else (alone, False)
+
+
+def measure(name: str, nodes: int, options: argparse.Namespace) -> Scaled:
+    """All rounds of one project on one number of nodes.  Raises if a build fails."""
+    result = Scaled(name, nodes, *quota_of(nodes, len(os.sched_getaffinity(0))), [])
+    for seed in range(options.seed, options.seed + options.rounds):
+        for peer in options.peers:
+            for pair in _build_beside(peer, result, seed, options):
+                result.pairs.append(pair)
+                print(f"{name} on {nodes} nodes, {pair.build} build: {pair.ratio:.2f} of {peer}", file=sys.stderr)
+    return result
+
+
+def _build_beside(peer: str, setup: Scaled, seed: int, options: argparse.Namespace) -> Iterator[BuildPair]:
+    project, tools = PROJECTS[setup.project], [OURS, peer] if seed % 2 else [peer, OURS]
+    with contextlib.ExitStack() as stack:
+        homes, builders = {}, {}
+        for tool in tools:
+            cluster = stack.enter_context(rig.nodes_on(one_core_each(setup.nodes), different_usr=not options.same_usr))
+            homes[tool], nodes = cluster.nodes[1], list(cluster.nodes.values())
+            project.install(homes[tool], options.copies or math.ceil(setup.nodes / project.nodes_per_copy))
+            if options.gigabit:
                 rig.use_gigabit_links(cluster)
-            for method in methods:
-                runs[method] = run = self._by(method, cluster)
-                working = f"{100 * run.working_cores / self.quota_percent:.2f} working"
-                print(f"{self._count} nodes, {method}: {run.seconds:.1f} s, {working}", file=sys.stderr)
-        return runs
-
-    def _by(self, method: str, cluster: Cluster) -> Timed:
-        home, *hosts = cluster.nodes.values()
-        if method == OURS:
-            with rig.daemons(cluster, self._options.config or ""):
-                return self._build(cluster, self._make, self.quota_percent, settle_s=BELIEVED_S + _GOSSIP_S)
-        if method == peers.DISTCC:
-            peers.start_distcc(home, hosts)
-            return self._build(cluster, peers.with_distcc(self._make, self._count), self.quota_percent)
-        if method == peers.ICECREAM:
-            with peers.icecream(cluster):
-                return self._build(cluster, peers.with_icecream(self._make), self.quota_percent)
-        if method == ALONE:
-            return self._build(cluster, self._make, self.quota_percent)
-        with rig.nodes_on([",".join(one_core_each(2))]) as single:
-            self._furnish(single)
-            return self._build(single, self._make, self._count * self.quota_percent)
-
-    def _furnish(self, cluster: Cluster) -> None:
-        install_lua(cluster.nodes[1], self.copies)
-        for node in cluster.nodes.values():
-            start_accounting(node)
-
-    def _build(self, cluster: Cluster, make: str, quota_percent: int, settle_s: float = 0.0) -> Timed:
-        """Only the build runs under the quota.  `settle_s`: the time in which the nodes learn of theirs."""
-        nodes = list(cluster.nodes.values())
-        with contextlib.ExitStack() as stack:
+            make = stack.enter_context(_serving(tool, cluster, options.config or ""))
+            builders[tool] = partial(_build, nodes, project, make, _shuffled(homes[tool], project, seed, options.files))
             for node in nodes:
-                _set_quota(node, quota_percent)
-                stack.callback(_set_quota, node, 100)
-            time.sleep(settle_s)
-            run = timed(nodes, f"{make} >&2", C_COMPILER)
-        digest = rig.shell(nodes[0], "sha256sum lua/*/*.o | sha256sum; rm lua/*/*.o")
-        return Timed(run.seconds, digest, run.work_s, run.away_s)
+                start_accounting(node)
+                _set_quota(node, setup.quota_percent)
+        threads = stack.enter_context(ThreadPoolExecutor(2 if setup.is_simultaneous else 1))
+        for build in BUILDS:
+            time.sleep(_SETTLE_S)
+            moves_before = homes[OURS].log().count("move.done")
+            running = {tool: threads.submit(builder) for tool, builder in builders.items()}
+            ours, theirs = running[OURS].result(), running[peer].result()
+            yield BuildPair(build, peer, ours, theirs, homes[OURS].log().count("move.done") - moves_before)
+
+
+@contextlib.contextmanager
+def _serving(tool: str, cluster: Cluster, config: str) -> Iterator[str]:
+    """Run the tool's servers.  Yields the make command that uses them, with the -j that the tool recommends."""
+    home, *hosts = cluster.nodes.values()
+    if tool == OURS:
+        with rig.daemons(cluster, config):
+            yield f"make -j{rig.shell(home, 'mosctl nproc').strip()}"
+    elif tool == peers.DISTCC:
+        peers.start_distcc(home, hosts)
+        yield peers.with_distcc("make", len(cluster.nodes))
+    else:
+        with peers.icecream(cluster):
+            yield peers.with_icecream("make", len(cluster.nodes))
+
+
+def _shuffled(home: Node, project: BuiltProject, seed: int, most: int) -> list[str]:
+    """The objects to build.  In a fixed order, the place of the longest compilation would decide the result."""
+    sources = rig.shell(home, f"cd {project.directory}; echo */*.c*").split()
+    objects = sorted(f"{os.path.splitext(source)[0]}.o" for source in sources)
+    random.Random(seed).shuffle(objects)
+    return objects[: most or None]
+
+
+def _build(nodes: list[Node], project: BuiltProject, make: str, objects: list[str]) -> Timed:
+    run = timed(nodes, f"{make} -s -C {project.directory} {' '.join(objects)} >&2", project.compiler)
+    digest = rig.shell(nodes[0], f"cd {project.directory}; sha256sum */*.o | sha256sum; rm */*.o")
+    return msgspec.structs.replace(run, output=digest)
 
 
 def _set_quota(node: Node, percent: int) -> None:
@@ -103,17 +138,6 @@ def _set_quota(node: Node, percent: int) -> None:
         raise OSError(f"the CPU quota of {node} cannot be set")
 
 
-def measure(count: int, options: argparse.Namespace) -> Scaled:
-    """All rounds on one number of nodes."""
-    one_round = Round(count, options)
-    methods = [OURS, *options.peers, LIMIT, *([ALONE] if options.alone else [])]
-    runs: dict[str, list[Timed]] = {method: [] for method in methods}
-    for number in range(options.rounds):
-        for method, run in one_round.run(methods[::-1] if number % 2 else methods).items():
-            runs[method].append(run)
-    return Scaled(count, one_round.quota_percent, one_round.copies * LUA_FILES, runs)
-
-
 def _counts(text: str) -> list[int]:
     words = text.split(",")
     if not all(word.isdecimal() and 2 <= int(word) <= 32 for word in words):
@@ -121,22 +145,22 @@ def _counts(text: str) -> list[int]:
     return [int(word) for word in words]
 
 
-def _peers(text: str) -> list[str]:
-    names = [] if text == "none" else list(dict.fromkeys(text.split(",")))
-    if not set(names) <= set(_PEERS):
-        raise argparse.ArgumentTypeError(f"'none', or some of {','.join(_PEERS)}")
+def _some_of(choices: Collection[str], text: str) -> list[str]:
+    names = list(dict.fromkeys(text.split(",")))
+    if not set(names) <= set(choices):
+        raise argparse.ArgumentTypeError(f"some of {','.join(choices)}")
     return names
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench.scaling", description=__doc__.splitlines()[0])
-    parser.add_argument("--nodes", type=_counts, default=[2, 4, 8, 16], metavar="N,...", help="default: 2,4,8,16")
-    parser.add_argument("--peers", type=_peers, default=list(_PEERS), help="default: distcc,icecream; or none")
+    parser.add_argument("--nodes", type=_counts, default=[2, 4, 8], metavar="N,...", help="default: 2,4,8")
+    parser.add_argument("--projects", type=partial(_some_of, PROJECTS), default=list(PROJECTS), help="default: c,c++")
+    parser.add_argument("--peers", type=partial(_some_of, _PEERS), default=list(_PEERS), help="default: both")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
-    parser.add_argument("--copies", type=int, default=0, help="of Lua (default: half the nodes, at least 2)")
-    parser.add_argument("--jobs", type=int, default=0, help="for make's -j (default: three for each node)")
-    parser.add_argument("--quota", type=int, default=0, metavar="PERCENT", help="of each node (default: 160 / nodes)")
-    parser.add_argument("--alone", action="store_true", help="also time one node, which is otherwise calculated")
+    parser.add_argument("--seed", type=int, default=1, help="for the order of the files in the first round")
+    parser.add_argument("--copies", type=int, default=0, help="of the sources (default: by the number of nodes)")
+    parser.add_argument("--files", type=int, default=0, help="compile only so many, to try the benchmark out")
     rig.add_cluster_options(parser)
     parser.add_argument("--save", type=rig.writable, metavar="FILE.json", help="write every run's figures")
     parser.add_argument("--load", action="append", metavar="FILE.json", help="run nothing, use saved runs; repeatable")
@@ -148,16 +172,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Print the table.  The exit status is 1 if two builds gave different objects."""
     parser = _parser()
     options = parser.parse_args(arguments)
-    if options.rounds < 1 or min(options.copies, options.jobs) < 0 or not 0 <= options.quota <= 100:
-        parser.error("--rounds, --copies and --jobs must be at least 1, and --quota from 1 to 100")
+    if options.rounds < 1 or min(options.copies, options.files) < 0:
+        parser.error("--rounds, --copies and --files must be at least 1")
     try:
         results = load(options.load or [])
     except (OSError, ValueError) as error:
         parser.error(str(error))
     if not options.load:
-        rig.require(parser, ["make", "gcc", *(name for peer in options.peers for name in peers.PACKAGES[peer])])
-        for count in options.nodes:
-            results.append(measure(count, options))
+        packages = [PROJECTS[name].packages for name in options.projects] + [
+            peers.PACKAGES[one] for one in options.peers
+        ]
+        rig.require(parser, itertools.chain(["make"], *packages))
+        if quota_of(max(options.nodes), len(os.sched_getaffinity(0)))[0] < LEAST_QUOTA_PERCENT:
+            parser.error(f"each of {max(options.nodes)} nodes would get less than {LEAST_QUOTA_PERCENT} % of a core")
+        for name, nodes in itertools.product(options.projects, options.nodes):
+            results.append(measure(name, nodes, options))
             if options.save:
                 save(results, options.save)
         print(f"Load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores.", file=sys.stderr)

@@ -3,60 +3,65 @@
 from __future__ import annotations
 
 import statistics
+from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Annotated
 
 import msgspec
 
 from balancer.simulate.plot import line_chart
 from bench.own_work import Timed
 
-OURS, LIMIT, ALONE = "openMosix", "limit", "one node"
-TARGETS = {8: "0.95 of distcc", 16: "9, and 1.3 times the others"}
-_CALCULATED = "* Calculated: the compilers' CPU time in the run of the limit, divided by one node's quota."
+OURS = "openMosix"
+FIRST, REPEATED = BUILDS = "first", "repeated"
+_IN_TURNS = "* The tools built in turns, because the machine has too few cores for two such clusters."
+
+
+class BuildPair(msgspec.Struct, frozen=True):
+    """The same build by openMosix and by a peer.  `moves`: how often openMosix moved a running process."""
+
+    build: str
+    peer: str
+    ours: Timed
+    theirs: Timed
+    moves: int
+
+    def __post_init__(self) -> None:
+        if min(self.ours.seconds, self.theirs.seconds) <= 0:
+            raise ValueError("a build has no time")
+
+    @property
+    def ratio(self) -> float:
+        """The speed of openMosix relative to the peer."""
+        return self.theirs.seconds / self.ours.seconds
 
 
 class Scaled(msgspec.Struct, frozen=True):
-    """All builds of `jobs` files on one number of nodes, by method."""
+    """All builds of one project on one number of nodes."""
 
+    project: str
     nodes: int
-    quota_percent: int
-    jobs: int
-    runs: dict[str, list[Timed]]
+    quota_percent: Annotated[int, msgspec.Meta(gt=0)]
+    is_simultaneous: bool
+    pairs: list[BuildPair]
 
-    def __post_init__(self) -> None:
-        is_complete = self.runs.keys() >= {OURS, LIMIT} and all(self.runs.values()) and self.quota_percent > 0
-        if not is_complete or any(run.seconds <= 0 for runs in self.runs.values() for run in runs):
-            raise ValueError(f"{self.nodes} nodes need a quota, and timed runs of {OURS!r} and {LIMIT!r}")
+    def speedups(self, pairs: Iterable[BuildPair]) -> dict[str, float]:
+        """By tool, the median speed relative to one node.
 
-    @property
-    def methods(self) -> list[str]:
-        """Those that use more than one node's processor time."""
-        return [method for method in self.runs if method != ALONE]
-
-    @property
-    def alone_s(self) -> float:
-        """The time on one node: measured if it was, otherwise calculated."""
-        if ALONE in self.runs:
-            return self.seconds(ALONE)
-        return statistics.median(run.work_s for run in self.runs[LIMIT]) * 100 / self.quota_percent
-
-    def seconds(self, method: str) -> float:
-        """The median time of a method."""
-        return statistics.median(run.seconds for run in self.runs[method])
-
-    def speedup(self, method: str) -> float:
-        """The speed of a method relative to one node."""
-        return self.alone_s / self.seconds(method)
-
-    def working_nodes(self, method: str) -> float:
-        """How many nodes' quotas went to the compilers.  A change in the speed of the cores does not affect it."""
-        return statistics.median(run.working_cores for run in self.runs[method]) * 100 / self.quota_percent
+        One node's time is calculated from the compilers' CPU time under openMosix; the peers' has extra preprocessing.
+        """
+        found = defaultdict(list)
+        for pair in pairs:
+            alone_s = pair.ours.work_s * 100 / self.quota_percent
+            found[OURS].append(alone_s / pair.ours.seconds)
+            found[pair.peer].append(alone_s / pair.theirs.seconds)
+        return {tool: statistics.median(values) for tool, values in found.items()}
 
     @property
     def is_consistent(self) -> bool:
-        """Whether all builds gave the same objects."""
-        return len({run.output for runs in self.runs.values() for run in runs}) == 1
+        """Whether the tools of each pair gave the same objects."""
+        return all(pair.ours.output == pair.theirs.output for pair in self.pairs)
 
 
 def save(results: list[Scaled], path: Path) -> None:
@@ -65,44 +70,50 @@ def save(results: list[Scaled], path: Path) -> None:
 
 
 def load(paths: Iterable[str]) -> list[Scaled]:
-    """Read saved results; a later file replaces an earlier one's for the same nodes.  Raises OSError or ValueError."""
-    found: dict[int, Scaled] = {}
+    """Read saved results; a later file replaces an earlier one's of the same build.  Raises OSError or ValueError."""
+    found: dict[tuple[str, int], Scaled] = {}
     for path in paths:
         try:
-            found |= {one.nodes: one for one in msgspec.json.decode(Path(path).read_bytes(), type=list[Scaled])}
+            found |= {
+                (one.project, one.nodes): one for one in msgspec.json.decode(Path(path).read_bytes(), type=list[Scaled])
+            }
         except msgspec.MsgspecError as error:
             raise ValueError(f"{path} was not written by --save: {error}") from None
-    return [found[nodes] for nodes in sorted(found)]
+    return [found[key] for key in sorted(found)]
 
 
 def table(results: list[Scaled]) -> str:
-    """The medians, in Markdown."""
-    head = "| nodes | files | one node | method | time | speed-up | working nodes | done on hosts | target |"
-    rows = [_row(result, method) for result in results for method in result.methods]
-    note = ["", f"\\{_CALCULATED}"] if any(ALONE not in result.runs for result in results) else []
-    return "\n".join([head, "|---" * 9 + "|", *rows, *note])
+    """The medians, with the lowest and highest relative speed of the rounds, in Markdown."""
+    head = "| project | nodes | build | peer | rounds | our speed / peer's | our speed-up | peer's | on hosts | moves |"
+    rows = [
+        _row(result, [pair for pair in result.pairs if (pair.build, pair.peer) == key])
+        for result in results
+        for key in sorted({(pair.build, pair.peer) for pair in result.pairs})
+    ]
+    note = [] if all(result.is_simultaneous for result in results) else ["", f"\\{_IN_TURNS}"]
+    return "\n".join([head, "|---" * 10 + "|", *rows, *note])
 
 
-def _row(result: Scaled, method: str) -> str:
-    alone = f"{result.alone_s:.0f} s{'' if ALONE in result.runs else '*'}"
-    first = [f"{result.nodes} of {result.quota_percent} %", str(result.jobs), alone]
-    share_away = statistics.median(run.share_away for run in result.runs[method])
+def _row(result: Scaled, pairs: list[BuildPair]) -> str:
+    ratios = [pair.ratio for pair in pairs]
     cells = [
-        *(first if method == OURS else [""] * len(first)),
-        method,
-        f"{result.seconds(method):.1f} s",
-        f"{result.speedup(method):.2f}",
-        f"{result.working_nodes(method):.2f}",
-        "" if method == LIMIT else f"{100 * share_away:.0f} %",
-        TARGETS.get(result.nodes, "") if method == OURS else "",
+        result.project,
+        f"{result.nodes} of {result.quota_percent} %{'' if result.is_simultaneous else '*'}",
+        pairs[0].build,
+        pairs[0].peer,
+        str(len(pairs)),
+        f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
+        *(f"{speedup:.2f}" for speedup in result.speedups(pairs).values()),
+        f"{100 * statistics.median(pair.ours.share_away for pair in pairs):.0f} %",
+        ", ".join(str(pair.moves) for pair in pairs),
     ]
     return f"| {' | '.join(cells)} |"
 
 
 def plot(results: list[Scaled]) -> str:
-    """The speed-up against the number of nodes, as an SVG line chart."""
+    """The speed-up of the first builds against the number of nodes, as an SVG line chart."""
     lines: dict[str, list[tuple[float, float]]] = {}
     for result in results:
-        for method in result.methods:
-            lines.setdefault(method, [(1, 1.0)]).append((result.nodes, result.speedup(method)))
+        for tool, speedup in result.speedups(pair for pair in result.pairs if pair.build == FIRST).items():
+            lines.setdefault(f"{tool}, {result.project}", [(1, 1.0)]).append((result.nodes, speedup))
     return line_chart("A first build with make -j, started on one node", "nodes", "speed-up over one node", lines)

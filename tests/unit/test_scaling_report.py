@@ -9,28 +9,32 @@ from pathlib import Path
 import pytest
 
 from bench.own_work import Timed, cpu_s_of
-from bench.scaling import main
-from bench.scaling_report import ALONE, LIMIT, OURS, Scaled, save
+from bench.scaling import main, quota_of
+from bench.scaling_report import FIRST, REPEATED, BuildPair, Scaled, save
+
+OURS = Timed(20.0, "same", 16.2, 8.1)
 
 
-def saved(path: Path, nodes: int, **more: list[Timed]) -> str:
-    runs = {OURS: [Timed(32.0, "same", 44.8, 33.6)], LIMIT: [Timed(25.0, "same", 40.0)]} | more
-    save([Scaled(nodes, 160 // nodes, 136, runs)], path)
+def saved(path: Path, nodes: int, *pairs: BuildPair) -> str:
+    save([Scaled("c", nodes, *quota_of(nodes, 2), list(pairs))], path)
     return f"--load={path}"
 
 
-def test_one_node_is_calculated_unless_it_was_timed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    parts = [saved(tmp_path / "a", 8), saved(tmp_path / "b", 2, **{ALONE: [Timed(56.0, "same", 44.0)]})]
+def test_each_build_has_a_row_with_the_spread_of_its_rounds(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    first = [BuildPair(FIRST, "distcc", OURS, Timed(seconds, "same"), 1) for seconds in (18.0, 30.0, 24.0)]
+    repeated = BuildPair(REPEATED, "distcc", OURS, OURS, 0)
+    parts = [saved(tmp_path / "a", 8, *first), saved(tmp_path / "b", 2, repeated, *first)]
     assert main([*parts, "--plot", str(tmp_path / "plot.svg")]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert lines[2] == "| 2 of 80 % | 136 | 56 s | openMosix | 32.0 s | 1.75 | 1.75 | 75 % |  |"
-    assert lines[4] == "| 8 of 20 % | 136 | 200 s* | openMosix | 32.0 s | 6.25 | 7.00 | 75 % | 0.95 of distcc |"
-    assert "Calculated" in lines[-1]
-    assert {OURS, LIMIT} <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
+    assert lines[2] == "| c | 2 of 45 % | first | distcc | 3 | 1.20 (0.90 to 1.50) | 1.80 | 1.50 | 50 % | 1, 1, 1 |"
+    assert lines[3].startswith("| c | 2 of 45 % | repeated | distcc | 1 | 1.00 ")
+    assert lines[4].startswith("| c | 8 of 22 %* |")
+    assert "in turns" in lines[-1]
+    assert {"openMosix, c", "distcc, c"} <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
 
 
 def test_different_objects_are_an_error(tmp_path: Path) -> None:
-    assert main([saved(tmp_path / "a", 4, distcc=[Timed(30.0, "other", 40.0)])]) == 1
+    assert main([saved(tmp_path / "a", 4, BuildPair(FIRST, "distcc", OURS, Timed(30.0, "other"), 0))]) == 1
 
 
 def test_only_the_named_programs_count_as_work() -> None:
