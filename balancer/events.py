@@ -56,6 +56,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     is_freezable: bool = False  # in spite of its vetoes; only known while memory is running out
     asked_cpus: int = 0  # what its user has said that it needs; 0 if unknown
     asked_bytes: float = 0.0
+    is_placeable_compiler: bool = False  # it is part of a compiler run, and such runs are started on other nodes
     recent_tasks: RecentTasks | None = None
 
 

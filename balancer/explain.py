@@ -12,6 +12,7 @@ from balancer.candidates import pair_reason, peer_reason, process_reason
 from balancer.decide import Decision, choose
 from balancer.facts import Choice, Hold, MoveTo, PeerFacts, ProcessFacts, Stay, View
 from balancer.memory import MB
+from balancer.prospect import ENDS_SOON, ends_soon
 from balancer.ring import MoveOutcome
 from balancer.speed import STANDARD_SPEED
 from balancer.trace import Term, Trace
@@ -88,7 +89,7 @@ def _why_it_stays(
     has_own_core = round(own.load) <= own.topology.fast_cpus(own.cpus)
     if view.policy == "ours" and has_own_core and not own.draining and not own.moving_out:
         return OWN_PROCESSOR
-    return choice.why
+    return ENDS_SOON if view.policy == "ours" and ends_soon(process) else choice.why
 
 
 def _why_no_node(process: ProcessFacts, view: View, node: int | None) -> str:

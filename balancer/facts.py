@@ -88,6 +88,7 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     also_allowed: frozenset[int] = frozenset()
     asked_cpus: int = 0
     asked_bytes: float = 0.0
+    is_placeable_compiler: bool = False  # see ProcessSample
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):

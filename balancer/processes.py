@@ -146,6 +146,7 @@ class TrackedProcess:
             also_allowed=sample.also_allowed,
             asked_cpus=sample.asked_cpus,
             asked_bytes=sample.asked_bytes,
+            is_placeable_compiler=sample.is_placeable_compiler,
         )
 
 

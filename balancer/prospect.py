@@ -12,6 +12,17 @@ from balancer.facts import PeerFacts, ProcessFacts, View
 from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
 from balancer.migration_cost import lost_s
 
+COMPILER_LIFE_S = 10.0
+"""A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
+starting the next compiler elsewhere evens out the load almost for free."""
+ENDS_SOON = "it is a compiler that will probably end soon"
+
+
+def ends_soon(process: ProcessFacts) -> bool:
+    """Whether this is a compiler that is not worth a move for the sake of the load."""
+    left_s = process.cpu_s if process.remaining_s is None else process.remaining_s
+    return process.is_placeable_compiler and left_s < COMPILER_LIFE_S
+
 
 class Offer(NamedTuple):
     """The terms of a move to one node, in seconds of waiting.
@@ -58,6 +69,8 @@ class Prospect:
     def too_young(self) -> str:
         """Why the process must first show that it lives longer than a move takes; empty if it need not."""
         view, process = self._view, self._process
+        if ends_soon(process):
+            return ENDS_SOON
         least_s = min(self.cost_s, view.move_cost.mean_s) * view.own.speed
         if process.is_sure or process.cpu_s >= least_s:
             return ""

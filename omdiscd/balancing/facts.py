@@ -6,6 +6,7 @@ because they are expensive.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Hashable
 
 from balancer.candidates import LOCKED
@@ -94,6 +95,7 @@ class ProcessFactsOfHere:
         self._held: dict[int, float] = {}
         self.is_placeable: Callable[[int], bool] = lambda _pid: False
         """Whether a process runs a program that is started on other nodes."""
+        self.are_jobs_starting: Callable[[], bool] = lambda: True
         self.avoided: Callable[[tuple[int, int]], frozenset[int]] = lambda _process: frozenset()
         """By PID and start time: the nodes that lack an instruction of a process."""
         self.portable_only: frozenset[int] = frozenset()
@@ -185,6 +187,7 @@ class ProcessFactsOfHere:
                 sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0 or is_at_risk, desktop)
                 sample.exempt = self._exempt(entry, names, server) if server else ""
                 surveys -= asked
+            sample.is_placeable_compiler = not sample.vetoes and self._is_placeable_compiler(entry, sample)
             samples.append(sample)
         self._local_calls.keep_only(in_the_kernel)
         self._pool_tasks.keep_only({entry.pid for entry in seen})
@@ -240,7 +243,11 @@ class ProcessFactsOfHere:
             return STARTING_WORKER
         if sample.program and sample.recent_tasks is None and _is_importing(entry, names):
             return IMPORTING
-        return PASS_OF_PLACEABLE if entry.cpu_s < PASS_S and self._is_of_placed_program(entry, sample) else ""
+        is_spared = entry.cpu_s < PASS_S and (self.is_guest(entry.pid) or self.are_jobs_starting())
+        return PASS_OF_PLACEABLE if is_spared and self._is_of_placed_program(entry, sample) else ""
+
+    def _is_placeable_compiler(self, entry: Seen, sample: ProcessSample) -> bool:
+        return any(map(_runs_compiler, (entry.pid, entry.parent))) and self._is_of_placed_program(entry, sample)
 
     def _is_of_placed_program(self, entry: Seen, sample: ProcessSample) -> bool:
         if (guest := self._guests.get(entry.pid)) is not None:
@@ -313,6 +320,13 @@ class ProcessFactsOfHere:
         server = desktop.server_of(entry.pid)
         self._reasons[key] = (now, reasons, server)
         return reasons, server, 1
+
+
+def _runs_compiler(pid: int) -> bool:
+    try:
+        return profile_of(os.readlink(f"/proc/{pid}/exe")).is_driver
+    except OSError:  # it has ended
+        return False
 
 
 def _is_importing(entry: Seen, names: set[str]) -> bool:

@@ -263,9 +263,9 @@ class Balancing:
     def spare_children_of(self, is_placeable: Callable[[int], bool]) -> None:
         """Set the function that says of a PID whether its program is placed, so that its young children do not move.
 
-        They do move once no more jobs start: placement then has nothing to fill the other nodes with.
+        Except for compilers, they do move once no more jobs start: placement then cannot fill the other nodes.
         """
-        self._facts.is_placeable = lambda pid: self._are_jobs_starting() and is_placeable(pid)
+        self._facts.is_placeable, self._facts.are_jobs_starting = is_placeable, self._are_jobs_starting
 
     def _are_jobs_starting(self) -> bool:
         return time.monotonic() - self._last_start_at < PLACING_S * slowness_of(self.core.settings.cpus)

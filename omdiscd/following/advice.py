@@ -14,6 +14,7 @@ from balancer import slots
 from balancer.candidates import LOCKED
 from balancer.explain import OWN_PROCESSOR
 from balancer.lifetimes import BRIEF_RUNS, LAUNCHER
+from balancer.prospect import ENDS_SOON
 from migrated.core.reasons.placing import NotPlaced
 from migrated.core.recall import RULES, Cause
 from omprotocol.reason import HOME_HAD_ROOM, UNKNOWN, Reason
@@ -75,6 +76,7 @@ _BY_WORDS: Final = {
     slots.HOSTS_LACK_MEMORY: "Free some memory on the other nodes.",
     slots.HOSTS_NOT_ALLOWED: "Allow it more nodes. If only those have AVX-512, start it with mosrun --portable.",
     BRIEF_RUNS: _MORE_WORK,
+    ENDS_SOON: "Nothing needs to be done.",
     LAUNCHER: "Nothing needs to be done.",
     NOT_LEARNED: _MORE_WORK,
     "its runs wait more on another node": _FEWER_CALLS,

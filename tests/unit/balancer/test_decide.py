@@ -60,6 +60,22 @@ def test_equal_nodes_exchange_nothing(policy: str) -> None:
     assert isinstance(choose(view(*crowd, peers=(peer(2, 2.0), peer(3, 1.0)), policy=policy), 1), Stay)
 
 
+@pytest.mark.parametrize(
+    ("cpu_s", "remaining_s", "moves"), [(8.0, None, False), (20.0, None, True), (20.0, 5.0, False), (3.0, 30.0, True)]
+)
+def test_a_compiler_moves_for_the_load_only_if_it_will_run_long(
+    cpu_s: float, remaining_s: float | None, moves: bool
+) -> None:
+    def is_moved(is_compiler: bool, **own: object) -> bool:
+        facts = {"cpu_s": cpu_s, "remaining_s": remaining_s, "is_placeable_compiler": is_compiler}
+        crowd = (process(pid, **facts) for pid in (10, 11, 12))
+        return isinstance(choose(view(*crowd, peers=(peer(2),), **own), 1), MoveTo)
+
+    assert (is_moved(False), is_moved(True)) == (True, moves)
+    assert is_moved(True, draining=True)
+    assert is_moved(True, mem_used=4.1 * GB)
+
+
 def test_a_lone_process_moves_to_a_faster_node() -> None:
     assert isinstance(choose(view(process(10), peers=(peer(2, speed=3.0),)), 1), MoveTo)
 

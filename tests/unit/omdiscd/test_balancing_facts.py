@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -219,6 +220,15 @@ def test_a_guest_keeps_the_lock_and_the_decay_it_has_at_home(bench: SimpleNamesp
     bench.facts.new_guests()
     (sample,) = bench.facts.sample(0.0, 1, (2, 3))
     assert (sample.locked, sample.decay.name) == (True, "iojob")
+
+
+@pytest.mark.parametrize(("name", "is_placeable"), [("g++", True), ("g++", False), ("script", True)])
+def test_a_placeable_compiler_is_marked_also_at_the_end_of_a_build(bench, tmp_path, name, is_placeable):
+    with subprocess.Popen([shutil.copy("/bin/sh", tmp_path / name)], stdin=subprocess.PIPE) as driver:
+        bench.facts.is_placeable, bench.facts.are_jobs_starting = lambda _pid: is_placeable, lambda: False
+        bench.sweep[:] = [dataclasses.replace(JOB, pid=driver.pid)]
+        (sample,) = bench.facts.sample(0.0, 1, (2, 3))
+    assert (sample.vetoes, sample.is_placeable_compiler) == ((), is_placeable and name == "g++")
 
 
 @pytest.mark.parametrize(("is_placed", "cpu_s", "stays"), [(True, 0.5, True), (True, 3.0, False), (False, 0.5, False)])
