@@ -25,6 +25,7 @@ LEAST_LOSS = 0.25  # seconds lost per second of CPU time; less is within the err
 SLOWER = 0.9
 TRIAL_S = 3.0  # time at home after which a returned process's speed is compared
 FORGET_TRIAL_S = 120.0
+WAITED_FOR_PROCESSOR = "where it had to wait for a processor"
 
 
 class _Sent:
@@ -142,11 +143,11 @@ class Returns:
             return None
         self._trials[sample.pid] = _Trial(sent.program, net, now)
         core.history.measured(sent.program, loss, now)
-        why = (
-            f"it ran slower on node {sample.node}, where it lost {loss:.1f} s per second of CPU time, asleep or in"
-            " calls served at home"
-        )
-        return BringHome(sample.pid, why)
+        cause = f"where it lost {loss:.1f} s per second of CPU time, asleep or in calls served at home"
+        without_calls = (net + serving) * sent.demand / demand
+        if demand > share and without_calls < SLOWER * at_home:
+            cause = WAITED_FOR_PROCESSOR
+        return BringHome(sample.pid, f"it ran slower on node {sample.node}, {cause}")
 
     def _may_return(self, size_bytes: float) -> bool:
         """A process that waits while this node serves no calls is waiting for something else."""

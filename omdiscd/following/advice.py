@@ -15,6 +15,7 @@ from balancer.candidates import LOCKED
 from balancer.explain import OWN_PROCESSOR
 from balancer.lifetimes import BRIEF_RUNS, LAUNCHER
 from balancer.prospect import ENDS_SOON
+from balancer.returns import WAITED_FOR_PROCESSOR
 from migrated.core.reasons.placing import NotPlaced
 from migrated.core.recall import RULES, Cause
 from omprotocol.reason import HOME_HAD_ROOM, UNKNOWN, Reason
@@ -80,6 +81,7 @@ _BY_WORDS: Final = {
     LAUNCHER: "Nothing needs to be done.",
     NOT_LEARNED: _MORE_WORK,
     "its runs wait more on another node": _FEWER_CALLS,
+    WAITED_FOR_PROCESSOR: _FULL,
     "it ran slower on node": _FEWER_CALLS,
     "input waited for it that cannot be relayed": NOTHING,
     "it runs several busy processes at once": "Nothing needs to be done: they can leave one by one.",

@@ -224,15 +224,15 @@ def test_a_process_with_much_to_do_at_home_stays(changes: dict[str, object], mov
     assert [type(command) for command in commands] == [AskLease] * moves
 
 
-def away_for(made: BalancerCore, pid: int, share: float, delay: float, serving: float, *here: ProcessSample) -> bool:
-    """Report 12 s of a process away. Returns whether it was ordered home."""
+def away_for(made: BalancerCore, pid: int, share: float, delay: float, serving: float, *here: ProcessSample) -> str:
+    """Report 12 s of a process away. Returns why it was ordered home; empty if it was not."""
     for age_s in (3.0, 6.0, 9.0, 12.0):
         sample = AwaySample(pid, 2, share * age_s, delay * age_s, serving_s=0.1 + serving * age_s)
         commands = tick(made, (*jobs(1, 10 + age_s, first=30), *here), 10 + age_s, sample)
         if orders := [command for command in commands if isinstance(command, BringHome)]:
             assert [order.pid for order in orders] == [pid]
-            return True
-    return False
+            return orders[0].why
+    return ""
 
 
 @pytest.mark.parametrize(
@@ -248,7 +248,13 @@ def away_for(made: BalancerCore, pid: int, share: float, delay: float, serving: 
 )
 def test_a_process_that_runs_slower_away_returns(share: float, delay: float, serving: float, returns: bool) -> None:
     made, move = with_one_away()
-    assert away_for(made, move.pid, share, delay, serving, SHIM) == returns
+    assert bool(away_for(made, move.pid, share, delay, serving, SHIM)) == returns
+
+
+@pytest.mark.parametrize(("delay", "cause"), [(0.01, "calls served at home"), (0.9, "wait for a processor")])
+def test_a_return_names_what_the_process_has_waited_for(delay: float, cause: str) -> None:
+    made, move = with_one_away()
+    assert cause in away_for(made, move.pid, 0.05, delay, 0.03, SHIM)
 
 
 @pytest.mark.parametrize(("later_share", "returns"), [(1.0, False), (0.02, True)])
