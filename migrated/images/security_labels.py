@@ -14,7 +14,7 @@ from migrated.images.image import edit_core, images_of
 
 def forget_profiles(images_dir: str, labels: Iterable[str]) -> None:
     """`labels`: those of the dumped processes, such as "name (complain)".  Raises ValueError, OSError."""
-    names = {label.partition(" ")[0] for label in labels if label.endswith(HARMLESS_MODES)}
+    names = {label.partition(" ")[0].encode() for label in labels if label.endswith(HARMLESS_MODES)}
     for image in images_of(images_dir, "core-") if names else ():
         with edit_core(image) as core:
             if core.thread_core.creds.lsm_profile in names:
