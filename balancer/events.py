@@ -19,6 +19,7 @@ class RecentTasks(msgspec.Struct, frozen=True, gc=False):
     tasks: float = 0.0
     size_bytes: float = 0.0
     cpu_s: float = 0.0
+    is_declared: bool = False  # it declares its queues to the shims, and so holds no lock across the network
 
 
 class LockSample(msgspec.Struct, frozen=True, gc=False):

@@ -24,8 +24,8 @@ UNCOUNTED_LOSS = 4.0
 TRIAL_AFTER_S = 20.0
 LEAST_MEASURED_S = 0.1
 # What a pool loses for each task of a worker that is away, and the speed of its messages.
-TASK_S = 0.02
-TASK_BYTES_PER_S = 40e6
+TASK_S, DECLARED_TASK_S = 0.02, 0.005
+TASK_BYTES_PER_S, DECLARED_BYTES_PER_S = 40e6, 60e6
 CLOCK_TICK_S = 0.01
 
 
@@ -39,11 +39,14 @@ def _uncounted_loss(sample: ProcessSample) -> float:
 
 
 def _queue_loss(recent: RecentTasks | None, cpus: float) -> float:
-    """A worker that is away holds the lock of its queue during each transfer, which can stop all processors of home."""
+    """Unless its queue is declared, a worker away holds the lock during each transfer, and can stop all of home."""
     if recent is None:
         return 0.0
-    lost_s = recent.tasks * TASK_S + recent.size_bytes / TASK_BYTES_PER_S
-    return max(1.0, cpus) * lost_s / max(recent.cpu_s, CLOCK_TICK_S)
+    if recent.is_declared:
+        lost_s = recent.tasks * DECLARED_TASK_S + recent.size_bytes / DECLARED_BYTES_PER_S
+    else:
+        lost_s = max(1.0, cpus) * (recent.tasks * TASK_S + recent.size_bytes / TASK_BYTES_PER_S)
+    return lost_s / max(recent.cpu_s, CLOCK_TICK_S)
 
 
 class Runs:

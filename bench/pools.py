@@ -124,14 +124,16 @@ def _start_dask(cluster: Cluster, python: str, workers: int) -> None:
         rig.shell(node, f"setsid -f {python} {_JOB} {server} {options} >>dask.log 2>&1")
 
 
-def _prepare_workers(home: Node, run: RunTasks, case: Case, moved: int) -> None:
+def _prepare_workers(cluster: Cluster, run: RunTasks, case: Case, moved: int) -> None:
     """Wait until all workers run, and move some of them."""
     warm_up = Tasks(2 * case.workers, 0.2, KB, "sleep")
     pids: set[int] = set()
     while len(pids) < case.workers:
         pids |= {pid for pid, _ in run(warm_up)}
+    for node in cluster.nodes.values() if moved else ():
+        node.run(["mosctl", "stay"])  # no earlier, or --wide would have no effect
     for index, pid in enumerate(sorted(pids)[:moved]):
-        rig.shell(home, f"migrate {pid} {2 + index % case.hosts}")
+        rig.shell(cluster.nodes[1], f"migrate {pid} {2 + index % case.hosts}")
     run(warm_up)
 
 
@@ -157,12 +159,10 @@ def measure(case: Case, kind: str, way: str, options: argparse.Namespace) -> Mea
             _start_dask(cluster, options.python, case.workers)
         elif has_daemons:
             running.enter_context(rig.daemons(cluster, options.config or ""))
-            for node in cluster.nodes.values() if case.moved else ():
-                node.run(["mosctl", "stay"])
         argv = [options.python, _JOB, "dask" if way == "dask" else kind, str(case.workers), home.address]
         run = running.enter_context(_pool(home, ["mosrun", "--wide", *argv] if way == "wide" else argv))
         if case.moved and way != "dask":
-            _prepare_workers(home, run, case, case.moved if has_daemons else 0)
+            _prepare_workers(cluster, run, case, case.moved if has_daemons else 0)
         elif way == "dask":
             run(Tasks(2 * case.workers, 0.2, KB, "sleep"))
         before, began = _counters(cluster), time.monotonic()

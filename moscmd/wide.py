@@ -17,9 +17,8 @@ from typing import Final
 from moscmd.mosctl_nproc import UsableProcessors, usable_processors
 from moscmd.no_io_uring import add_to_preloads, install_library
 from moscmd.placement_watch import warn
+from omprotocol.job_mark import WIDE_VARIABLE as WIDE_VARIABLE
 
-WIDE_VARIABLE: Final = "OPENMOSIX_WIDE"
-"""The result of `mosctl nproc`, the processors of the cluster, and those of home; separated by commas."""
 PRELOAD_VARIABLE: Final = "OPENMOSIX_WIDE_PRELOAD"
 """The library that the wrappers of `_LIBUV_RUNTIMES` preload."""
 TOOLS: Final = Path(__file__).absolute().with_name("wide_tools")

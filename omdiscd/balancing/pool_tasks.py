@@ -12,10 +12,12 @@ from collections.abc import Container
 from typing import NamedTuple
 
 from balancer.events import RecentTasks
+from migrated.linux.procfs import read_proc
 from migrated.probe.maps import SEMAPHORE_PREFIX, maps_lines
 from migrated.probe.status import ProcessVanished, parent_of
 from omdiscd.balancing.sampler import Seen
 from omdiscd.balancing.traffic import io_counters
+from omprotocol.job_mark import WIDE_VARIABLE
 
 HALF_LIFE_CPU_S = 0.25
 """The tasks of a pool can change at any time, so only the latest count."""
@@ -35,6 +37,7 @@ class PoolTasks:
 
     def __init__(self) -> None:
         self._known: dict[tuple[int, int], tuple[int, _Counts, RecentTasks]] = {}
+        """The PID of the main process, the counts at the last sample, and the result."""
 
     def recent(self, entry: Seen) -> RecentTasks | None:
         """Take a new sample of a job into account.  None if it is no worker, or has not finished a task."""
@@ -42,7 +45,7 @@ class PoolTasks:
         if key not in self._known and not (entry.traffic.last_reads and _has_semaphores(entry.pid)):
             return None
         with contextlib.suppress(OSError, ProcessVanished):  # the main process has ended
-            main, before, recent = self._known.get(key) or (_main_process(entry), _Counts(), RecentTasks())
+            main, before, recent = self._known.get(key) or _new_worker(entry)
             counts = _counts_of(entry, main)
             recent = _updated(recent, before, counts)
             self._known[key] = main, counts, recent
@@ -61,11 +64,14 @@ def _updated(recent: RecentTasks, before: _Counts, after: _Counts) -> RecentTask
         tasks=kept * recent.tasks + min(new.reads / 2, new.writes, new.main_writes),
         size_bytes=kept * recent.size_bytes + min(new.size_bytes, new.main_bytes),
         cpu_s=kept * recent.cpu_s + new.cpu_s,
+        is_declared=recent.is_declared,
     )
 
 
-def _main_process(worker: Seen) -> int:
-    return worker.parent if _has_semaphores(worker.parent) else parent_of(worker.parent)
+def _new_worker(entry: Seen) -> tuple[int, _Counts, RecentTasks]:
+    main = entry.parent if _has_semaphores(entry.parent) else parent_of(entry.parent)
+    is_wide = f"\0{WIDE_VARIABLE}=".encode() in b"\0" + read_proc(entry.pid, "environ")
+    return main, _Counts(), RecentTasks(is_declared=is_wide)
 
 
 def _counts_of(entry: Seen, main: int) -> _Counts:

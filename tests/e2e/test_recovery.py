@@ -33,6 +33,7 @@ from tests.support.recovery_lab import (
     reported_losses,
 )
 from tests.support.tiers import slow
+from tests.support.wide_python import AS_IF_WIDE
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 RARE = "point_share = 0.001\nhold_output_s = 600\nrecover_after_s = 600\n"
@@ -396,9 +397,14 @@ def test_the_user_of_a_waiting_job_is_told_on_the_controlling_terminal(lab: Faul
             assert process.wait() == 128 + signal.SIGKILL
 
 
-@pytest.mark.parametrize("kind", ["pool", slow("executor"), slow("joblib")])
-def test_the_workers_of_a_pool_are_recovered_in_a_task_and_between_tasks(lab: FaultLab, kind: str) -> None:
-    with _pool_with_workers_away(lab, kind) as (pool, workers):
+@pytest.mark.parametrize(
+    ("kind", "is_wide"),
+    [("pool", True), slow("pool", False), slow("executor", False), slow("joblib", False), slow("joblib", True)],
+)
+def test_the_workers_of_a_pool_are_recovered_in_a_task_and_between_tasks(
+    lab: FaultLab, kind: str, is_wide: bool
+) -> None:
+    with _pool_with_workers_away(lab, kind, *AS_IF_WIDE * is_wide) as (pool, workers):
         lab.home.wait_for(lambda: not any(outlook(lab.home, pid)["why_lost"] for pid in workers), "their points")
         with silent_host(lab):
             os.write(pool.terminal, b"more tasks\n")
@@ -419,13 +425,15 @@ def test_the_user_of_a_stuck_pool_is_told_how_to_end_it(rare: FaultLab) -> None:
 
 
 @contextlib.contextmanager
-def _pool_with_workers_away(lab: FaultLab, kind: str) -> Iterator[tuple[NodeProcess, list[int]]]:
+def _pool_with_workers_away(lab: FaultLab, kind: str, *prefix: str) -> Iterator[tuple[NodeProcess, list[int]]]:
     lab.home.path_of("/tmp/long_task.py").write_bytes((PROGRAMS / "long_task.py").read_bytes())
-    argv = [PYTHON, "/tmp/long_task.py", kind]
+    argv = [*prefix, PYTHON, "/tmp/long_task.py", kind]
     with lab.home.popen(argv, user="om", stdin=TERMINAL, stdout=TERMINAL, stderr=TERMINAL) as pool:
         workers = [int(pid) for pid in re.findall(rb"\d+", _read_until(pool.terminal, b"."))]
         for pid in workers:
             ask(lab.home, "migrate", pid=pid, to=2)
+        os.write(pool.terminal, b"moved\n")
+        _read_until(pool.terminal, b"begun")
         yield pool, workers
 
 

@@ -40,6 +40,10 @@ class GuardedSource(OnDemand):
         self._announce_again()
         return data
 
+    def announce_input(self) -> None:
+        """Tell the host as soon as the pipe has data, even if it has been told before."""
+        self._announce_again()
+
     def handle_reply(self, answer: InputAnswer) -> None:
         """Remove from the pipe what the body has read of the copy."""
         if isinstance(answer, PeekedInputRead) and self.fd >= 0:

@@ -16,6 +16,7 @@ from migrated.linux.clock import cpu_time_ns
 from migrated.linux.seccomp_notify import GETSID, POLLS, SEMAPHORE_PID, InterceptedCall, answer, answer_with
 from migrated.probe.blocked_reads import awaited_files
 from migrated.ptrace.tracee import Tracee
+from migrated.relay.messages import EndOfInput
 from migrated.relay.pending_syscalls import PendingSyscalls
 from migrated.resources.interface.guest_side import Arrival, Guest, GuestSide, Obstacle, Severity
 from migrated.resources.semaphores.guarded_pipes import GuardedPipe
@@ -24,29 +25,34 @@ from migrated.resources.semaphores.messages import (
     Operation,
     PipeData,
     PipeFilled,
+    QueueOperation,
+    QueueResult,
     SemaphoreCall,
     SemaphoreReady,
     SemaphoreResult,
     SemaphoresAtHome,
 )
+from migrated.resources.semaphores.queue_guest import GuestQueues
 from migrated.resources.semaphores.substitutes import map_substitutes, number_at, substitutes_of, wake_sleepers
 from migrated.wire.messages import Message
 
 
 class GuestSemaphores(GuestSide, PendingSyscalls):
-    handles = (SemaphoreResult, SemaphoreReady, PipeFilled, PipeData)
+    handles = (SemaphoreResult, SemaphoreReady, QueueResult, PipeFilled, PipeData, EndOfInput)
     relayed = (RELAY_KIND,)
     syscalls = (GETSID, *POLLS)
 
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         GuestSide.__init__(self, guest, arrival)
         PendingSyscalls.__init__(self)
-        self.emulators.append(self)
         self._pipes: dict[int, GuardedPipe] = {}
+        self._queues = GuestQueues(guest, self._pipes, self._cpu_s)
+        self.emulators += self, self._queues
         self._results: dict[int, asyncio.Future[int]] = {}
         self._sleepers: dict[int, dict[tuple[int, Operation], int]] = defaultdict(dict)
         """By semaphore: each thread and call that may sleep on a substitute -> its address.  Handlers nest calls."""
         section = arrival.prepare.section(SemaphoresAtHome)
+        self._queue_operations = frozenset(QueueOperation if section.serves_queues else ())
         self._is_used = any(spec.kind == RELAY_KIND for spec in arrival.prepare.relays)
         if section.semaphores:
             arrival.needs.adjusting = True
@@ -77,7 +83,12 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
             case SemaphoreReady(semaphore=number):
                 for (thread, _), address in self._sleepers.pop(number, {}).items():
                     wake_sleepers(thread, address)
+            case QueueResult():
+                self._queues.receive(message)
+            case EndOfInput(relay=number):
+                self._queues.wake_readers(number)
             case PipeFilled(relay=number) if number in self._pipes:
+                self._queues.wake_readers(number)
                 self.guest.relays.shared_input.told(number, self._pipes[number].announced)
             case PipeData(relay=number, data=data) if number in self._pipes:
                 self._pipes[number].receive(data)
@@ -92,7 +103,9 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
         if call.integer(0) != SEMAPHORE_PID:
             return False
         number = number_at(call.tid, call.words[2])
-        if number is None or call.words[1] >= len(Operation):
+        if number is not None and call.words[1] in self._queue_operations:
+            self._queues.take(listener, call, number)
+        elif number is None or call.words[1] >= len(Operation):
             answer(listener, call, errno.EINVAL)
         else:
             self._begin(listener, partial(self._forward, call, number), "semaphore")

@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 import errno
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Coroutine, Iterator
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.lock_use import LockMeter
@@ -37,12 +37,16 @@ from migrated.resources.semaphores.messages import (
     Operation,
     PipeData,
     PipeWanted,
+    QueueCall,
+    QueueOutcome,
+    QueueResult,
     SemaphoreCall,
     SemaphoreReady,
     SemaphoreResult,
     SemaphoresAtHome,
 )
 from migrated.resources.semaphores.placeholders import with_placeholders
+from migrated.resources.semaphores.queue_home import perform
 from migrated.resources.semaphores.semaphore import Semaphore
 from migrated.resources.semaphores.substitutes import map_at, substitutes_of
 from migrated.wire.messages import BodyEnded, Message, Prepare
@@ -54,10 +58,12 @@ UNGUARDABLE: Final = Why.SEMAPHORE_PIPE()
 _FREEZE_TIMEOUT_S: Final = scaled(5.0)
 _STALLED_S: Final = scaled(2.0)
 """How long a post waits for the readers of earlier output before the process is brought home."""
+_CALLS_MAX: Final = 16
+"""Further threads use their queues step by step.  Each call in progress may hold a whole message."""
 
 
 class HomeSemaphores(HomeSide):
-    handles = (SemaphoreCall, PipeWanted, Data)
+    handles = (SemaphoreCall, QueueCall, PipeWanted, Data)
 
     def __init__(self, home: Home) -> None:
         super().__init__(home)
@@ -96,7 +102,7 @@ class HomeSemaphores(HomeSide):
     def describe(self, prepare: Prepare, move: Move) -> None:
         if self.semaphores:
             guarded = [relay.number for relay in self._guarded()]
-            prepare.add(SemaphoresAtHome(self._addresses if move.source is None else {}, guarded))
+            prepare.add(SemaphoresAtHome(self._addresses if move.source is None else {}, guarded, serves_queues=True))
             prepare.relays.append(RelaySpec(LAST_NEW, "", RELAY_KIND, inward=False, outward=False))
 
     @contextlib.contextmanager
@@ -125,14 +131,34 @@ class HomeSemaphores(HomeSide):
             case SemaphoreCall(thread=thread) if is_current:
                 result = self._call(message)
                 self._measure(message, result)
-                sources = (relay.source for relay in self.home.relays.relays)
-                outdated = [one.relay for one in sources if isinstance(one, GuardedSource) and one.is_copy_outdated()]
-                session.link.post(SemaphoreResult(thread, result, outdated))
+                session.link.post(SemaphoreResult(thread, result, self._outdated()))
             case SemaphoreCall(thread=thread):  # the thread asks again, if that copy ever runs again
                 session.link.post(SemaphoreResult(thread, -errno.ESRCH))
+            case QueueCall() if is_current and len(self._tasks) < _CALLS_MAX:
+                self._spawn(self._serve_queue(message, session), "queue")
+            case QueueCall(thread=thread):
+                session.link.post(QueueResult(thread, QueueOutcome.UNSERVED))
             case PipeWanted(relay=number):
                 source = relay.source if is_current and (relay := self.home.relays.find(number)) else None
                 session.link.post(PipeData(number, source.fetch(message) if isinstance(source, GuardedSource) else b""))
+
+    def _outdated(self) -> list[int]:
+        sources = (relay.source for relay in self.home.relays.relays)
+        return [one.relay for one in sources if isinstance(one, GuardedSource) and one.is_copy_outdated()]
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        self._tasks.add(task := asyncio.create_task(work, name=name))
+        task.add_done_callback(self._tasks.discard)
+
+    async def _serve_queue(self, call: QueueCall, session: Session) -> None:
+        result = await perform(call, self.home, session, self.semaphores)
+        result.outdated = self._outdated()
+        session.link.post(result)
+        self._meter.use.cpu_s = call.cpu_s
+        if result.count:
+            self._meter.note_taken(call.lock)
+        if result.outcome is QueueOutcome.DONE:
+            self._meter.note_released(call.lock)
 
     def _pause(self) -> None:
         for semaphore in self.semaphores.values():
@@ -152,11 +178,16 @@ class HomeSemaphores(HomeSide):
     def ending(self, ended: BodyEnded | None) -> Iterator[None]:
         if ended is None:
             self._pause()
+        if ended is None or not ended.orphans:
+            self._cancel_calls()  # a process that is known to have ended must take no more messages
         yield
 
-    def close(self) -> None:
+    def _cancel_calls(self) -> None:
         for task in self._tasks:
             task.cancel()
+
+    def close(self) -> None:
+        self._cancel_calls()
         while self.semaphores:
             self.semaphores.popitem()[1].close()
         self._addresses = {}
@@ -208,8 +239,7 @@ class HomeSemaphores(HomeSide):
         if all(relay.sink is None or relay.sink.is_written for relay in self.home.relays.relays):
             self._stalled_since.pop(call.thread, None)
             return semaphore.post()
-        self._tasks.add(task := asyncio.create_task(self._when_written(call), name="post"))
-        task.add_done_callback(self._tasks.discard)
+        self._spawn(self._when_written(call), "post")
         return -errno.EAGAIN
 
     def _measure(self, call: SemaphoreCall, result: int) -> None:

@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import enum
 import errno
-from typing import Final
+from typing import Annotated, Final
+
+import msgspec
 
 from migrated.wire.messages import Delivery, Message, Prepare, Section
 
 RELAY_KIND: Final = "semaphore"
 """The kind of a RelaySpec without a descriptor.  It makes a host that does not know these messages refuse the move."""
+MESSAGE_BYTES_MAX: Final = 12 << 20
+"""The longest message of a queue that home transfers in one call.  It must fit into a frame of the link."""
 
 
 class Operation(enum.IntEnum):
@@ -30,12 +34,13 @@ class Operation(enum.IntEnum):
 class SemaphoresAtHome(Section):
     """`semaphores`: by PID, the address and the number of each mapping that still needs a substitute.
 
-    `guarded_pipes`: the relays of the pipes that other processes read too.
+    `guarded_pipes`: the relays of the pipes that other processes read too.  `serves_queues`: home knows QueueCall.
     """
 
     carriers = (Prepare,)
     semaphores: dict[int, dict[int, int]] = {}
     guarded_pipes: list[int] = []
+    serves_queues: bool = False
 
 
 class SemaphoreCall(Message, tag="SemaphoreCall"):
@@ -81,7 +86,7 @@ class SemaphoreReady(Message, tag="SemaphoreReady"):
 
 
 class PipeFilled(Message, tag="GuardedPipeFilled"):
-    """From home: a guarded pipe has data.  Not repeated until the next PipeWanted."""
+    """From home: a guarded pipe has data.  Not repeated until the next PipeWanted, or an EMPTY queue."""
 
     delivery = Delivery.STREAM
     is_harmless = True
@@ -111,3 +116,61 @@ class PipeData(Message, tag="GuardedPipeData"):
     @property
     def is_harmless(self) -> bool:
         return not self.data
+
+
+class QueueOperation(enum.IntEnum):
+    """What a thread asks of a queue.  The values here and in QueueOutcome are those of openmosix_queues.py."""
+
+    GET = 16
+    TRY_GET = 17
+    PUT = 18
+
+
+class QueueOutcome(enum.IntEnum):
+    """How far home has got with a QueueCall."""
+
+    UNSERVED = 0
+    """Nothing has changed.  The thread must use the lock and the pipe by itself."""
+    DONE = 1
+    EMPTY = 2
+    """Nothing has changed.  A PipeFilled follows when there is a message."""
+    BEGUN = 3
+    """The thread now holds the lock, and must transfer the rest of the message by itself."""
+
+
+class QueueCall(Message, tag="QueueCall"):
+    """From the host: under the semaphore `lock`, write `data` to a pipe, or read a message of at most `size_bytes`.
+
+    `counter`: a semaphore to post for the message that is read.  `cpu_s`: as in SemaphoreCall.
+    """
+
+    is_observable = True
+    thread: int
+    operation: QueueOperation
+    lock: int
+    relay: int
+    counter: int | None
+    size_bytes: Annotated[int, msgspec.Meta(le=MESSAGE_BYTES_MAX)]
+    data: bytes
+    cpu_s: float | None
+
+    @property
+    def is_harmless(self) -> bool:
+        """Home voids the point before it reads."""
+        return self.operation is QueueOperation.GET
+
+
+class QueueResult(Message, tag="QueueResult"):
+    """From home: it has written `count` bytes, or has read them as `data`.  `outdated`: as in SemaphoreResult."""
+
+    delivery = Delivery.URGENT
+    is_observable = True
+    thread: int
+    outcome: QueueOutcome
+    count: Annotated[int, msgspec.Meta(ge=0)] = 0
+    data: bytes = b""
+    outdated: list[int] = []
+
+    @property
+    def is_harmless(self) -> bool:
+        return not self.count

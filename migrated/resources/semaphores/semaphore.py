@@ -47,6 +47,7 @@ class Semaphore:
         self._loop = asyncio.get_running_loop()
         self._waiting: set[int] = set()
         self._watch: _Watch | None = None
+        self._own_watches: set[_Watch] = set()
         self._reservation: asyncio.TimerHandle | None = None
         self._is_paused = False
 
@@ -76,6 +77,23 @@ class Semaphore:
         self._update_watch()
         return result
 
+    async def acquire(self) -> None:
+        """As sem_wait(3), for the shim itself.  If that is cancelled, nothing has been taken."""
+        while not self._take():
+            await self._until_posted()
+
+    async def _until_posted(self) -> None:
+        woken = asyncio.Event()
+        self._own_watches.add(watch := _Watch(self._address, lambda _: woken.set()))
+        try:
+            await woken.wait()
+        except asyncio.CancelledError:
+            if watch in self._own_watches:
+                self._abandon(watch)
+            raise
+        finally:
+            self._own_watches.discard(watch)
+
     def pause(self) -> None:
         """Take nothing for the waiting threads until `resume`: they are about to be frozen."""
         self._is_paused = True
@@ -89,8 +107,10 @@ class Semaphore:
             self._announce()
 
     def close(self) -> None:
-        """Stop waiting and unmap the semaphore."""
+        """Stop waiting and unmap the semaphore.  Any `acquire` must have been cancelled."""
         self.pause()
+        while self._own_watches:
+            self._abandon(self._own_watches.pop())
         self._memory.close()
         os.close(self.fd)
 
@@ -106,10 +126,13 @@ class Semaphore:
         if is_needed and self._watch is None:
             self._watch = _Watch(self._address, self._woken)
         elif not is_needed and self._watch is not None:
-            self._watch.stop()
+            self._abandon(self._watch)
             self._watch = None
-            if self._free:  # a post wakes one waiter, and that may have been the shim
-                futex.wake(self._address, 1)
+
+    def _abandon(self, watch: _Watch) -> None:
+        watch.stop()
+        if self._free:  # a post wakes one waiter, and that may have been the shim
+            futex.wake(self._address, 1)
 
     def _woken(self, watch: _Watch) -> None:
         if watch is not self._watch:

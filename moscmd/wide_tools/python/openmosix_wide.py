@@ -160,8 +160,24 @@ def _adapt_local_cluster(module: ModuleType) -> None:
         _wrap(module.LocalCluster, "__init__", start)
 
 
+def _adapt_queues(module: ModuleType) -> None:
+    """The adapter relies on private names of multiprocessing, so it is used only with releases that have them."""
+    from importlib.util import module_from_spec, spec_from_file_location
+
+    if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 15):
+        spec: Any = spec_from_file_location("openmosix_queues", f"{os.path.dirname(__file__)}/openmosix_queues.py")
+        adapter = module_from_spec(spec)
+        try:
+            spec.loader.exec_module(adapter)
+        except ImportError:  # a Python that was built without ctypes
+            return
+        adapter.adapt(module)
+
+
 _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "joblib._parallel_backends": _adapt_joblib,
+    "multiprocessing.queues": _adapt_queues,
+    "joblib.externals.loky.backend.queues": _adapt_queues,
     "distributed.deploy.local": _adapt_local_cluster,
     "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", _Counts.cluster),
     "numba": _adapt_numba,

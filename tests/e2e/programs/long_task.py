@@ -1,7 +1,7 @@
-"""A pool with one worker in a long task, one that holds the empty queue's lock, and one that waits for that lock.
+"""A pool with one worker in a long task, and two that wait for a task.
 
-The argument is "pool", "executor" or "joblib".  It prints the workers' PIDs.  After a line of input it adds more tasks,
-lets the long task end, and prints all results.
+The argument is "pool", "executor" or "joblib".  It prints the workers' PIDs.  After a line of input it begins the long
+task.  After another it adds more tasks, lets the long task end, and prints all results.
 """
 
 import concurrent.futures
@@ -39,13 +39,22 @@ def submitter(kind):
     return lambda *task: executor.submit(*task).result
 
 
-if __name__ == "__main__":
-    submit, workers = submitter(sys.argv[1]), set()
+def use_all_workers(submit):
+    workers = set()
     while len(workers) < WORKERS:
         workers |= {wait() for wait in [submit(pid) for _ in range(WORKERS)]}
+    return workers
+
+
+if __name__ == "__main__":
+    submit = submitter(sys.argv[1])
+    print(*use_all_workers(submit), ".", flush=True)
+    input()
+    use_all_workers(submit)
     with tempfile.TemporaryDirectory() as directory:
         waits = [submit(square, 0, f"{directory}/flag")]
-        print(*workers, ".", flush=True)
+        submit(pid)()  # so the long task has been taken
+        print("begun", flush=True)
         input()
         waits += [submit(square, number, directory) for number in range(1, 6)]
         os.mkdir(f"{directory}/flag")

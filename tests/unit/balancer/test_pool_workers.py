@@ -13,22 +13,27 @@ CHANGE_S = 4
 
 
 @pytest.mark.parametrize(
-    ("task_s", "size_bytes", "cpus", "moves"),
+    ("task_s", "size_bytes", "cpus", "is_declared", "moves"),
     [
-        (0.001, 200, 1, False),
-        (0.01, 200, 1, False),
-        (0.1, 200, 1, True),
-        (0.02, 2e6, 1, False),
-        (0.2, 2e7, 1, False),
-        (1.0, 2e7, 1, True),
-        (0.1, 200, 16, False),  # home alone does more tasks than the lock allows across the network
-        (1.0, 200, 16, True),
+        (0.001, 200, 1, False, False),
+        (0.01, 200, 1, False, False),
+        (0.1, 200, 1, False, True),
+        (0.02, 2e6, 1, False, False),
+        (0.2, 2e7, 1, False, False),
+        (1.0, 2e7, 1, False, True),
+        (0.1, 200, 16, False, False),  # home alone does more tasks than the lock allows across the network
+        (1.0, 200, 16, False, True),
+        (0.001, 200, 1, True, False),
+        (0.01, 200, 1, True, True),
+        (0.1, 200, 16, True, True),
     ],
 )
-def test_a_worker_with_short_tasks_stays(task_s: float, size_bytes: float, cpus: int, moves: bool) -> None:
+def test_a_worker_with_short_tasks_stays(
+    task_s: float, size_bytes: float, cpus: int, is_declared: bool, moves: bool
+) -> None:
     made = core(members=(2,))
     made.settings = msgspec.structs.replace(made.settings, cpus=cpus)
-    recent = RecentTasks(10, 10 * size_bytes, 10 * task_s)
+    recent = RecentTasks(10, 10 * size_bytes, 10 * task_s, is_declared)
     commands = [one for now in (60.0, 70.0) for one in tick(made, jobs(4 * cpus, now, recent_tasks=recent), now)]
     assert any(isinstance(command, AskLease) for command in commands) == moves
 

@@ -1,0 +1,119 @@
+"""Queues in the home shim: takes a queue's lock, reads or writes one message, and releases the lock.
+
+A message is a length of four bytes, big-endian, and so many bytes.  The thread that has asked can neither handle a
+signal nor move meanwhile, so every wait here is short.  If a message is not complete in time, the thread gets the lock
+and transfers the rest by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from migrated.core.reasons.losing import WhyLost
+from migrated.linux.poll import readable, until_readable, until_writable
+from migrated.relay.reopen import read_nonblocking
+from migrated.resources.interface.home import Home, Session
+from migrated.resources.semaphores.guarded_pipes import GuardedSource
+from migrated.resources.semaphores.messages import QueueCall, QueueOperation, QueueOutcome, QueueResult
+from migrated.resources.semaphores.semaphore import Semaphore
+
+_LENGTH_BYTES: Final = 4
+_READ_BYTES: Final = 64 << 10
+_EMPTY_S: Final = 0.02
+"""How long a `get` waits here for a message.  After that its thread sleeps on the host."""
+_TRANSFER_S: Final = 1.0
+"""How long a `put` waits for its turn, and how long a message may take."""
+
+
+async def perform(call: QueueCall, home: Home, session: Session, semaphores: Mapping[int, Semaphore]) -> QueueResult:
+    """Carry out a call.  If that is cancelled within a message, the lock stays taken, as by a killed process."""
+    relay, lock = home.relays.find(call.relay), semaphores.get(call.lock)
+    is_valid = call.counter is None or call.counter in semaphores
+    if not is_valid or lock is None or relay is None or relay.descriptor.kind != "pipe" or relay.packets:
+        return QueueResult(call.thread, QueueOutcome.UNSERVED)
+
+    def may_read() -> bool:
+        home.void_point(WhyLost.VOID_INPUT())
+        return not session.link.is_closed  # otherwise the body has been given up, and may be recovered
+
+    if call.operation is QueueOperation.PUT:
+        # What the task has printed comes before its result.
+        if await home.relays.written(_TRANSFER_S) and relay.sink is not None and relay.sink.fd >= 0:
+            with open(os.dup(relay.sink.fd), "wb", buffering=0) as pipe:
+                return await _put(call, lock, pipe.fileno())
+    elif isinstance(source := relay.source, GuardedSource) and not source.ended:
+        with open(os.dup(source.fd), "rb", buffering=0) as pipe:
+            result = await _get(call, lock, pipe.fileno(), may_read)
+        if result.outcome is QueueOutcome.DONE and call.counter is not None:
+            semaphores[call.counter].post()
+        elif result.outcome is QueueOutcome.EMPTY:
+            source.announce_input()
+        return result
+    return QueueResult(call.thread, QueueOutcome.UNSERVED)
+
+
+async def _get(call: QueueCall, lock: Semaphore, fd: int, may_read: Callable[[], bool]) -> QueueResult:
+    try:
+        async with asyncio.timeout(_EMPTY_S if call.operation is QueueOperation.GET else 0):
+            await _lock_when_readable(lock, fd)
+    except TimeoutError:
+        return QueueResult(call.thread, QueueOutcome.EMPTY)
+    data, is_whole = bytearray(), False
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_TRANSFER_S):
+            if may_read() and await _read_up_to(_LENGTH_BYTES, fd, data):
+                size_bytes = _LENGTH_BYTES + int.from_bytes(data, "big")
+                is_whole = size_bytes <= call.size_bytes and await _read_up_to(size_bytes, fd, data)
+    return QueueResult(call.thread, _conclude(lock, len(data), is_whole=is_whole), len(data), bytes(data))
+
+
+async def _lock_when_readable(lock: Semaphore, fd: int) -> None:
+    """Does not hold the lock while it waits."""
+    while True:
+        if not readable([fd], 0):
+            await until_readable(fd)
+        await lock.acquire()
+        if readable([fd], 0):
+            return
+        lock.post()
+
+
+async def _read_up_to(size_bytes: int, fd: int, data: bytearray) -> bool:
+    """Extend `data` to this size.  Returns False at end of file."""
+    while len(data) < size_bytes:
+        try:
+            if not (part := read_nonblocking(fd, min(size_bytes - len(data), _READ_BYTES))):
+                return False
+            data += part
+        except BlockingIOError:
+            await until_readable(fd)
+    return True
+
+
+async def _put(call: QueueCall, lock: Semaphore, fd: int) -> QueueResult:
+    try:
+        async with asyncio.timeout(_TRANSFER_S):
+            await lock.acquire()
+    except TimeoutError:
+        return QueueResult(call.thread, QueueOutcome.UNSERVED)
+    data, count = memoryview(call.data), 0
+    with contextlib.suppress(TimeoutError, BrokenPipeError):  # the thread's own write then waits, or fails
+        async with asyncio.timeout(_TRANSFER_S):
+            while count < len(data):
+                try:
+                    count += os.write(fd, data[count:])
+                except BlockingIOError:
+                    await until_writable(fd)
+    return QueueResult(call.thread, _conclude(lock, count, is_whole=count == len(data)), count)
+
+
+def _conclude(lock: Semaphore, count: int, *, is_whole: bool) -> QueueOutcome:
+    """Release the lock, unless only a part of a message has been transferred."""
+    if count and not is_whole:
+        return QueueOutcome.BEGUN
+    lock.post()
+    return QueueOutcome.DONE if is_whole else QueueOutcome.UNSERVED

@@ -1,0 +1,189 @@
+"""Has home perform a whole `get` or `put` of a multiprocessing queue, for a process that runs on another node.
+
+The library's own methods take a lock, use a pipe and release the lock.  Away from home, each of these steps crosses the
+network while the whole pool waits.  The methods here describe the queue to the guest shim in one system call instead.
+They call the library's methods at home, and whenever the shims do not serve the call.
+
+The other half is migrated/resources/semaphores/queue_requests.py; see also docs/dev/resources.md.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import io
+import mmap
+import os
+from multiprocessing.connection import Connection
+from multiprocessing.reduction import ForkingPickler
+from queue import Empty
+from time import monotonic
+from types import ModuleType, SimpleNamespace
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+SEMAPHORE_PID = 0x7F4D4F54
+GET, TRY_GET, PUT = 16, 17, 18
+UNSERVED, DONE, EMPTY, BEGUN = range(4)
+MESSAGE_BYTES_MAX = 12 << 20
+_LENGTH_BYTES = 4
+_GETSID, _FUTEX, _FUTEX_WAIT = 124, 202, 0
+_MARK, _MARK_OFFSET, _WAKES_OFFSET = 0x53456D6F, 8, 32
+"""The layout of the page that replaces a semaphore on a host."""
+_LONGEST_SLEEP_S = 3600.0
+_KEPT = "_openmosix_kept"
+"""The attribute of a queue that has, by PID, the messages which arrived together with an exception."""
+
+_libc = ctypes.CDLL(None)
+_word_at = ctypes.c_uint32.from_address
+
+
+class _Request(ctypes.Structure):
+    """The guest shim fills in the last two fields.  Unlike a return value, they survive an exception."""
+
+    _fields_ = [(name, ctypes.c_uint64) for name in ("fd", "counter", "buffer", "size", "outcome", "count")]
+
+
+def adapt(module: ModuleType) -> None:
+    """Change multiprocessing.queues, or loky's module of that name, which has only a `put` of its own."""
+    module.SimpleQueue.put = _simple_put(module.SimpleQueue.put)
+    if module.__name__ == "multiprocessing.queues":
+        module.SimpleQueue.get = _simple_get(module.SimpleQueue.get)
+        module.Queue.get = _counted_get(module.Queue.get)
+
+
+def _simple_put(original: Callable[..., None]) -> Callable[..., None]:
+    @functools.wraps(original)
+    def put(self: Any, obj: object) -> None:
+        if not _is_remote(self._wlock, self._writer):
+            return original(self, obj)
+        # Without a lock, as on Windows, the library only pickles the object and passes it to the writer.
+        writer = SimpleNamespace(send_bytes=functools.partial(_send, self))
+        return original(SimpleNamespace(**{**vars(self), "_wlock": None, "_writer": writer}), obj)
+
+    return put
+
+
+def _simple_get(original: Callable[..., object]) -> Callable[..., object]:
+    @functools.wraps(original)
+    def get(self: Any) -> object:
+        message = _receive(self, None, None)
+        return original(self) if message is None else ForkingPickler.loads(message)
+
+    return get
+
+
+def _counted_get(original: Callable[..., object]) -> Callable[..., object]:
+    @functools.wraps(original)
+    def get(self: Any, block: bool = True, timeout: float | None = None) -> object:
+        wait_s = timeout if block else 0.0
+        deadline = None if wait_s is None else monotonic() + wait_s
+        message = None if self._closed else _receive(self, self._sem, deadline)
+        if message is not None:
+            return ForkingPickler.loads(message)
+        return original(self, block, None if deadline is None else max(0.0, deadline - monotonic()))
+
+    return get
+
+
+def _is_remote(lock: Any, connection: Any) -> bool:
+    """Whether this is an ordinary queue whose lock is on another node.  That can change at any moment."""
+    is_ordinary = type(connection) is Connection and hasattr(lock, "_semlock")
+    return is_ordinary and _word_at(lock._semlock.handle + _MARK_OFFSET).value == _MARK and not connection.closed
+
+
+def _send(queue: Any, payload: memoryview) -> None:
+    request = _Request(queue._writer.fileno(), size=_LENGTH_BYTES + len(payload))
+    if request.size <= MESSAGE_BYTES_MAX:
+        message = bytearray(len(payload).to_bytes(_LENGTH_BYTES, "big")) + payload
+        try:
+            _ask(PUT, queue._wlock, request, message)
+            if request.outcome == BEGUN:
+                queue._writer._send(memoryview(message)[request.count :])
+        finally:
+            _release_if_begun(queue._wlock, request)
+    if request.outcome == UNSERVED:
+        with queue._wlock:
+            queue._writer.send_bytes(payload)
+
+
+def _receive(queue: Any, counter: Any, deadline: float | None) -> bytes | None:
+    """The next message, or None if the library must get it.  Raises Empty.  `counter` is released for each message."""
+    if hasattr(queue, _KEPT):
+        with contextlib.suppress(LookupError):
+            return bytes(getattr(queue, _KEPT)[os.getpid()].pop(0))
+    while _is_remote(queue._rlock, queue._reader):
+        wakes = queue._rlock._semlock.handle + _WAKES_OFFSET
+        seen = _word_at(wakes).value
+        is_last_try = deadline is not None and monotonic() >= deadline
+        outcome, message = _try_to_receive(TRY_GET if is_last_try else GET, queue, counter)
+        if outcome != EMPTY:
+            return message
+        if is_last_try:
+            raise Empty
+        if seen:  # otherwise it was read from the real semaphore, between two moves
+            _sleep(wakes, seen, deadline)
+    return None
+
+
+def _try_to_receive(operation: int, queue: Any, counter: Any) -> tuple[int, bytes | None]:
+    try:
+        buffer = mmap.mmap(-1, MESSAGE_BYTES_MAX, mmap.MAP_PRIVATE)  # only the pages that are filled take memory
+    except OSError:  # its address space is limited
+        return UNSERVED, None
+    request = _Request(queue._reader.fileno(), counter._semlock.handle if counter else 0, size=len(buffer))
+    try:
+        _ask(operation, queue._rlock, request, buffer)
+        if request.outcome == BEGUN:
+            message = _receive_rest(queue._reader, buffer[: request.count])
+            if counter:
+                counter.release()
+            return DONE, message
+        return request.outcome, buffer[_LENGTH_BYTES : request.count] if request.outcome == DONE else None
+    except BaseException:
+        # A signal that came during the call would have ended the wait at home, and left the message for the next get.
+        if request.outcome == DONE:
+            kept = vars(queue).setdefault(_KEPT, {}).setdefault(os.getpid(), [])
+            kept.append(buffer[_LENGTH_BYTES : request.count])
+        raise
+    finally:
+        _release_if_begun(queue._rlock, request)
+
+
+def _receive_rest(reader: Any, beginning: bytes) -> bytes:
+    """Have the library read a message of which home has already removed the `beginning` from the pipe."""
+    unread = io.BytesIO(beginning)
+
+    def receive(size: int) -> Any:
+        part = unread.read(size)
+        rest = reader._recv(size - len(part))
+        return io.BytesIO(part + rest.getvalue()) if part else rest
+
+    return bytes(type(reader)._recv_bytes(SimpleNamespace(_recv=receive)).getvalue())
+
+
+def _ask(operation: int, lock: Any, request: _Request, buffer: bytearray | mmap.mmap) -> None:
+    """At home, and on a host of an earlier release, the call fails and leaves the outcome UNSERVED."""
+    request.buffer = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+    _system_call(_GETSID, SEMAPHORE_PID, operation, lock._semlock.handle, ctypes.addressof(request))
+
+
+def _release_if_begun(lock: Any, request: _Request) -> None:
+    """Home has taken the lock, so Python's count of its holders must not change."""
+    if request.outcome == BEGUN:
+        _libc.sem_post(ctypes.c_void_p(lock._semlock.handle))
+
+
+def _sleep(wakes: int, seen: int, deadline: float | None) -> None:
+    """Returns when the queue has data, after a signal or a move, and at the deadline."""
+    left_s = _LONGEST_SLEEP_S if deadline is None else min(max(0.0, deadline - monotonic()), _LONGEST_SLEEP_S)
+    timeout = (ctypes.c_long * 2)(*divmod(int(left_s * 1e9), 10**9))
+    _system_call(_FUTEX, wakes, _FUTEX_WAIT, seen, ctypes.addressof(timeout))
+
+
+def _system_call(*words: int) -> None:
+    _libc.syscall(*map(ctypes.c_long, words))

@@ -1,0 +1,1 @@
+"""CPython's own tests of queues and pools, with every child process on another node."""
