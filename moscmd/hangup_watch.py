@@ -13,6 +13,7 @@ import signal
 from pathlib import Path
 
 _WATCHED = {signal.SIGHUP, signal.SIGCONT}
+_AGAIN_MS = 50
 
 
 class HangupWatch:
@@ -59,19 +60,23 @@ def _watch(job: int, saver: int, lifeline: int, *, leads_session: bool) -> None:
     if leads_session:  # then the kernel signals only the job itself
         with contextlib.suppress(OSError):  # it has no terminal
             events.register(terminal := os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK), 0)
-    while lifeline not in (ready := dict(events.poll())):
+    while lifeline not in (ready := dict(events.poll(_AGAIN_MS if is_hung_up else None))):
         if terminal in ready:
             events.unregister(terminal)
-        is_hung_up |= terminal in ready or signal.SIGHUP in os.read(signals, 4096)
-        if is_hung_up:  # again after each SIGCONT, which the shell and the kernel send along
+        if terminal in ready or (signals in ready and signal.SIGHUP in os.read(signals, 4096)):
+            is_hung_up = True
             os.kill(saver, signal.SIGHUP)
+        if is_hung_up:  # again and again: the shell sends SIGCONT along, as do the kernels of home and host
             _signal_tree(job, signal.SIGSTOP)
 
 
 def _signal_tree(root: int, signo: int) -> None:
+    """Does not stop a process that is stopped already."""
     pids = [root] if root > 0 else []  # -1 is a restarted job that has ended at once
     for pid in pids:  # grows while it is walked
         with contextlib.suppress(ProcessLookupError, FileNotFoundError, PermissionError):
-            os.kill(pid, signo)
+            state = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0]
+            if signo != signal.SIGSTOP or state not in b"Tt":
+                os.kill(pid, signo)
             for children in Path(f"/proc/{pid}/task").glob("*/children"):
                 pids += map(int, children.read_text().split())

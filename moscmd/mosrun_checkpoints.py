@@ -21,6 +21,7 @@ from omprotocol.checkpoint_claim import CheckpointClaim
 from omprotocol.checkpoint_list import is_discarded, protection_notice
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
+from omprotocol.job_mark import CHECKPOINTED_VARIABLE
 from omprotocol.process_rows import user_name
 
 DEFAULT_EVERY_S = 3600
@@ -51,6 +52,7 @@ def save_own_program(program: list[str], path: str, every_s: int | None, *, as_j
         with _as_refusal(outcome):
             tmpdir = _make_tmpdir(real_path)
         on_failure.pop_all()
+    os.environ[CHECKPOINTED_VARIABLE] = "1"
     name, advice = os.path.basename(program[0]), _advice(path, program)
     job = ProtectedJob(os.getpid(), name, real_path, every_s or DEFAULT_EVERY_S, tmpdir, advice, as_json)
     start_saver(job, os.pidfd_open(job.pid), claim)

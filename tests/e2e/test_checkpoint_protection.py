@@ -42,6 +42,12 @@ for step, act in (20, ctypes.CDLL(None).inotify_init), (40, lambda: os.close(res
 time.sleep(600)
 """
 """Cannot be saved between the steps 20 and 40."""
+TALKER = """
+import itertools, os, time
+for step in itertools.takewhile(lambda _: not os.path.exists("go-20"), itertools.count()):
+    print("waiting", step, flush=True)
+    time.sleep(0.1)
+"""
 _numbers = itertools.count()
 
 
@@ -167,6 +173,7 @@ def test_a_process_that_the_job_has_detached_is_named(desk: Desk) -> None:
     assert "need --force: it has started the detached process" in desk.save(job.pid, "checkpoint").stderr
 
 
+@pytest.mark.timeout(900)  # a shutdown alone may take 300 s
 @pytest.mark.parametrize("count", [2, slow(64)])
 def test_jobs_with_one_log_go_on_after_a_shutdown_and_lose_no_line(desk: Desk, count: int) -> None:
     job = "echo $0 began; until [ -e busy ]; do sleep 1; done; until [ -e go-20 ]; do :; done; echo $0 ended"
@@ -230,3 +237,12 @@ def test_a_hangup_saves_the_job_and_the_boot_waits_for_its_files(desk: Desk, pre
         (desk.path / f"late-{name}").rename(desk.path / name)
     until_said(desk, "saved.out", "has ended with status 7")
     assert desk.output() == ALL_LINES
+
+
+def test_a_job_that_writes_to_its_terminal_from_another_node_is_saved_at_a_hangup(desk: Desk) -> None:
+    (desk.path / "job.py").write_text(TALKER)
+    desk.run(PYTHON, "-c", TERMINAL, f"mosrun -2 --checkpoint saved {PYTHON} job.py")
+    until_clean(desk)
+    assert desk.listed()["state"] == "saved"
+    desk.allow(20)
+    desk.restart(status=0)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import signal
 
 import msgspec
 from msgspec.structs import replace
 
 from migrated.checkpoint.file.records import SavedFile, SavedJob
+from migrated.ptrace.tracee import signal_number
 
 
 class SaverSettings(msgspec.Struct, frozen=True):
@@ -65,6 +67,7 @@ class JobSurroundings(msgspec.Struct):
         for state in job.states:
             if self.saver.is_hung_up:
                 state.stop_signal = 0
+                state.pending = [info for info in state.pending if signal_number(info) != signal.SIGSTOP]
             for file in state.files:
                 if file.link in self.logs:
                     file.flags |= os.O_APPEND

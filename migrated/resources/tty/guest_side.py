@@ -5,6 +5,7 @@ The relay terminal is made by the jail if it can have the same number as at home
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -13,6 +14,7 @@ from migrated.core.compatibility import TERMINALS_REVISION
 from migrated.jail.messages import (
     SetForeground,
 )
+from migrated.linux.procfs import read_proc
 from migrated.probe.maps import own_id, read_status
 from migrated.ptrace.tracee import Tracee
 from migrated.relay.guest_end import GuestRelay
@@ -39,6 +41,11 @@ from migrated.resources.tty.relay_terminal import RelayTerminal
 from migrated.resources.tty.status_flags import reopen_terminal, unusual_flags
 from migrated.wire.messages import Message
 from omprotocol.errors import MosixError
+from omprotocol.job_mark import CHECKPOINTED_VARIABLE
+from omprotocol.timeouts import scaled
+
+_STOPPING_S = scaled(5.0)
+"""The time that the stop for a checkpoint has to reach this host, before writes to the terminal fail."""
 
 
 class GuestTerminal(GuestSide):
@@ -93,8 +100,19 @@ class GuestTerminal(GuestSide):
                 if foreground is not None:
                     self.guest.jail.request(SetForeground(foreground))
             case EndOfInput() | Broken() if terminal is not None and message.relay == terminal.sink.relay:
-                terminal.hang_up()
-                self._relays.master = self.guest.jail.terminal_fd = -1
+                if self._is_checkpointed():
+                    asyncio.get_running_loop().call_later(_STOPPING_S, self._hang_up, terminal)
+                else:
+                    self._hang_up(terminal)
+
+    def _is_checkpointed(self) -> bool:
+        with contextlib.suppress(OSError):  # it has ended, or has not begun
+            return f"{CHECKPOINTED_VARIABLE}=1".encode() in read_proc(self.guest.body, "environ").split(b"\0")
+        return False
+
+    def _hang_up(self, terminal: RelayTerminal) -> None:
+        terminal.hang_up()
+        self._relays.master = self.guest.jail.terminal_fd = -1
 
     @contextlib.asynccontextmanager
     async def saving(self, departure: Departure) -> AsyncIterator[None]:
