@@ -153,6 +153,8 @@ class _Saver:
         try:
             result = save(self._job.pid, self._job.path, then)
         except MosixError as error:
+            if error.code == "not-now":  # the next look asks again
+                return
             self._has_failed_save = then == "run"
             self._problems["save"] = "no new checkpoint. " * self._has_failed_save + error.message
             self._retry_at_s, self._retry_pause_s = time.monotonic() + self._retry_pause_s, 2 * self._retry_pause_s

@@ -9,6 +9,7 @@ import contextlib
 import logging
 import os
 import signal
+import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -40,6 +41,7 @@ def save_jobs(paths: Paths, patience_s: float) -> int:
     extend_timeout(patience_s + _MARGIN_S)
     deadline = time.monotonic() + patience_s
     with hiding_ends(paths.run_dir):
+        threading.Thread(target=_pause_jobs, args=(paths, patience_s + _MARGIN_S), daemon=True).start()
         for job in jobs:
             _tell_saver(job)
         for job in jobs:
@@ -90,6 +92,13 @@ def _wait_for_daemon(paths: Paths) -> str:
             time.sleep(_POLL_S)
         else:
             return ""
+
+
+def _pause_jobs(paths: Paths, timeout_s: float) -> None:
+    try:
+        control.request("checkpoint.pause", timeout_s=timeout_s, paths=paths)
+    except MosixError as error:
+        log.warning("shutdown.jobs_not_paused", extra={"why": error.message})
 
 
 def _tell_saver(job: ListedJob) -> None:

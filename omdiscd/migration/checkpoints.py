@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar
-from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -18,12 +18,13 @@ from migrated.checkpoint.saving.hidden_end import is_shutting_down
 from migrated.checkpoint.saving.outside_sharing import outside_sharing
 from migrated.checkpoint.saving.surroundings import KnownSurroundings
 from migrated.daemon.arguments import find_process_or_deputy
-from migrated.probe.status import ProcessStatus, boot_id, parent_of, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, boot_id, parent_of, read_facts
 from migrated.wire.requests import SaveRequest
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.checkpoint_jobs import JobList, ListedJob, SaverNote
+from omdiscd.migration.checkpoint_queue import SaveQueue
 from omdiscd.migration.checkpoint_traits import PEER_VERB, TraitsGatherer
 from omdiscd.migration.precedence import Rank
 from omdiscd.migration.service import Migration
@@ -40,7 +41,7 @@ class Checkpoints:
     def __init__(self, node: ThisNode, migration: Migration) -> None:
         self._migration, self._run_dir = migration, node.paths.run_dir
         self._jobs, self._traits = JobList(node.paths.state_dir), TraitsGatherer(node, migration)
-        self._saving: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
+        self._queue = SaveQueue(migration.holds, self._run_dir)
         self._searching = asyncio.Lock()
         self._starting, self._writing = asyncio.Lock(), asyncio.Lock()
 
@@ -53,6 +54,7 @@ class Checkpoints:
         verbs.add("checkpoint.list", self._list, "owner")
         verbs.add("checkpoint.surroundings", self._surroundings, "owner")
         verbs.add("checkpoint.traits", self._tell_traits, "owner")
+        verbs.add("checkpoint.pause", self._pause, "admin")
         peer_verbs.add(PEER_VERB, self._traits.answer)
 
     async def run(self) -> None:
@@ -63,7 +65,7 @@ class Checkpoints:
 
     async def _save(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         facts, request = _own_job(caller, args), _order(SaveRequest, caller, args)
-        async with self._saving.setdefault(facts.pid, asyncio.Lock()):  # its user cannot know when its saver checks it
+        async with self._queue.turn(facts.pid, caller.uid, request.then):
             return await self._save_at_home(facts, request, caller)
 
     async def _save_at_home(self, facts: ProcessStatus, request: SaveRequest, caller: Caller) -> dict[str, Any]:
@@ -94,7 +96,7 @@ class Checkpoints:
     async def _surroundings(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         pid = _own_job(caller, args).pid
         async with self._searching:  # at a shutdown, all threads would read /proc and starve the loop
-            found = await asyncio.to_thread(self._find_surroundings, pid, caller, is_writer=pid in self._saving)
+            found = await asyncio.to_thread(self._find_surroundings, pid, caller, is_writer=self._queue.is_saving(pid))
         return dict(msgspec.to_builtins(found))
 
     def _find_surroundings(self, pid: int, caller: Caller, *, is_writer: bool) -> KnownSurroundings:
@@ -111,6 +113,19 @@ class Checkpoints:
 
     async def _tell_traits(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         return dict(msgspec.to_builtins(await self._traits.of_job(_own_job(caller, args).pid)))
+
+    async def _pause(self, _caller: Caller, _args: dict[str, Any]) -> dict[str, Any]:
+        await self._queue.pause_during_shutdown(await asyncio.to_thread(self._running_jobs))
+        return {}
+
+    def _running_jobs(self) -> list[int]:
+        """A saver may name any process, so only those of its own user count."""
+        pids = []
+        for job in self._jobs.read():
+            with contextlib.suppress(ProcessVanished):
+                if job.has_saver() and set(read_facts(job.pid).uids) == {job.uid}:
+                    pids.append(job.pid)
+        return pids
 
     async def _note(self, caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
         note, ticks = asdict(_order(SaverNote, caller, args)), read_facts(caller.pid).start_ticks

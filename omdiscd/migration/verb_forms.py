@@ -160,6 +160,9 @@ FORMS = {
         JobTraits,
         {"pid": PID},
     ),
+    "checkpoint.pause": VerbForm(
+        "Pauses the listed jobs until each is saved, if there are many. For `omdiscd --save-jobs` only.", NoteResult
+    ),
     "checkpoint.forget": VerbForm(
         "Takes a job of the caller off the list, unless another process saves it.", NoteResult, {"path": _FILE}
     ),
