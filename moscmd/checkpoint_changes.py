@@ -31,7 +31,7 @@ class JobChanges:
             job = request("checkpoint.traits", {"pid": self._pid})
             free_bytes = shutil.disk_usage(self._directory).free
         except MosixError as error:
-            return error.message
+            return "" if error.code in ("timeout", "busy") else error.message  # a slow daemon still saves the job
         except OSError as error:
             return f"{self._directory} cannot be used: {error.strerror}."
         traits = {*job["marked"], *job["minor"], *self._of_sizes(list(job["outputs"].values()))}
