@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from migrated.checkpoint.file.records import SavedFile, SavedJob
-from migrated.ptrace.tracee import signal_number
+from migrated.images.processes import signal_number
 
 
 class SaverSettings(msgspec.Struct, frozen=True):
