@@ -77,6 +77,8 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
             progress({"phase": "sync"})
             if then == "exit":  # a restart before the fate is set would leave the file marked as exact
                 fcntl.flock(draft.file, fcntl.LOCK_EX)
+            else:
+                _sync_file_systems(job, files, path)
             draft.publish(files)
         if then != "run":
             with _as_failure(f"Process {pid} is saved in {path}, but may have run on"):
@@ -87,8 +89,7 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
                 stopped_ns = time.time_ns() - job.time_ns
         if then == "exit":
             with _as_failure(f"Process {pid} is saved in {path} and has ended, but its restart will need --force"):
-                outputs = (one.path for one in files if one.is_output)
-                _sync_file_systems({path, *(state.cwd for state in job.states), *outputs})
+                _sync_file_systems(job, files, path)
                 set_fate(draft.file.fileno(), JobFate.ENDED)
         size = draft.file.tell()
     facts = outlook(job, around, rules, named.unprotected)
@@ -229,11 +230,14 @@ def _require_replaceable(path: str) -> None:
         raise MosixError("exists", f"{path} exists, and is not a checkpoint")
 
 
-def _sync_file_systems(paths: set[str]) -> None:
-    """For the files that the job has written and closed."""
-    for path in {os.stat(path).st_dev: path for path in paths}.values():
-        fd = os.open(path, os.O_RDONLY)
-        try:
-            raw_syscall(_SYS_SYNCFS, fd)
-        finally:
-            os.close(fd)
+def _sync_file_systems(job: SavedJob, files: list[SavedFile], checkpoint_path: str) -> None:
+    """For the files that the job has written and closed.  After a restart it would not write them again."""
+    outputs = (one.path for one in files if one.is_output)
+    synced = set()
+    for path in {os.path.dirname(checkpoint_path), *(state.cwd for state in job.states), *outputs}:
+        # The job may have run on, and may work in a directory that its user cannot read.
+        with contextlib.suppress(FileNotFoundError, PermissionError), contextlib.ExitStack() as opened:
+            opened.callback(os.close, fd := os.open(path, os.O_RDONLY | os.O_NONBLOCK))
+            if (device := os.fstat(fd).st_dev) not in synced:
+                raw_syscall(_SYS_SYNCFS, fd)
+                synced.add(device)
