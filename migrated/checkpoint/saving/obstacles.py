@@ -7,6 +7,7 @@ also be complete in itself, except for its standard streams and its files.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import select
 import socket
@@ -159,7 +160,12 @@ def _named_channels(found: Survey) -> set[str]:
 
 def is_hung_up(pid: int, entry: Descriptor) -> bool:
     """Whether the other end of a pipe or socket pair has been closed, as by an earlier program of a pipeline."""
-    end, events = copy_descriptor(pid, entry.fd), select.poll()
+    try:
+        end, events = copy_descriptor(pid, entry.fd), select.poll()
+    except OSError as error:
+        if error.errno != errno.EBADF:
+            raise
+        return True  # the job is running, and has closed this end since the survey
     try:
         events.register(end, 0)
         return bool(events.poll(0))
