@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real scorecard corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real restarts scorecard corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -85,6 +85,10 @@ real: setup-lab ## programs of Debian, moved while they work; ARGS=--write renew
 
 scorecard: setup-lab ## twenty current tools on a second node; ARGS="NAME --resume --untimed" (root, installs)
 	$(BIN)/python -m bench.scorecard $(ARGS)
+
+restarts: setup-lab ## jobs with checkpoints, through a reboot and a power cut; ARGS="--job NAME", --write (root, installs)
+	@$(BIN)/python -m compileall -q $(PACKAGES)
+	$(BIN)/python -m tests.restarts $(ARGS)
 
 corpus: setup-lab ## Debian's packages, built on three nodes and compared; ARGS="NAME --stress SEED" (root, installs)
 	$(BIN)/python -m tests.corpus $(ARGS)
