@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
@@ -27,7 +27,7 @@ from migrated.daemon.service import MigrationService
 from migrated.daemon.suspensions import Suspensions
 from migrated.jail.guest_records import Away, GuestRecord
 from migrated.jail.placed_processes import PlacedAway, PlacedGuest
-from migrated.probe.status import ProcessStatus, ProcessVanished, read_facts
+from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
 from migrated.wire.standing_offer import STANDING_VERB
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.verbs import whole
@@ -231,9 +231,16 @@ class Migration:
         """The local processes with a move in progress.  Such a process may already run again, or have ended."""
         return self._turns.moving
 
-    def holding_at_home(self, pid: int) -> contextlib.AbstractAsyncContextManager[None]:
-        """A context in which requests to move the process wait, as they do for a recall.  Raises MosixError."""
-        return self._turns.turn(pid, Rank.HOME)
+    @contextlib.asynccontextmanager
+    async def holding_at_home(self, pid: int) -> AsyncIterator[None]:
+        """Wait for the moves of the process and its descendants.  Raises MosixError.
+
+        In the context, further requests to move them wait, as they do for a recall.
+        """
+        async with contextlib.AsyncExitStack() as held:
+            for member in (pid, *descendants(pid)):
+                await held.enter_async_context(self._turns.turn(member, Rank.HOME))
+            yield
 
     def nmigs(self, pid: int) -> int:
         """How often this local process has moved since it started."""

@@ -6,6 +6,7 @@ import contextlib
 import os
 import shutil
 import signal
+from subprocess import TimeoutExpired
 
 import pytest
 
@@ -13,7 +14,7 @@ from omlab.node import Node
 from omlab.process import PIPE, NodeProcess
 from tests.e2e import test_checkpoints
 from tests.e2e.conftest import PYTHON, read_line
-from tests.e2e.test_checkpoints import ALL_LINES, JOB, REFUSED, Desk
+from tests.e2e.test_checkpoints import ALL_LINES, JOB, REFUSED, Desk, holding
 from tests.support.disks import cover_tmp
 from tests.support.tiers import slow
 
@@ -68,6 +69,20 @@ def test_a_connection_between_two_jobs_is_refused_at_both_ends(desk: Desk) -> No
     client = start_python(desk, "s = create_connection(('127.0.0.1', 4712))")
     assert "has not accepted yet" in desk.save(server.pid, "checkpoint", status=255).stderr
     assert "leads out of the job, to port 4712" in desk.save(client.pid, "checkpoint", status=255).stderr
+
+
+def test_a_save_waits_for_a_worker_that_is_leaving(desk: Desk) -> None:
+    job = desk.start(*JOB, "pool")
+    worker = max(set(desk.processes()) - {job.pid})
+    with holding(desk.node, "home-dumped") as reached:
+        move = desk.start("migrate", str(worker), "2", until="")
+        desk.node.wait_for(reached.exists, "the move")
+        save = desk.start("migrate", str(job.pid), "checkpoint", "saved", until="")
+        with pytest.raises(TimeoutExpired):
+            save.wait(3)
+    assert (move.wait(), save.wait()) == (0, 0), save.communicate()
+    desk.allow(20, 40)
+    assert (job.wait(), desk.output()) == (7, ALL_LINES)
 
 
 def test_a_large_database_is_set_back_without_its_later_journal(desk: Desk) -> None:
