@@ -15,7 +15,6 @@ from typing import Any
 
 from moscmd.command import print_json, printable
 from moscmd.doctor_trials import ANSWER_S, try_move, try_placement
-from moscmd.mosctl_request import ask_problems
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 
@@ -68,10 +67,6 @@ def _daemon_finding(error: MosixError) -> PlainFinding:
 def _trials(movable: list[dict[str, Any]]) -> Iterator[PlainFinding]:
     """Root checks the nodes.  Any other user also checks the shell from which this command was started."""
     is_user = os.geteuid() != 0
-    if is_user and movable:
-        why = ask_problems(for_caller=True).get("caller_stays")
-        text = f"a job of this shell stays at home: {why}" if why else "no setting keeps the jobs of this shell at home"
-        yield {"check": "shell", "state": "skipped" if why else "ok", "text": text, "subject": "this node"}
     for other in movable:
         state, text = try_move(other["node"])
         yield {"check": "move", "state": state, "text": text, "subject": other["subject"]}

@@ -181,7 +181,16 @@ class Daemon:
         )
         admin = administration.service
         self.services.append(
-            Doctor(self.node, self.membership, migration, ports, settings, reread, lambda: admin.settings)
+            Doctor(
+                self.node,
+                self.membership,
+                migration,
+                ports,
+                settings,
+                reread,
+                lambda: admin.settings,
+                balancing.why_jobs_stay,
+            )
         )
         self._settings = settings
         self._reread = reread

@@ -78,6 +78,7 @@ class Doctor:
         settings: DaemonSettings,
         reread: Callable[[], DaemonSettings],
         switches: Callable[[], AdminSettings] = AdminSettings,
+        why_jobs_stay: Callable[[int], str] = lambda _pid: "",
     ) -> None:
         self._node = node
         self._membership = membership
@@ -86,6 +87,7 @@ class Doctor:
         self._settings = settings
         self._reread = reread
         self._switches = switches
+        self._why_jobs_stay = why_jobs_stay
         self._one_at_a_time = asyncio.Lock()
         self._slots = asyncio.Semaphore(NODES_AT_ONCE)
 
@@ -113,6 +115,8 @@ class Doctor:
             findings = await asyncio.to_thread(check_machine, self._node.paths, self._reread, self._settings)
             findings.append(self._daemon(findings))
             findings += verdicts.switches(self._switches(), self._migration.refusal_of_guests())
+            if caller.uid:
+                findings.append(verdicts.shell(self._why_jobs_stay(caller.pid)))
             findings += isolation
             users = await asyncio.to_thread(_ordinary_users)
 

@@ -39,6 +39,13 @@ def switches(settings: AdminSettings, refusal: str | None) -> list[Finding]:
     return [Finding("switches", "skipped", text) for text in limits] or [Finding("switches", "ok", "it takes part")]
 
 
+def shell(why_jobs_stay: str) -> Finding:
+    """The check `shell`, from the balancer's reason to leave all children of the caller at home, if it has one."""
+    if why_jobs_stay:
+        return Finding("shell", "skipped", f"a job of this shell stays at home: {why_jobs_stay}")
+    return Finding("shell", "ok", "no setting keeps the jobs of this shell at home")
+
+
 def compatibility(own_release: str, own: Profile, release: str, theirs: Profile, obstacle: str) -> list[Finding]:
     """The checks `release`, `migration` and `processor`. `obstacle`: why no process may go there, or empty."""
     mismatch = [] if release == own_release else [f"it has {release}, this node {own_release}; upgrade the older"]
