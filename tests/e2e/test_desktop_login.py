@@ -99,7 +99,8 @@ def test_the_doctor_names_what_keeps_the_jobs_of_its_shell_at_home(lab: PlacedLa
         "placement": f"failed: a test program of this shell ran at home: {NotPlaced.START_PRIVILEGED()}"
     }
     with_device = doctor(lab, *SSH, "sh", "-c", 'exec "$@" 7</dev/fuse', "sh")
-    assert ["/dev/fuse" in with_device[check] for check in ("move", "placement")] == [True, True]
+    assert "/dev/fuse" in with_device["placement"]
+    assert "namespace" in doctor(lab, "unshare", "--ipc", *SSH)["move"]
     assert "locked" in doctor(lab, *SSH, "nomig")["shell"]
 
 
