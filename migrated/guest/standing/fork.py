@@ -51,6 +51,9 @@ class ForkBodyMaker(BodyMaker):
 
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         arrival.prepare.jail["tty_index"] = self._order.tty_index
+        if self._order.tty_index is None and self._jail.spec.for_compilers:
+            # A text console has no number in /dev/pts.  Any number will do, since a compiler does not use the name.
+            arrival.prepare.jail["tty_index"] = 0
         sides = [side for create in self._kinds for side in create(self._guest, arrival)]
         if not self._order.may_fork:
             allowed = self._order.forks or len(range(*self._order.children)) - 1  # a placeholder parent may take one
