@@ -7,13 +7,13 @@ tree=$2
 mirror=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -E '/debian/?$' | head -n 1)
 
 system="linux-image-amd64 initramfs-tools zstd systemd-sysv udev kmod dbus dbus-user-session libpam-systemd ifupdown
-openssh-server sudo ca-certificates"
+login openssh-server sudo ca-certificates"
 # The machines have no way to a mirror, so what the package depends on is there beforehand.
 depends="python3 python3-venv procps iproute2 libprotobuf-c1 libnet1 libnl-3-200 libnl-genl-3-200 libbsd0 nftables"
 [ "$suite" = bookworm ] || depends="$depends libgnutls30t64"
 scenarios="nfs-kernel-server nfs-common python3-numpy gcc libc6-dev make dpkg-dev xz-utils strace
-slurmctld slurmd slurm-client munge"
-[ "$suite" != bookworm ] || scenarios="$scenarios openssl ffmpeg default-jdk-headless apparmor"
+apparmor slurmctld slurmd slurm-client munge"
+[ "$suite" != bookworm ] || scenarios="$scenarios openssl ffmpeg default-jdk-headless"
 conformance="vim-tiny less bsdutils tmux time btrfs-progs e2fsprogs"
 
 # An initramfs with nothing but the drivers of the root disk saves most of a minute under emulation.

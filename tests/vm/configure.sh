@@ -41,7 +41,7 @@ systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.ti
     e2scrub_reap.service fstrim.timer getty@tty1.service getty-static.service user@0.service \
     modprobe@configfs.service modprobe@dm_mod.service modprobe@drm.service modprobe@efi_pstore.service \
     modprobe@loop.service sys-kernel-config.mount sys-kernel-debug.mount sys-kernel-tracing.mount \
-    systemd-binfmt.service systemd-random-seed.service systemd-sysusers.service ldconfig.service
+    systemd-binfmt.service systemd-random-seed.service systemd-sysusers.service ldconfig.service apparmor.service
 mkdir -p /etc/systemd/system-generators
 for generator in systemd-getty systemd-gpt-auto systemd-hibernate-resume systemd-ssh systemd-tpm2; do
     ln -s /dev/null /etc/systemd/system-generators/$generator-generator

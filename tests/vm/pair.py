@@ -27,6 +27,7 @@ from tests.vm.waiting import wait_for
 PAIRS: dict[str, tuple[Spec, ...]] = {
     "12+12": (Spec(12), Spec(12)),
     "12+13": (Spec(12), Spec(13)),
+    "13+13": (Spec(13), Spec(13)),
     # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout. Node 2 also lacks IPv6, which saves a boot.
     "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge", cmdline="ipv6.disable=1")),
     # No XSAVE against XSAVE.

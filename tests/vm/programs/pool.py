@@ -3,10 +3,13 @@
 import hashlib
 import multiprocessing
 import os
+import sys
+
+STEPS = int(sys.argv[1]) if sys.argv[1:] else 100_000
 
 
 def part(number: int) -> int:
-    return sum(n * n % (number + 7) for n in range(100_000))
+    return sum(n * n % (number + 7) for n in range(STEPS))
 
 
 with multiprocessing.Pool() as pool:
