@@ -13,7 +13,9 @@ from tests.vm.waiting import PATIENCE_S, wait_for
 pytestmark = on("13+13")
 BUILD = "cd project; rm -f program *.o; {below} bash -c 'make -s -j$(nproc)'; sha256sum program *.o; ./program"
 POOL = f"python3 {PROGRAMS}/pool.py 1000000"
-SNAP = "profile snap.code.code flags=(complain, attach_disconnected) { /** rwlkmix, / r, signal, unix, ptrace, }"
+SNAP = """profile snap.code.code flags=(attach_disconnected, mediate_deleted, complain) {
+    /** rwlkmix, / r, signal, unix, ptrace,
+}"""
 
 
 def build_spreads(home: Machine, terminal: Terminal, alone: str) -> bool:
