@@ -120,7 +120,7 @@ install_build_packages() {
         done
     done
     # Newer releases of Debian call it libnet-dev, and that package provides the old name.
-    [ -e /usr/include/libnet.h ] || [ -z "$(package_manager)" ] || build_needs="$build_needs libnet1-dev"
+    is_installed libnet-dev || is_installed "$(local_names libnet1-dev)" || build_needs="$build_needs libnet1-dev"
     # shellcheck disable=SC2086
     [ -z "$build_needs" ] || apt_install "building CRIU" $build_needs
 }

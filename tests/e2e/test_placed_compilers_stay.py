@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 import shlex
-import shutil
 
 import pytest
 
@@ -86,7 +85,7 @@ def python_named(home: Node, name: str, program: str) -> tuple[str, str]:
         COVERAGE,
         PROFILE,
         MODULES,
-        pytest.param(JAVAC, marks=pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")),
+        pytest.param(JAVAC, marks=pytest.mark.needs("javac")),
     ],
     ids=["coverage", "profile", "modules", "javac"],
 )

@@ -10,7 +10,6 @@ import contextlib
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -193,7 +192,7 @@ def test_a_placed_program_is_recalled_for_its_instruction(home: Node) -> None:
         assert ask(process, "ping") == "pong"
 
 
-@pytest.mark.skipif(not Path("/usr/bin/gcc").exists(), reason="needs gcc")
+@pytest.mark.needs("gcc")
 def test_a_compiler_is_placed_on_a_node_with_avx512_without_using_it(home: Node) -> None:
     wrapper = ["-wrapper", "sh,-c,echo $GLIBC_TUNABLES"]
     done = home.run(["mosrun", "-3", "gcc", *wrapper, "-E", "-x", "c", "/dev/null"], user="om")

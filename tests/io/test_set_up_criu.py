@@ -50,6 +50,7 @@ def older_criu(directory: Path) -> Path:
     return binary
 
 
+@pytest.mark.needs("xz")
 def test_the_first_source_with_the_right_checksum_replaces_another_version(archive: Path, tmp_path: Path) -> None:
     binary = older_criu(tmp_path / "criu")
     done = set_up(archive, [tmp_path / "gone", tmp_path / "Makefile", archive])

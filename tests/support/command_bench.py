@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from io import StringIO
@@ -87,7 +88,7 @@ async def command_bench(base: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
 
     async def serve() -> None:
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(ControlServer(run_dir / "control", bench.registry).run(control))
+            tasks.create_task(ControlServer(run_dir / "control", bench.registry, admin_gid=os.getegid()).run(control))
             tasks.create_task(bench.service.run(admin))
 
     serving = asyncio.create_task(serve())

@@ -32,6 +32,7 @@ async def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         yield made
 
 
+@pytest.mark.needs("ps")
 async def test_mps_shows_where_processes_are(bench: CommandBench) -> None:
     bench.migration.away_list = [ProcessAway(os.getpid(), 3, 2)]
     said = await bench.say(mps.main, "-p", str(os.getpid()))
@@ -53,6 +54,7 @@ async def test_mps_shows_where_processes_are(bench: CommandBench) -> None:
     assert (await bench.say(mps.main, "--nonsense")).status == 1
 
 
+@pytest.mark.needs("ps")
 async def test_mps_names_a_process_that_is_paused(bench: CommandBench) -> None:
     own = os.getpid()
     assert "paused" not in (await bench.say(mps.main, "-p", str(own))).err
@@ -62,6 +64,7 @@ async def test_mps_names_a_process_that_is_paused(bench: CommandBench) -> None:
 
 
 @pytest.mark.parametrize("options", [[], ["u"], ["--ominfo"]])
+@pytest.mark.needs("ps")
 async def test_mps_escapes_a_name(
     bench: CommandBench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
@@ -75,6 +78,7 @@ async def test_mps_escapes_a_name(
 
 
 @pytest.mark.parametrize("options", [[], ["--ominfo"]])
+@pytest.mark.needs("ps")
 async def test_mps_says_that_the_daemon_is_silent(
     bench: CommandBench, monkeypatch: pytest.MonkeyPatch, options: list[str]
 ) -> None:
@@ -110,6 +114,7 @@ async def test_mosmon_once(bench: CommandBench) -> None:
     assert (await bench.say(mosmon.main)).status == 2
 
 
+@pytest.mark.needs("ps")
 async def test_without_a_daemon(bench: CommandBench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OPENMOSIX_RUN_DIR", "/nonexistent")
     assert (await bench.say(mosmon.main, "--once")).status == 6
@@ -131,6 +136,7 @@ async def test_no_output_at_all_is_no_traceback(bench: CommandBench, command: st
 
 
 @pytest.mark.parametrize("command", ["mps", "mtop"])
+@pytest.mark.needs("ps")
 async def test_a_closed_pipe_is_quiet(bench: CommandBench, command: str) -> None:
     options = {"mps": "-e", "mtop": "--once"}[command]
     process = await asyncio.create_subprocess_exec(

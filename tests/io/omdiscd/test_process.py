@@ -266,6 +266,7 @@ def test_a_port_in_use_is_named(one: OneDaemon, kind: int, port: int, word: str)
             assert "Traceback" not in refused.stderr
 
 
+@pytest.mark.root
 def test_a_static_map_gives_the_numbers_and_a_reload_takes_it(one: OneDaemon, two: OneDaemon) -> None:
     one.start()
     two.start()

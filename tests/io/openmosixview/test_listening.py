@@ -24,7 +24,7 @@ async def connect(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Connect]:
 
     async def opened(source: str = "127.0.0.1") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         reader, writer = await asyncio.open_connection(*address, family=socket.AF_INET, local_addr=(source, 0))
-        clients.callback(writer.transport.abort)
+        clients.callback(lambda: writer.transport.abort())  # keeps the writer, whose finalizer would close the socket
         return reader, writer
 
     monkeypatch.setattr(listening, "REQUEST_S", 3600.0)

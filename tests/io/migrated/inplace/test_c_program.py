@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -77,9 +76,8 @@ def _there_and_back(pid: int) -> None:
     refill.finish()
 
 
+@pytest.mark.needs("gcc")
 def test_registers_of_a_compiled_program_survive(tmp_path: Path) -> None:
-    if shutil.which("gcc") is None:
-        return
     (tmp_path / "work.c").write_text(_SOURCE)
     subprocess.run(["gcc", "-O2", "-w", "-pthread", "work.c", "-o", "work"], cwd=tmp_path, check=True, timeout=60)
     process = subprocess.Popen([tmp_path / "work"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)

@@ -22,6 +22,7 @@ def pool() -> Iterator[int]:
         process.stdin.write(b"\n")
 
 
+@pytest.mark.root
 def test_the_survey_of_a_worker_reads_only_its_own_and_its_parents_descriptors(pool, monkeypatch) -> None:
     worker, read, readlink = max(children(pool)), [], os.readlink
 

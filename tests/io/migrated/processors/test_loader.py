@@ -32,6 +32,7 @@ int main(void) {
 
 @pytest.mark.skipif("avx2" not in this_processor().features, reason="needs AVX2")
 @pytest.mark.parametrize("is_repaired", [True, False])
+@pytest.mark.needs("gcc")
 def test_lazy_binding_overruns_the_stack_unless_the_area_is_enlarged(tmp_path, is_repaired):
     program = tmp_path / "overrun"
     subprocess.run(["gcc", "-w", "-O1", "-Wl,-z,lazy", "-xc", "-", "-o", program], input=PROGRAM.encode(), check=True)

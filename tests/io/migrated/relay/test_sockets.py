@@ -57,6 +57,7 @@ class Relay:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.root
 async def test_what_is_sent_arrives_as_it_was_sent(kind: int) -> None:
     relay = Relay(kind)
     for sent in (b"one", b"x" * 100000, b"three"):
@@ -105,6 +106,7 @@ async def test_a_passed_descriptor_ends_the_connection_and_is_closed(kind: int) 
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.root
 async def test_a_local_relay_passes_descriptors_with_the_bytes_that_they_were_sent_with(kind: int) -> None:
     relay = Relay(kind, is_local=True)
     head, pipes = b"h" * 5000, [os.pipe() for _ in range(3)]

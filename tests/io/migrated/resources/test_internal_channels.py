@@ -38,6 +38,7 @@ def _files(*numbers: int) -> list[OpenFile]:
 
 
 @pytest.mark.parametrize("flags", [0, os.O_DIRECT])
+@pytest.mark.root
 def test_a_pipe(held: ExitStack, flags: int) -> None:
     reader, writer = os.pipe2(flags)
     held.callback(os.close, reader)
@@ -66,6 +67,7 @@ def _again(held: ExitStack, *socks: socket.socket) -> list[socket.socket]:
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_SEQPACKET])
+@pytest.mark.root
 def test_a_pair(held: ExitStack, kind: int) -> None:
     left, right = map(held.enter_context, socket.socketpair(socket.AF_UNIX, kind))
     data = os.urandom(60000)
@@ -80,6 +82,7 @@ def test_a_pair(held: ExitStack, kind: int) -> None:
     assert left.recv(10) == b"back"
 
 
+@pytest.mark.root
 def test_a_pair_whose_other_end_is_closed(held: ExitStack) -> None:
     left, right = map(held.enter_context, socket.socketpair())
     right.sendall(b"last words")

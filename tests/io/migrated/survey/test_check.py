@@ -181,6 +181,7 @@ def test_the_terminal_of_a_session_stays_with_it() -> None:
 
 
 @pytest.mark.parametrize(("shared", "reasons"), [("Lock()", []), ("Value('i')", ["monkey"])])
+@pytest.mark.root
 def test_a_worker_may_share_semaphores_but_no_other_memory(shared: str, reasons: list[str]) -> None:
     with program(f"import multiprocessing\nshared = multiprocessing.{shared}\n" + FORK, at_end=END_OF_CHILD) as pid:
         assert survey(pid).reasons == []
@@ -206,6 +207,7 @@ def test_two_nodes_do_not_share_the_memory_of_a_file(tmp_path: Path) -> None:
             assert survey(one).reasons == survey(other).reasons == ["monkey"]
 
 
+@pytest.mark.root
 def test_a_process_tree_is_surveyed_as_a_whole() -> None:
     ended = "early = os.fork()\nif early == 0: os._exit(7)\nos.waitid(os.P_PID, early, os.WEXITED | os.WNOWAIT)\n"
     with program("reader, writer = os.pipe()\n" + ended + FORK, at_end=END_OF_CHILD) as pid:

@@ -112,6 +112,7 @@ def test_a_lookup_in_a_program_s_own_code_is_intercepted(stats: bool) -> None:
     assert (verdict(program, OPENAT), verdict(program, WRITE, address=0x40_1000)) == (ALLOW, ALLOW)
 
 
+@pytest.mark.needs("cc")
 def test_the_table_has_every_call_of_the_kernels_header():
     header = subprocess.run(
         ["cc", "-E", "-dM", "-include", "asm/unistd_64.h", "-x", "c", os.devnull],

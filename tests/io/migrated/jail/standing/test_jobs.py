@@ -3,7 +3,6 @@
 import os
 import resource
 import secrets
-import shutil
 import signal
 import subprocess
 import sys
@@ -324,7 +323,7 @@ def test_one_job_or_all_can_be_frozen(standing: Standing) -> None:
     assert standing.shell("echo runs").output() == "runs\n"
 
 
-@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+@pytest.mark.needs("gcc")
 def test_a_compiler_is_not_recalled(standing: Standing) -> None:
     (standing.directory / "a.c").write_text('#include <stdio.h>\nint main(void) { puts("built"); }\n')
     job = standing.shell("gcc -O2 -c a.c && gcc a.o && ./a.out && kill -0 $$")
