@@ -44,8 +44,8 @@ def receive(stream, count):
 @pytest.mark.parametrize("noticed_by", ["send", "receive"])
 def test_a_write_that_was_delivered_in_part_is_completed_on_the_new_connection(noticed_by):
     first, second = tls_pair(), tls_pair()
-    sender = ResumableStream(first[0], lambda: second[0], leads=True)
-    receiver = ResumableStream(first[1], lambda: second[1], leads=False)
+    sender = ResumableStream(first[0], [second[0]].pop, leads=True)
+    receiver = ResumableStream(first[1], [second[1]].pop, leads=False)
     first[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32 << 10)
     first[1].setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 << 10)
     data = memoryview(os.urandom(8 << 20))
@@ -79,8 +79,8 @@ def test_a_file_server_goes_on_with_its_own_work_after_a_reconnection(tmp_path):
 
     def work():
         first, second = tls_pair(), tls_pair()
-        home = ResumableStream(first[0], lambda: second[0], leads=True)
-        host = ResumableStream(first[1], lambda: second[1], leads=False)
+        home = ResumableStream(first[0], [second[0]].pop, leads=True)
+        host = ResumableStream(first[1], [second[1]].pop, leads=False)
         (HOME / "file").touch()
         if os.fork() == 0:
             try:
