@@ -18,6 +18,8 @@ r-base-core R-core r
 python3-joblib python3-joblib python-joblib
 default-jdk-headless java-devel jdk-openjdk
 ninja-build ninja-build ninja
+jupyter-nbconvert python3-nbconvert jupyter-nbconvert
+python3-ipykernel python3-ipykernel python-ipykernel
 groff-base groff-base groff
 python3-venv python3 python
 criu criu criu

@@ -19,6 +19,8 @@ install_missing "the tests" "
 /usr/sbin/mkfs.ext4:/sbin/mkfs.ext4=e2fsprogs
 /usr/bin/javac=default-jdk-headless
 /usr/bin/cmake=cmake
+/usr/bin/jupyter-nbconvert=jupyter-nbconvert
+/usr/share/jupyter/kernels/python3=python3-ipykernel
 /usr/bin/ninja=ninja-build
 /usr/bin/groff=groff-base
 /usr/bin/fuser:/bin/fuser=psmisc

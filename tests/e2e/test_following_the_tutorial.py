@@ -1,0 +1,64 @@
+"""Types the commands of docs/tutorial.md on two new nodes with default settings, and compares the output."""
+
+import contextlib
+import re
+import shutil
+
+import pytest
+
+from omlab.node_root import ORDINARY_HOME, ORDINARY_USER
+from omlab.process import PIPE
+from tests.support.clusters import own_cluster, start_daemons, wait_for_map
+from tests.support.console_blocks import MARK, blocks
+from tests.support.paths import CHECKOUT
+
+DOCUMENT = CHECKOUT / "docs/tutorial.md"
+INVITATION = re.compile(r"mosctl join \S+/\w+")
+
+
+@pytest.fixture
+def lab(run_label):
+    options = {"start_daemon": False, "same_key": False, "quota_percent": 100, "real_time": True}
+    with own_cluster(2, f"{run_label}-tutorial", **options) as made:
+        home = made.nodes[1]
+        shutil.copytree(CHECKOUT / "examples", home.path_of(f"{ORDINARY_HOME}/openmosix/examples"))
+        home.run(["chown", "-R", ORDINARY_USER, ORDINARY_HOME])
+        start_daemons(*made.nodes.values())
+        yield made
+
+
+@pytest.fixture
+def type_in(lab):
+    """Types a command into the shell that its user keeps open on that node, and returns the output."""
+    shells = {}
+
+    def output_of(block, command):
+        if (key := (block.user, block.node)) not in shells:
+            user = ORDINARY_USER if block.user == "user" else None
+            shell = lab.nodes[block.node].popen(["bash"], user=user, stdin=PIPE, stdout=PIPE)
+            shells[key] = stack.enter_context(shell)
+        shells[key].stdin.write(f"{{ {command}\n}} </dev/null 2>&1; echo '{MARK}'\n".encode())
+        output = ""
+        while (line := shells[key].stdout.readline().decode()) != f"{MARK}\n":
+            assert line, f"the shell has ended at: {command}\n{output}"
+            output += line
+        print(f"$ {command}\n{output}", end="")
+        return output
+
+    with contextlib.ExitStack() as stack:
+        yield output_of
+
+
+@pytest.mark.needs("gcc", "jupyter-nbconvert")
+@pytest.mark.timeout(600)
+def test_commands_print_what_the_tutorial_shows(lab, type_in):
+    invitation = ""
+    for block in blocks(DOCUMENT):
+        for typed in block.lines:
+            output = type_in(block, INVITATION.sub(invitation, typed.command))
+            if found := INVITATION.search(output):
+                invitation = found[0]
+                output = output.replace(invitation, INVITATION.search(DOCUMENT.read_text())[0])
+            typed.check(output)
+            if typed.command.startswith(("mosctl join", "ip link set eth1 up")):
+                wait_for_map(lab)
