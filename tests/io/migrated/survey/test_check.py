@@ -91,6 +91,7 @@ def test_a_socketpair_of_its_own_travels_and_a_shared_one_stays() -> None:
             assert sum(entry.kind == "unix" for _, entry in survey(pid).relayed) == 2
 
 
+@pytest.mark.root
 def test_tcp_and_udp_sockets_stay_at_home_and_others_are_a_reason() -> None:
     with program("a, b = socket.socket(), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM); b.bind(('::', 0))") as pid:
         assert survey(pid).reasons == []
