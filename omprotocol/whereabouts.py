@@ -8,6 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from omprotocol.atomic_file import replace_file
 from omprotocol.paths import Paths
 
 _DIRECTORY: Final = "nodes"
@@ -25,10 +26,7 @@ def publish(run_dir: Path, node_id: str, place: Whereabouts) -> None:
     directory = run_dir / _DIRECTORY
     directory.mkdir(exist_ok=True)
     directory.chmod(0o755)
-    draft = directory / ".new"
-    draft.write_text(f"{place.node} {place.address}\n")
-    draft.chmod(0o644)
-    draft.replace(directory / node_id)
+    replace_file(directory / node_id, f"{place.node} {place.address}\n".encode(), sync=False)
 
 
 def locate(node_id: str, last: Whereabouts) -> Whereabouts:

@@ -21,6 +21,7 @@ from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
 from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
 from migrated.deputy.outbox import OUTBOX_OFFSET, take_unsent
 from migrated.images.processes import signal_number
+from migrated.linux.syscalls import PR_GET_PDEATHSIG, PR_SET_PDEATHSIG
 from migrated.probe.fds import descriptor_limit
 from migrated.probe.maps import argument_range, read_layout, read_mappings, read_stat, read_status, read_timers, without
 from migrated.ptrace.freezer import Freezer
@@ -43,7 +44,6 @@ START_TICKS = 19
 _ARGUMENTS_START, _ARGUMENTS_END = 45, 46
 _EFLAGS_PLAIN = 0x202
 _SIG_IGN = 1
-_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 _CODE_HINT = 0x7FFB_FF78_0000
 """Preferred address of the deputy's pages, which no program that the body starts may get.  It is in the guard gap
 between the lowest place of an 8 MiB stack and the highest of a library.  Source: mmap_base in arch/x86/mm/mmap.c."""
@@ -180,7 +180,7 @@ def _convert_tree(pids: Sequence[int], freezer: Freezer | None, fault: Fault) ->
             try:
                 if pid in records:
                     if pid != root and records[pid].death_signal:  # the body gets this signal on the host
-                        _quietly(tracees[0].call, Call.PRCTL, _PR_SET_PDEATHSIG, 0)
+                        _quietly(tracees[0].call, Call.PRCTL, PR_SET_PDEATHSIG, 0)
                     become_deputy(pid, tracees, records[pid])
                     continue
             except ProcessGone:
@@ -242,7 +242,7 @@ def _prepare(pid: int, tracees: list[Tracee], undo: contextlib.ExitStack, fault:
         if registration.address:
             tracee.unregister_rseq(registration)
             undo.callback(_quietly, tracee.register_rseq, registration)
-    main.call(Call.PRCTL, _PR_GET_PDEATHSIG, stack)
+    main.call(Call.PRCTL, PR_GET_PDEATHSIG, stack)
     (death_signal,) = struct.unpack("i", main.read(stack, 4))
     fault("ready")
     stat = read_stat(pid)

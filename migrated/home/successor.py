@@ -18,12 +18,12 @@ from migrated.deputy.create import Deputy, make_deputies
 from migrated.deputy.inject_fd import inject_descriptor_at
 from migrated.deputy.remote_calls import run_in_deputy
 from migrated.home.state import HomeState
+from migrated.linux.syscalls import PR_SET_PDEATHSIG
 from migrated.ptrace.short_transfers import stopped_transparently
 from migrated.ptrace.tracee import Tracee
 from omprotocol.errors import MosixError
 
 _log = logging.getLogger(__name__)
-_PR_SET_PDEATHSIG = 1
 
 
 def promote_witness(home: HomeState, pid: int) -> None:
@@ -34,7 +34,7 @@ def promote_witness(home: HomeState, pid: int) -> None:
     try:
         with stopped_transparently(pid) as witness:
             witness.prepare()
-            witness.call(Call.PRCTL, _PR_SET_PDEATHSIG, 0)
+            witness.call(Call.PRCTL, PR_SET_PDEATHSIG, 0)
             witness.put_back()
         adopt_successor(home, make_deputies([pid], None)[pid])
     except (OSError, MosixError) as error:

@@ -17,6 +17,7 @@ from migrated.deputy.remote_calls import reap_child, run_in_deputy
 from migrated.inplace.restore_threads import clone_with_id
 from migrated.inplace.sessions import has_group, join_group_or_session, session_reasons
 from migrated.linux.poll import readable
+from migrated.linux.syscalls import PR_SET_PDEATHSIG
 from migrated.ptrace.fd_state import ALL_NUMBERS, read_open_files
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
@@ -25,7 +26,7 @@ from omprotocol.timeouts import scaled
 UNINHERITED_KINDS = frozenset({"file", "directory", "anonymous"})
 """Kinds of descriptor that a new deputy closes: only the bodies show which of them it shares with its parent."""
 ANY_PID = 0
-_CLONE_PTRACE, _PR_SET_PDEATHSIG = 0x2000, 1
+_CLONE_PTRACE = 0x2000
 _PID_TIMEOUT_S = 0.3
 """How long to wait for the end of another process that has the PID."""
 _END_TIMEOUT_S = scaled(10.0)
@@ -41,7 +42,7 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
     pid = child.tid
     try:
         child.prepare(parent.site)
-        child.call(Call.PRCTL, _PR_SET_PDEATHSIG, signal.SIGKILL)
+        child.call(Call.PRCTL, PR_SET_PDEATHSIG, signal.SIGKILL)
         for entry in read_open_files(pid, without_details=ALL_NUMBERS):
             if entry.kind in UNINHERITED_KINDS or entry.fd in parent.own_fds:
                 child.call(Call.CLOSE, entry.fd)
@@ -57,7 +58,7 @@ def fork_child_deputy(parent: Deputy, pid: int, body: ProcessRelations) -> Deput
 
 def outlive_parent(child: Tracee) -> None:
     """Let a new deputy, which is prepared, survive its parent. Raises OSError, ProcessGone."""
-    child.call(Call.PRCTL, _PR_SET_PDEATHSIG, 0)
+    child.call(Call.PRCTL, PR_SET_PDEATHSIG, 0)
 
 
 def kill_child_deputy(parent: Deputy, child: Deputy, pidfd: int) -> None:

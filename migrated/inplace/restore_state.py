@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from migrated.core.x86 import WORD, Call
 from migrated.inplace.fd_diff import SEEKABLE_KINDS, DescriptorPlan
 from migrated.linux.credentials import Credentials
+from migrated.linux.syscalls import PR_SET_PDEATHSIG
 from migrated.probe.maps import read_status
 from migrated.probe.status import read_comm
 from migrated.ptrace.capabilities import set_thread_credentials
@@ -27,7 +28,7 @@ from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.timerfd_state import set_timer_descriptor
 from migrated.ptrace.tracee import InjectedCallFailed, Rseq, Tracee
 
-_PR_SET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 1, 3, 4, 15, 36
+_PR_GET_DUMPABLE, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 3, 4, 15, 36
 _SS_ONSTACK = 1
 _O_CLOEXEC = 0o2000000
 _UNCATCHABLE = frozenset({9, 19})
@@ -131,7 +132,7 @@ def restore_credentials(tracees: Sequence[Tracee], state: BodyState, scratch: in
     for tracee in tracees:
         thread = threads[tracee.tid]
         set_thread_credentials(tracee, thread.rights, scratch)
-        tracee.call(Call.PRCTL, _PR_SET_PDEATHSIG, thread.death_signal)
+        tracee.call(Call.PRCTL, PR_SET_PDEATHSIG, thread.death_signal)
         tracee.call(Call.PERSONALITY, thread.personality)
     with contextlib.suppress(InjectedCallFailed):
         if tracees[0].call(Call.PRCTL, _PR_GET_DUMPABLE) != state.dumpable:

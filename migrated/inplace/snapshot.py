@@ -23,7 +23,7 @@ from migrated.inplace.replace_exe import read_program
 from migrated.inplace.sparse_file import CHUNK_BYTES, data_in
 from migrated.linux.cpuid import this_processor
 from migrated.linux.seccomp_notify import FILTERS_OF_A_JAIL
-from migrated.linux.syscalls import user_siginfo
+from migrated.linux.syscalls import PR_GET_PDEATHSIG, user_siginfo
 from migrated.probe.maps import Mapping, read_locked, read_mappings, read_status
 from migrated.probe.pagemap import own_pages
 from migrated.probe.paths import read_own_links
@@ -45,7 +45,7 @@ from omprotocol.errors import MosixError
 
 __all__ = ["BodySnapshot", "BodyState", "decode_state", "encode_state"]
 
-_PR_GET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_GET_CHILD_SUBREAPER, _PR_GET_TID_ADDRESS = 2, 3, 37, 40
+_PR_GET_DUMPABLE, _PR_GET_CHILD_SUBREAPER, _PR_GET_TID_ADDRESS = 3, 37, 40
 _PERSONALITY_QUERY = 0xFFFF_FFFF
 _SIGCHLD = 17
 _WALL = 0x40000000
@@ -237,7 +237,7 @@ class BodySnapshot:
             clear_tid=clear_tid,
             pending=pending,
             rights=read_thread_credentials(tracee),
-            death_signal=_prctl_int(tracee, _PR_GET_PDEATHSIG, scratch),
+            death_signal=_prctl_int(tracee, PR_GET_PDEATHSIG, scratch),
             personality=tracee.call(Call.PERSONALITY, _PERSONALITY_QUERY),
             nice=os.getpriority(os.PRIO_PROCESS, tracee.tid),
             xsave_layout=this_processor().xsave,

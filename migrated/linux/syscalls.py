@@ -37,7 +37,7 @@ MS_PRIVATE = 1 << 18
 MS_SLAVE = 1 << 19
 MNT_DETACH = 2
 
-_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
+PR_SET_PDEATHSIG, PR_GET_PDEATHSIG = 1, 2
 _SYS_PIVOT_ROOT = 155  # x86-64 numbers; the deputy supports no other architecture
 _SYS_PIDFD_GETFD = 438
 _AT_FDCWD = -100
@@ -120,13 +120,13 @@ def pivot_root(new_root: str, put_old: str) -> None:
 def parent_death_signal() -> int:
     """The signal that the caller gets when the thread that forked it ends; 0 for none."""
     signo = ctypes.c_int()
-    _check(libc.prctl(_PR_GET_PDEATHSIG, ctypes.byref(signo), 0, 0, 0), "prctl PR_GET_PDEATHSIG")
+    _check(libc.prctl(PR_GET_PDEATHSIG, ctypes.byref(signo), 0, 0, 0), "prctl PR_GET_PDEATHSIG")
     return signo.value
 
 
 def set_parent_death_signal(signo: int) -> None:
     """Ask for `signo` when the thread that forked the caller ends."""
-    _check(libc.prctl(_PR_SET_PDEATHSIG, signo, 0, 0, 0), "prctl PR_SET_PDEATHSIG")
+    _check(libc.prctl(PR_SET_PDEATHSIG, signo, 0, 0, 0), "prctl PR_SET_PDEATHSIG")
 
 
 @contextlib.contextmanager

@@ -17,6 +17,7 @@ from typing import Final
 from migrated.core.deleted_suffix import DELETED
 from migrated.core.x86 import WORD, Call
 from migrated.linux.procfs import innermost_id
+from migrated.linux.syscalls import PR_GET_PDEATHSIG, PR_SET_PDEATHSIG
 from migrated.probe.maps import own_id, read_status
 from migrated.probe.other_holders import identity
 from migrated.probe.paths import read_own_links
@@ -32,7 +33,6 @@ _SAME_STATUS: Final = ("Seccomp_filters", "Cpus_allowed")
 _SAME_LINKS: Final = ("root", "ns/user", "ns/mnt", "ns/net", "ns/uts", "ns/ipc", "ns/pid")
 _LENT_KINDS: Final = ("file", "directory", "pipe")
 _OF_KERNEL: Final = ("/proc/", "/sys/")
-_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
 _SIGACTION_BYTES = _ITIMER_BYTES = 32
 _LAST_FD: Final = 0xFFFF_FFFF
 
@@ -88,8 +88,8 @@ def _asked_of(child: Tracee, signals: list[int]) -> Iterator[Replayed]:
         for signo in signals:
             child.call(Call.RT_SIGACTION, signo, 0, scratch, 8)
             yield Call.RT_SIGACTION, signo, child.read(scratch, _SIGACTION_BYTES), 0, 8
-        child.call(Call.PRCTL, _PR_GET_PDEATHSIG, scratch)
-        yield Call.PRCTL, _PR_SET_PDEATHSIG, int.from_bytes(child.read(scratch, 4), "little")
+        child.call(Call.PRCTL, PR_GET_PDEATHSIG, scratch)
+        yield Call.PRCTL, PR_SET_PDEATHSIG, int.from_bytes(child.read(scratch, 4), "little")
     yield Call.PERSONALITY, child.call(Call.PERSONALITY, WORD)
 
 

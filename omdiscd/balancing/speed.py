@@ -10,12 +10,12 @@ The intervals double from a minute to six hours. No measurement is made while pr
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 from balancer.speed import MAX_SPEED, MIN_SPEED, calibration_loop, speed_from_rounds
+from omprotocol.atomic_file import replace_file
 from omprotocol.rhythm import PACE
 
 FILE = "measured-speed"
@@ -47,10 +47,8 @@ def measure(state_dir: Path) -> int:
     speed, kept = speed_from_rounds(ROUNDS, min(_loop_s() for _ in range(LOOPS))), kept_speed(state_dir)
     if kept is not None and speed <= kept * (1 + NOISE):
         return kept
-    draft = state_dir / f".{FILE}"
     try:
-        draft.write_text(f"{speed}\n")
-        os.replace(draft, state_dir / FILE)
+        replace_file(state_dir / FILE, f"{speed}\n".encode())
     except OSError:
         pass  # the next start measures again
     return speed

@@ -40,12 +40,3 @@ def digest_of(fd: int, size: int) -> bytes:
         digest.update(data)
         at += len(data)
     return digest.digest()
-
-
-def sync_path(path: str) -> None:
-    """fsync(2) a file or a directory."""
-    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import itertools
 import os
 
-from migrated.checkpoint.file.contents import copy_range, sync_path
+from migrated.checkpoint.file.contents import copy_range
 from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import SavedFile
 from migrated.checkpoint.restarting.assessment import SET_ASIDE_SUFFIX, RestartAssessment
 from migrated.checkpoint.restarting.new_paths import NewPaths
+from omprotocol.atomic_file import sync_path
 
 
 class OutputFiles:

@@ -19,7 +19,7 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 from migrated.checkpoint.file import frames
-from migrated.checkpoint.file.contents import copy_range, sync_path
+from migrated.checkpoint.file.contents import copy_range
 from migrated.checkpoint.file.frames import PLACE, FrameWriter, read_frames
 from migrated.checkpoint.file.reader import read_beginning, set_fate
 from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
@@ -34,6 +34,7 @@ from migrated.core.msgpack_paths import encode
 from migrated.inplace.sparse_file import data_in
 from migrated.ptrace.tracee import raw_syscall
 from migrated.wire.requests import AfterSave
+from omprotocol.atomic_file import sync_path
 from omprotocol.checkpoint_claim import require_unclaimed
 from omprotocol.control import request
 from omprotocol.errors import MosixError
