@@ -55,7 +55,7 @@ def test_a_job_outlives_two_reboots(pair: Pair) -> None:
     def scenario(machine: Machine) -> None:
         start(machine, "rebooted")
         machine.root("systemctl restart omdiscd openmosix")
-        assert machine.user("ls rebooted/saved* 2>/dev/null || true") == ""
+        assert machine.user("find rebooted -name 'saved*' -type f") == ""
         reboot(machine)
         go_on(machine, "rebooted", 20, ("log", "waiting 40"))
         wait_for("its saver", lambda: state(machine, "rebooted") == "running")
