@@ -10,7 +10,7 @@ import struct
 import tempfile
 from typing import BinaryIO, Final
 
-from migrated.linux.procfs import read_proc
+from migrated.checkpoint.saving.environment import readable_environment
 from omprotocol.errors import MosixError
 
 LIMIT_VARIABLE: Final = "OPENMOSIX_CHECKPOINT_COPY_MB"
@@ -54,11 +54,7 @@ class CopyRules:
 
 def _limit_mib(pid: int) -> int:
     """The setting of the saving command, or else that of the job, which keeps it across restarts."""
-    try:
-        environment = read_proc(pid, "environ")
-    except PermissionError:  # the job has a desktop's CAP_WAKE_ALARM, and this command has not
-        environment = b""
-    entries = (os.fsdecode(entry).partition("=") for entry in environment.split(b"\0"))
+    entries = (entry.partition("=") for entry in readable_environment(pid))
     text = os.environ.get(LIMIT_VARIABLE) or next((value for name, _, value in entries if name == LIMIT_VARIABLE), "")
     if text and not text.isdecimal():
         raise MosixError("usage", f"{LIMIT_VARIABLE} must be a number of MiB, not {text!r}")

@@ -21,6 +21,7 @@ from migrated.checkpoint.file.contents import is_temporary
 from migrated.checkpoint.file.frames import PLACE, FrameWriter
 from migrated.checkpoint.file.records import SavedJob
 from migrated.checkpoint.file.surroundings import TemporaryEntry
+from migrated.checkpoint.saving.environment import readable_environment
 from migrated.inplace.sparse_file import data_in
 from migrated.linux.procfs import read_proc
 from migrated.probe.fds import read_descriptors
@@ -103,8 +104,8 @@ def _open_files(job: SavedJob) -> Iterator[str]:
 
 def _known_words(job: SavedJob) -> set[str]:
     words: set[str] = set()
-    for pid, name in itertools.product(job.originals, ("cmdline", "environ")):
-        words.update(os.fsdecode(read_proc(pid, name)).split("\0"))
+    for pid in job.originals:
+        words.update(os.fsdecode(read_proc(pid, "cmdline")).split("\0"), readable_environment(pid))
     for state in job.states:
         words.update([state.cwd], (file.link for file in state.files), (one.name for one in state.mappings))
     return words
