@@ -100,11 +100,12 @@ class ClusterFiles:
                 is_settled = is_settled or self._settle_mount_point()
                 self._publish_nodes()
                 if self._published:
-                    await self._ensure_running(CLIENT, self._client())
                     if self._admin.settings.nomfs:
                         self._end(SERVER)
                     else:
                         await self._ensure_running(SERVER, self._server())
+                    # After the server, or this node would refuse the first uses of its own /mfs/here.
+                    await self._ensure_running(CLIENT, self._client())
                 await next_beat(PACE.of(LOOK_S))
         finally:
             self._end(SERVER)
