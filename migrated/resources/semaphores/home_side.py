@@ -72,6 +72,7 @@ class HomeSemaphores(HomeSide):
         self._session: Session | None = None
         self._stalled_since: dict[int, float] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._is_idle = False
         self._meter = LockMeter()
 
     async def before_freeze(self, source: Session | None, *, is_dumped: bool) -> None:
@@ -151,7 +152,8 @@ class HomeSemaphores(HomeSide):
         task.add_done_callback(self._tasks.discard)
 
     async def _serve_queue(self, call: QueueCall, session: Session) -> None:
-        result = await perform(call, self.home, session, self.semaphores)
+        result = await perform(call, self.home, session, self.semaphores, is_idle=self._is_idle)
+        self._is_idle = result.outcome is QueueOutcome.EMPTY
         result.outdated = self._outdated()
         session.link.post(result)
         self._meter.use.cpu_s = call.cpu_s

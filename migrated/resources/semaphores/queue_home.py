@@ -29,8 +29,14 @@ _TRANSFER_S: Final = 1.0
 """How long a `put` waits for its turn, and how long a message may take."""
 
 
-async def perform(call: QueueCall, home: Home, session: Session, semaphores: Mapping[int, Semaphore]) -> QueueResult:
-    """Carry out a call.  If that is cancelled within a message, the lock stays taken, as by a killed process."""
+async def perform(
+    call: QueueCall, home: Home, session: Session, semaphores: Mapping[int, Semaphore], *, is_idle: bool
+) -> QueueResult:
+    """Carry out a call.  If that is cancelled within a message, the lock stays taken, as by a killed process.
+
+    `is_idle`: the job's last call found its queue empty.  Such a job asks again after each recovery point.  Its call
+    does not wait here, where it could take a task after the host has been lost.
+    """
     relay, lock = home.relays.find(call.relay), semaphores.get(call.lock)
     is_valid = call.counter is None or call.counter in semaphores
     if not is_valid or lock is None or relay is None or relay.descriptor.kind != "pipe" or relay.packets:
@@ -47,7 +53,10 @@ async def perform(call: QueueCall, home: Home, session: Session, semaphores: Map
                 return await _put(call, lock, pipe.fileno())
     elif isinstance(source := relay.source, GuardedSource) and not source.ended:
         with open(os.dup(source.fd), "rb", buffering=0) as pipe:
-            result = await _get(call, lock, pipe.fileno(), may_read)
+            if is_idle and not readable([pipe.fileno()], 0):
+                result = QueueResult(call.thread, QueueOutcome.EMPTY)
+            else:
+                result = await _get(call, lock, pipe.fileno(), may_read)
         if result.outcome is QueueOutcome.DONE and call.counter is not None:
             semaphores[call.counter].post()
         elif result.outcome is QueueOutcome.EMPTY:
