@@ -6,18 +6,22 @@ its server may be dead.
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 from pathlib import Path
 from typing import Final
 
 from migrated.linux import fs_syscalls
+from migrated.linux.clock import now
 from migrated.linux.procfs import Mount, read_mounts
 from migrated.mfs.protocol.content_digests import recorded_trees
 from migrated.mfs.protocol.mount import detach
 from omprotocol.atomic_file import replace_file
+from omprotocol.timeouts import scaled
 
 KIND: Final = "fuse.mfs"
+_MOUNT_TIMEOUT_S, _MOUNT_POLL_S = scaled(5.0), 0.05
 _STACKED_MOUNTS: Final = 64
 
 
@@ -44,6 +48,14 @@ def mounted_here(run_dir: Path) -> str | None:
     path = recorded_mount_point(run_dir)
     mount = _mount_at(path)
     return path if mount is not None and mount.root != "/" else None  # a new mount is replaced by its inner root
+
+
+async def until_mounted(run_dir: Path) -> str | None:
+    """The mount point of /mfs, or None if it is not mounted in time.  A new daemon takes jobs before it mounts /mfs."""
+    deadline = now() + _MOUNT_TIMEOUT_S
+    while (mount_point := mounted_here(run_dir)) is None and now() < deadline:
+        await asyncio.sleep(_MOUNT_POLL_S)
+    return mount_point
 
 
 def mounted_for(run_dir: Path, at_home: str | None) -> str | None:

@@ -36,7 +36,7 @@ from migrated.jail.standing.standing_jail import StandingJail, StandingJailSpec
 from migrated.linux.clock import now, uptimes_ns
 from migrated.linux.poll import readable
 from migrated.mfs.client.held_requests import HeldRequests
-from migrated.mfs.mount_point import device_at, mounted_here, recorded_mount_point, recorded_settings
+from migrated.mfs.mount_point import device_at, recorded_mount_point, recorded_settings, until_mounted
 from migrated.probe.maps import read_status
 from migrated.registry.table import NOT_FOR_COMPILERS, RESOURCES
 from migrated.resources.interface.standing_site import JobSides, StandingSite
@@ -52,7 +52,6 @@ from omprotocol.timeouts import scaled
 _log = logging.getLogger(__name__)
 _CLOSE_TIMEOUT_S = scaled(3.0)
 _LOOK_AGAIN_S = 0.5
-_MOUNT_TIMEOUT_S, _MOUNT_POLL_S = scaled(5.0), 0.05
 
 
 class StandingShim:
@@ -117,7 +116,7 @@ class StandingShim:
             hostname=order.hostname,
             domainname=order.domainname,
             clocks_ahead_ns=(order.clocks_ns[0] - here_ns[0], order.clocks_ns[1] - here_ns[1]),
-            mfs=await _until_mounted(run_dir) if self._may_have_mfs else None,
+            mfs=await until_mounted(run_dir) if self._may_have_mfs else None,
             for_compilers=order.for_compilers,
         )
         self._mfs_device = device_at(spec.mfs) if spec.mfs else None
@@ -266,14 +265,6 @@ class StandingShim:
             self._shared.close()
         if self._temporaries is not None:
             self._temporaries.close()
-
-
-async def _until_mounted(run_dir: Path) -> str | None:
-    """The mount point of /mfs, or None if it is not mounted in time.  A new daemon takes jobs before it mounts /mfs."""
-    deadline = now() + _MOUNT_TIMEOUT_S
-    while (mount_point := mounted_here(run_dir)) is None and now() < deadline:
-        await asyncio.sleep(_MOUNT_POLL_S)
-    return mount_point
 
 
 def _look_up(path: bytes) -> None:
