@@ -164,6 +164,8 @@ class ClusterFiles:
         nodes = {view.node: view.address for view in node.members() if view.is_up}
         if node.own_node:
             nodes[node.own_node] = node.address
+        elif nodes and node.number:  # it is still claiming its number, and a job may use /mfs/here right after that
+            nodes.setdefault(node.number, node.address)
         if nodes != self._published:
             replace_file(self._directory / "nodes.json", msgspec.json.encode(nodes), sync=False)
             self._published = nodes
