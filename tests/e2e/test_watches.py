@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import select
 from collections.abc import Iterator
 
@@ -107,6 +108,20 @@ def test_an_event_that_cannot_be_replayed_is_read_at_home(
         home.wait_for(lambda: not queued_at_home(watcher), "the deputy's copy of that event to be discarded")
         home.run(["sh", "-c", command, directory])
         assert ask(watcher, f"events(fd, {len(expected)})") == str([(mask, "") for mask in expected])
+
+
+def test_a_file_that_is_removed_during_the_replay_of_its_events_causes_no_recall(home: Node, directory: str) -> None:
+    with watcher_of(home, directory, CREATE) as watcher:
+        migrate(home, watcher, 2)
+        for name in map(str, range(10)):
+            (file := home.path_of(f"{directory}/{name}")).touch()
+            for _ in range(20):  # the host is still replaying these when the watcher has seen the file
+                file.chmod(0o644)
+                os.truncate(file, 1)
+            assert ask(watcher, "events(fd, 1)") == str([(CREATE, name)])
+            file.unlink()
+        home.wait_for(lambda: not queued_at_home(watcher), "the deputy's copies of the events to be discarded")
+        assert f"process.recalled pid={watcher.pid} " not in home.log()
 
 
 def test_a_local_guest_gets_an_overflow_and_then_stays(home: Node, directory: str) -> None:

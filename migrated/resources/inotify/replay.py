@@ -48,6 +48,8 @@ _EXPECTED_S: Final = 5.0
 """How long an announced watch may take to appear among the guest's inotify marks."""
 _ALL_BYTES: Final = 1 << 32
 _TRIES: Final = 20
+_RACES: Final = (errno.EBUSY, errno.ESTALE)
+"""The guest has just looked the name up; home has removed or replaced the file since the replay's lookup."""
 _KEEP, _ANY_TIME = (0, fs_syscalls.UTIME_OMIT), (0, 0)
 _NODE: Final = struct.Struct("=II")
 """The start of a FUSE file handle: the upper and lower halves of the node ID."""
@@ -141,7 +143,7 @@ class EventReplayer:
             try:
                 self._replay_event(event, arrival, fds)
             except OSError as error:
-                if error.errno != errno.EBUSY or not tries_left:  # EBUSY: the guest has just looked the name up
+                if error.errno not in _RACES or not tries_left:
                     raise
             else:
                 return
