@@ -3,13 +3,16 @@
 Any program may wait briefly for a link that is being opened.  A compiler also waits while the cluster is full or home
 is busy with other starts, as long as its build has a job running on a host.  So a larger `-j` only makes the queue
 longer.  Other programs are not queued, because they may depend on each other.
+
+The compiler with the largest source starts first, so that a build does not end with one long job and idle nodes.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Container, Hashable, Iterable, Iterator
-from typing import Final, Protocol
+from operator import attrgetter
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -57,12 +60,42 @@ class StartTicket(msgspec.Struct, eq=False):
     began: float = 0.0
     had_no_link: bool = False
     """It starts at home although a host would be better."""
+    source_bytes: int = 0
+    """The size of what a compiler translates, which stands for its duration; 0 if unknown."""
+
+
+class _Waiting(NamedTuple):
+    links: HostLinks
+    place: int
+    """How many have come before it."""
 
 
 class _Queue:
+    """`tickets` is in the order of their execs."""
+
     def __init__(self) -> None:
-        self.tickets: deque[tuple[StartTicket, HostLinks]] = deque()
+        self.tickets: dict[StartTicket, _Waiting] = {}
         self.admitted_at = 0.0
+        self._added = self._longest = 0
+
+    def add(self, ticket: StartTicket, links: HostLinks) -> None:
+        self.tickets[ticket] = _Waiting(links, self._added)
+        self._added += 1
+        self._longest = max(self._longest, len(self.tickets))
+
+    @property
+    def oldest(self) -> StartTicket:
+        return next(iter(self.tickets))
+
+    @property
+    def first(self) -> StartTicket:
+        """The largest, unless the oldest has lost as many places as the queue has ever been long.
+
+        So no wait is much more than twice that in the order of the execs.  A limit in seconds would suit either short
+        jobs or long ones.
+        """
+        lost_places = self._added - len(self.tickets) - self.tickets[self.oldest].place
+        return self.oldest if lost_places >= self._longest else max(self.tickets, key=attrgetter("source_bytes"))
 
 
 class Admission:
@@ -89,35 +122,36 @@ class Admission:
 
     def add(self, ticket: StartTicket, links: HostLinks) -> None:
         """Queue a program.  Call `admit` next."""
-        self._queues.setdefault(_key(ticket), _Queue()).tickets.append((ticket, links))
+        self._queues.setdefault(_key(ticket), _Queue()).add(ticket, links)
 
     def withdraw(self, ticket: StartTicket) -> None:
         """Take a program out of its queue, if it is there."""
         if (queue := self._queues.get(_key(ticket))) is not None:
-            queue.tickets = deque(entry for entry in queue.tickets if entry[0] is not ticket)
+            queue.tickets.pop(ticket, None)
             if not queue.tickets:
                 del self._queues[_key(ticket)]
 
     def admit(self, now: float, link_wait_s: float) -> Iterator[StartTicket]:
         """The programs that start now.  The caller adds each that stays at home to `home_load` before it goes on.
 
-        The build with the fewest jobs on hosts is served first, and its jobs in the order of their execs.
+        The build with the fewest jobs on hosts is served first.
         """
         self._uncount_old(now)
         keys = list(self._queues)
         while keys:
             key = min(keys, key=lambda one: (self._counted_by_build[one], self._queues[one].admitted_at))
             queue = self._queues[key]
-            ticket, links = queue.tickets[0]
+            ticket, since = queue.first, queue.oldest.since
+            links = queue.tickets[ticket].links
             # The jobs of a queue give up on a link one by one, or home would get them all.
-            waits_since = ticket.since if self.is_running(ticket.build) else max(ticket.since, queue.admitted_at)
+            waits_since = since if self.is_running(ticket.build) else max(since, queue.admitted_at)
             node = self._choose(ticket, links, now, may_await_link=now < waits_since + link_wait_s)
             if node is None and self._slots.has_idle_cpu_at_home and not ticket.ordered_node:
                 node = HOME  # a slow processor is better than a wait
             if node is None:
                 keys.remove(key)
                 continue
-            queue.tickets.popleft()
+            del queue.tickets[ticket]
             queue.admitted_at, ticket.node = now, node
             if not queue.tickets:
                 del self._queues[key]

@@ -1,7 +1,8 @@
-"""Reads the command line of a compiler: what a run does, and whether it may start in a compiler jail."""
+"""Reads the command line of a compiler: what a run does, how much, and whether it may start in a compiler jail."""
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 from collections.abc import Sequence
@@ -17,9 +18,8 @@ _NEEDING_MORE: Final = (
 )
 """The beginnings of arguments with which a compiler locks or maps files, or may do anything."""
 _LINKED: Final = re.compile(rb"[^-].*\.(o|obj|a|so[.\d]*)|@.*")
-_TRANSLATED: Final = re.compile(
-    rb"-[cSE]|-x.*|-flto.*|[^-].*\.(c|cc|cpp|cxx|c\+\+|ii?|mm?|s|f\d*|for|rs)", re.IGNORECASE
-)
+_SOURCE: Final = re.compile(rb"[^-].*\.(c|cc|cpp|cxx|c\+\+|ii?|mm?|s|f\d*|for|rs)", re.IGNORECASE)
+_TRANSLATED: Final = re.compile(rb"-[cSE]|-x.*|-flto.*|" + _SOURCE.pattern, re.IGNORECASE)
 _PRINTING: Final = re.compile(rb"-E|-MM?|(-o|-MF)?(-|/dev/std.*|/dev/fd/.*)|--emit.*=-|@.*")
 
 
@@ -47,6 +47,22 @@ def runs_compilation(pid: int) -> bool:
     """Like `is_compilation`, for a process that has just executed its program.  False if it has ended."""
     try:
         program = os.readlink(f"/proc/{pid}/exe")
-        return is_compilation(program, Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"))
+        return is_compilation(program, _command_line(pid))
     except OSError:
         return False
+
+
+def source_bytes(pid: int) -> int:
+    """The size of the source files of a compiler that has just been executed.  Raises OSError if it has ended.
+
+    0 without -c, -S or -E: such a run may name only the first of many files.  Blocks as long as their file system does.
+    """
+    arguments, total = _command_line(pid), 0
+    for name in () if _WITHOUT_LINKING.isdisjoint(arguments) else filter(_SOURCE.fullmatch, arguments):
+        with contextlib.suppress(OSError):  # it is an output, or the compiler will report the error
+            total += os.stat(os.path.join(b"/proc/%d/cwd" % pid, name)).st_size
+    return total
+
+
+def _command_line(pid: int) -> list[bytes]:
+    return Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")

@@ -22,7 +22,7 @@ from balancer.admission import HOME, Admission, StartTicket
 from balancer.lifetimes import Executable
 from balancer.memory_needs import UNKNOWN_BYTES
 from balancer.slots import NEWLY_CROWDED, OLD_LOADS, Slots, slowness_of
-from migrated.catch.compilations import runs_compilation
+from migrated.catch.compilations import runs_compilation, source_bytes
 from migrated.catch.describe import describe
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
 from migrated.catch.kill_timer import KillTimer
@@ -283,6 +283,8 @@ class Catcher:
         if not attempt.is_ordered:
             attempt.program = check_after_exec(caller, attempt.program.path, self._wanted)
             attempt.is_compilation = attempt.program.profile.fits_compiler_jail and runs_compilation(caller.pid)
+            if attempt.program.profile.has_compiler_arguments:
+                attempt.ticket.source_bytes = source_bytes(caller.pid)
             if is_first:
                 describe(caller.pid)  # no link is opened for a process that the placer would refuse
 

@@ -2,6 +2,9 @@
 
 from collections import Counter
 
+from hypothesis import given
+from hypothesis import strategies as st
+
 from balancer.admission import COUNTED_S, HOME, STARTS_MAX, STARTS_PER_HOST_MAX, Admission, StartTicket
 from balancer.slots import NodeSize, Slots
 
@@ -59,6 +62,42 @@ def test_compilers_beyond_the_cluster_start_in_order_as_others_end() -> None:
     home.admission.withdraw(tickets[5])
     home.admission.end(tickets[0], 1.0)
     assert home.admit(1.0) == [tickets[6]]
+
+
+def order_of_starts(sizes: list[int], width: int) -> list[int]:
+    """The positions in `sizes` of a build that keeps `width` jobs waiting, in a full cluster."""
+    home = Home(1)
+    away = home.add(5, build="make")[0]
+    home.admit()
+    tickets: list[StartTicket] = []
+    order: list[int] = []
+    while len(order) < len(sizes):
+        for size in sizes[len(tickets) : len(order) + width]:
+            tickets += home.add(1, build="make", source_bytes=size)
+        home.admission.end(away, 0.0)
+        (away,) = home.admit()
+        order.append(tickets.index(away))
+    return order
+
+
+def test_the_largest_source_starts_first_and_equal_ones_in_order() -> None:
+    assert order_of_starts([10, 0, 30, 10, 20, 0], 6) == [2, 4, 0, 3, 1, 5]
+
+
+@given(st.lists(st.integers(0, 9), max_size=40), st.integers(1, 8))
+def test_no_compiler_loses_more_places_than_the_queue_is_long(sizes: list[int], width: int) -> None:
+    assert all(start <= place + width for start, place in enumerate(order_of_starts(sizes, width)))
+
+
+def test_a_small_source_starts_although_larger_ones_keep_coming() -> None:
+    assert order_of_starts([1, *[9] * 20], 4).index(0) == 4
+
+
+def test_a_new_large_source_does_not_prolong_the_wait_for_a_link() -> None:
+    home = Home(1, is_linked=False)
+    home.add(1, build="make")
+    large = home.add(1, build="make", since=LINK_WAIT_S, source_bytes=9)
+    assert home.admit(LINK_WAIT_S) == large
 
 
 def test_other_programs_are_not_queued() -> None:

@@ -213,15 +213,16 @@ def test_an_exec_does_not_wait_for_that_of_another_process(rig: Rig) -> None:
     assert held.communicate(timeout=20)[0] == b"late\n"
 
 
-def test_compilers_wait_for_a_slot_take_signals_and_run_at_home_without_a_catcher(
+def test_compilers_wait_largest_first_take_signals_and_run_at_home_without_a_catcher(
     one_processor: None, rig: Rig
 ) -> None:
-    def start() -> subprocess.Popen:
+    def start(*sources: str) -> subprocess.Popen:
         rig.load(3, cpus=0.3)
-        return rig.keep(subprocess.Popen([gcc, "-c", JOB], cwd="/", stdin=subprocess.DEVNULL, stdout=-1, **AS_USER))
+        options = {"cwd": rig.directory, "stdin": subprocess.DEVNULL, "stdout": -1, **AS_USER}
+        return rig.keep(subprocess.Popen([gcc, "-c", JOB, *sources], **options))
 
-    def queued() -> subprocess.Popen:
-        job = start()
+    def queued(*sources: str) -> subprocess.Popen:
+        job = start(*sources)
         wait_for(lambda: state_of(job.pid) == "t", "a stopped process", 20)
         return job
 
@@ -233,7 +234,10 @@ def test_compilers_wait_for_a_slot_take_signals_and_run_at_home_without_a_catche
         if rig.placer.stdout in select.select([rig.placer.stdout, (job := start()).stdout], [], [])[0]:
             assert int(rig.placer.stdout.readline()) == job.pid
             placed.append(job)
-    resized, terminated, last = queued(), queued(), queued()
+    (rig.directory / "small.c").write_text("int a;")
+    (rig.directory / "large.cc").write_text("int a, b;")
+    last = queued("small.c", "missing.c")
+    resized, terminated = queued(f"-I{'long' * 2000}", "large.cc"), queued()
     resized.send_signal(signal.SIGWINCH)
     terminated.terminate()
     assert terminated.wait(20) == -signal.SIGTERM
