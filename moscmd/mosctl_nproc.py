@@ -14,6 +14,10 @@ from omprotocol.processor_count import cpu_count
 
 JOBS_PER_CPU = 2
 """While one job waits for its files at home, another uses the processor."""
+BUILD_JOBS_PER_CPU = 12
+"""Most of these compilers wait at home.  The more of them the catcher sees, the earlier it can start a long one."""
+_BUILD_JOB_BYTES, _BUILD_JOBS_MAX = 512 << 20, 512
+"""Jobs that cannot be placed do not wait, so home must have memory for all.  The catcher holds at most 1024."""
 _KEEPS_JOBS = sum(bit for name, bit in FLAGS if name in ("stay", "lstay", "quiet", "stopped"))
 _TAKES_NONE = sum(bit for name, bit in FLAGS if name in ("block", "quiet", "stopped"))
 
@@ -25,11 +29,18 @@ class UsableProcessors(NamedTuple):
     home_cpus: int
     hosts: list[int]
     why_alone: str = ""
+    home_bytes: int = 0
 
     @property
     def jobs(self) -> int:
-        """The number to give to `make -j`."""
+        """How many jobs keep the processors busy, if all of them run at once."""
         return JOBS_PER_CPU * self.cpus if self.hosts else self.cpus
+
+    @property
+    def build_jobs(self) -> int:
+        """The number to give to `make -j`."""
+        with_queue = min(BUILD_JOBS_PER_CPU * self.cpus, self.home_bytes // _BUILD_JOB_BYTES, _BUILD_JOBS_MAX)
+        return max(self.jobs, with_queue) if self.hosts else self.jobs
 
 
 def nproc(as_json: bool) -> int:
@@ -45,9 +56,9 @@ def nproc(as_json: bool) -> int:
         usable = _alone(cpu_count(), error.message)
         print(f"mosctl: only this machine's processors are counted. {printable(error.message)}", file=sys.stderr)
     if as_json:
-        print_json("nproc", {"jobs": usable.jobs, "cpus": usable.cpus, "hosts": usable.hosts})
+        print_json("nproc", {"jobs": usable.build_jobs, "cpus": usable.cpus, "hosts": usable.hosts})
     else:
-        print(usable.jobs)
+        print(usable.build_jobs)
     return EXIT_OK
 
 
@@ -58,7 +69,8 @@ def usable_processors() -> UsableProcessors:
         return _alone(bound, "this process is bound to some processors")
     if not hosts:
         return _alone(own["cpus"], why_alone)
-    return UsableProcessors(sum(row["cpus"] for row in (own, *hosts)), own["cpus"], [row["node"] for row in hosts])
+    cpus = sum(row["cpus"] for row in (own, *hosts))
+    return UsableProcessors(cpus, own["cpus"], [row["node"] for row in hosts], home_bytes=own["tmem"])
 
 
 def home_and_hosts(*, for_caller: bool) -> tuple[dict[str, Any], list[dict[str, Any]], str]:

@@ -60,7 +60,7 @@ def wide_variables(usable: UsableProcessors, environment: Mapping[str, str]) -> 
     """The variables to set.  A tool that is missing gets no wrapper, or a build would take it to be installed."""
     path = environment.get("PATH", os.defpath)
     variables = {
-        WIDE_VARIABLE: f"{usable.jobs},{usable.cpus},{usable.home_cpus}",
+        WIDE_VARIABLE: f"{usable.build_jobs},{usable.cpus},{usable.home_cpus}",
         "PATH": _led_by([TOOLS / tool for tool in _WRAPPED if shutil.which(tool, path=path)], path),
         "PYTHONPATH": _led_by([TOOLS / "python"], environment.get("PYTHONPATH", "")),
     }

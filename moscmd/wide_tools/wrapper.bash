@@ -1,7 +1,9 @@
 # What the wrappers of `mosrun --wide` share. They are run by `bash -p`, which passes exported functions on, as dash
 # does not, and reads no start-up file. Their variables have a prefix, so that they replace none of the caller's.
 
-IFS=, read -r om_jobs om_cpus om_home_cpus <<<"${OPENMOSIX_WIDE-}"
+IFS=, read -r om_build_jobs om_cpus om_home_cpus <<<"${OPENMOSIX_WIDE-}"
+# For jobs that would all run at once: JOBS_PER_CPU of mosctl_nproc.py. Most jobs of a build wait at home.
+om_jobs=$((2 * om_cpus))
 
 # A process stays at home if it is bound to some processors, or is in a sandbox. The user namespace of a sandbox maps
 # at most one user. The other namespaces tell nothing, because a process that is away has its own too.

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from moscmd import mosctl
+from moscmd.mosctl_nproc import UsableProcessors
 from omdiscd.admin.interfaces import GuestHere, ProcessAway
 from tests.support.command_bench import CommandBench, answer_facts, command_bench
 
@@ -238,11 +239,20 @@ async def test_nproc_counts_the_nodes_that_would_take_jobs(bench: CommandBench) 
 
     bench.cluster.others[4] = blocked
     own = bench.service.nodes.own().cpus
-    assert (await bench.say(mosctl.main, "nproc")).out == f"{2 * (own + 2)}\n"
+    jobs = UsableProcessors(own + 2, own, [2], home_bytes=bench.service.nodes.own().tmem).build_jobs
+    assert (await bench.say(mosctl.main, "nproc")).out == f"{jobs}\n"
     told = json.loads((await bench.say(mosctl.main, "--json", "nproc")).out)
-    assert told["data"] == {"jobs": 2 * (own + 2), "cpus": own + 2, "hosts": [2]}
+    assert told["data"] == {"jobs": jobs, "cpus": own + 2, "hosts": [2]}
     await bench.say(mosctl.main, "stay")
     assert (await bench.say(mosctl.main, "nproc")).out == f"{own}\n"
+
+
+@pytest.mark.parametrize(
+    ("cpus", "hosts", "home_gib", "expected"),
+    [(4, [2], 64, 48), (4, [2], 8, 16), (4, [2], 1, 8), (128, [2], 1024, 512), (400, [2], 1024, 800), (4, [], 64, 4)],
+)
+def test_a_build_gets_further_jobs_only_as_far_as_home_could_hold_them(cpus, hosts, home_gib, expected) -> None:
+    assert UsableProcessors(cpus, 2, hosts, home_bytes=home_gib << 30).build_jobs == expected
 
 
 def test_nproc_prints_a_number_without_a_daemon(tmp_path, monkeypatch, capsys) -> None:

@@ -17,8 +17,8 @@ from tests.support.paths import CHECKOUT
 
 HOME = len(os.sched_getaffinity(0))
 CPUS = HOME + 3
-JOBS = 2 * CPUS
-USABLE = UsableProcessors(CPUS, HOME, [2])
+JOBS, BUILD_JOBS = 2 * CPUS, 2 * CPUS + 3
+USABLE = UsableProcessors(CPUS, HOME, [2], home_bytes=BUILD_JOBS << 29)
 BOUND = f"taskset -c {min(os.sched_getaffinity(0))}"
 INSTALLS = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1200)]
 
@@ -139,8 +139,8 @@ def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
 
 @pytest.mark.needs("ninja")
 def test_ninja_takes_the_count_unless_it_is_given_one(wide, tmp_path):
-    targets = "".join(f"build t{n}: meet\n" for n in range(JOBS))
-    meet = f"touch $out; until [ $$(ls t* | wc -l) = {JOBS} ]; do sleep 0.1; done"  # ends only if all run at once
+    targets = "".join(f"build t{n}: meet\n" for n in range(BUILD_JOBS))
+    meet = f"touch $out; until [ $$(ls t* | wc -l) = {BUILD_JOBS} ]; do sleep 0.1; done"  # ends only if all run at once
     (tmp_path / "build.ninja").write_text(f"rule meet\n  command = {meet}\n{targets}")
     wide("timeout 60 ninja")
     alone = "mkdir lock && sleep 0.1 && rmdir lock"  # fails if two run at once
@@ -154,7 +154,7 @@ def test_cmake_builds_with_the_count_unless_it_is_given_one(wide, tmp_path):
     (tmp_path / "CMakeLists.txt").write_text(f"cmake_minimum_required(VERSION 3.12)\nproject(p NONE)\n{target}\n")
     builds = "cmake --build b; cmake --build b -j3; CMAKE_BUILD_PARALLEL_LEVEL=4 cmake --build b"
     words = wide(f"cmake -B b >/dev/null; {builds}; MAKEFLAGS=-j5 cmake --build b")
-    assert [word for word in words if word.startswith("-j")] == [f"-j{JOBS}", "-j3", "-j4", "-j5"]
+    assert [word for word in words if word.startswith("-j")] == [f"-j{BUILD_JOBS}", "-j3", "-j4", "-j5"]
 
 
 @pytest.mark.needs("cmake", "ninja")
@@ -163,7 +163,7 @@ def test_cmake_stores_no_wrapper_and_builds_a_preset_with_the_count(wide, tmp_pa
     lines = "cmake_minimum_required(VERSION 3.21)", "project(p NONE)", "find_program(NPROC nproc)", target
     (tmp_path / "CMakeLists.txt").write_text("\n".join(lines))
     configure = {"name": "p", "generator": "Ninja", "binaryDir": "b"}
-    for jobs, expected in ({}, [JOBS]), ({"jobs": 3}, []):
+    for jobs, expected in ({}, [BUILD_JOBS]), ({"jobs": 3}, []):
         build = {"name": "p", "configurePreset": "p"} | jobs
         presets = {"version": 3, "configurePresets": [configure], "buildPresets": [build]}
         (tmp_path / "CMakePresets.json").write_text(json.dumps(presets))
