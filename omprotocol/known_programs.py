@@ -77,6 +77,11 @@ SHELLS: Final = frozenset(
 )
 PLACED_AT_FIRST: Final = (*_COMPILERS, "javac")
 """The commands that a new node places before it has learned anything."""
+COMPILER_FILES: Final = (
+    *(f"/usr/bin/{name}" for name in (*_COMPILERS, "as")),
+    *(f"/usr/lib*/gcc/*/*/{name}" for name in ("cc1", "cc1plus", "f951")),
+)
+"""Shell patterns for the programs that a compilation runs."""
 
 
 def _tools(*names: str) -> str:
