@@ -32,9 +32,11 @@ from bench.projects import C_COMPILER, CXX_COMPILER, install_googletest_units, i
 from bench.scaling_report import BUILDS, OURS, BuildPair, Scaled, load, plot, save, table
 from bench.spread_jobs import one_core_each
 from omdiscd.balancing.capacity import BELIEVED_S
+from omdiscd.services import digests_ahead
 from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node import Node
+from omprotocol.paths import Paths
 
 CORE_QUOTA_PERCENT = 90
 """Of all nodes on one core together.  The rest is for the network and for this program."""
@@ -108,6 +110,8 @@ def _serving(tool: str, cluster: Cluster, config: str) -> Iterator[str]:
     home, *hosts = cluster.nodes.values()
     if tool == OURS:
         with rig.daemons(cluster, config):
+            for node in (home, *hosts):  # what each daemon does a minute after its start
+                node.run(digests_ahead.command_line(Paths().run_dir))
             yield f"make -j{rig.shell(home, 'mosctl nproc').strip()}"
     elif tool == peers.DISTCC:
         peers.start_distcc(home, hosts)

@@ -61,6 +61,7 @@ from omdiscd.power.service import KeepAwake
 from omdiscd.services.administration import Administration
 from omdiscd.services.cluster_files import ClusterFiles
 from omdiscd.services.cluster_verbs import ClusterVerbs
+from omdiscd.services.kept_digests import KeptDigests
 from omdiscd.services.node_directory import NodeDirectory
 from omdiscd.services.refused_users import RefusedUsers
 from omdiscd.services.users_elsewhere import UsersElsewhere
@@ -165,6 +166,7 @@ class Daemon:
         balancing.announce_by(self.membership.gossip_to)
         files = ClusterFiles(self.node, administration.service, migration.service.shims)
         self.services += [balancing, moves, files, accounting := Accounting(self.node, migration)]
+        self.services.append(KeptDigests(paths))
         accounting.on_loss(recorder.note_loss)
         self.services.append(placement := PlacementService(self.node, administration, migration, balancing, form))
         placement.on_start(recorder.note_start)

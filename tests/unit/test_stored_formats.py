@@ -14,6 +14,8 @@ from migrated.deputy.create import Deputy
 from migrated.home.journal import Journal
 from migrated.jail.guest_records import read_guest
 from migrated.jail.placed_processes import placed_away, placed_guests
+from migrated.mfs.protocol.content_digests import DigestTable
+from migrated.mfs.protocol.stored_digests import restore_digests
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore
 from migrated.probe.status import read_facts
 from migrated.wire.placed_records import ShimRecord, read_shim, read_usage
@@ -26,6 +28,7 @@ from omdiscd.core.admin import to_plain
 from omdiscd.io.node_key import load_node_key
 from omdiscd.placement.programs_file import load_programs
 from omprotocol import cluster_key, static_map
+from omprotocol.paths import Paths
 from openmosixview.collector import reading
 from openmosixview.collector.schema import open_history
 from tests.support.paths import TESTS
@@ -135,6 +138,14 @@ def test_measured_speed():
 def test_programs():
     programs = [[one.path, one.variant] for one in load_programs(THIRD)]
     assert programs == stored(THIRD / "programs.json")["programs"]
+
+
+def test_digests(tmp_path):
+    shutil.copy(SAMPLES / "digests.json", tmp_path)
+    restore_digests(Paths(tmp_path, tmp_path))
+    with contextlib.closing(DigestTable(tmp_path)) as table:
+        entries = [[*entry[:4], base64.b64encode(entry.digest).decode()] for entry in table.entries()]
+    assert entries == stored(SAMPLES / "digests.json")["files"]
 
 
 def test_known_nodes():
