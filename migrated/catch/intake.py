@@ -41,6 +41,8 @@ class Intake:
         self._held: dict[int, int] = {}
         self._placed: dict[int, int] = {}
         self._catcher: PacketChannel[Caught] | None = None
+        self.has_lost_catcher = False
+        """A catcher has ended since this placer started."""
         self._is_beating = False
         self._path = placer_socket(run_dir, owner, number)
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -71,8 +73,11 @@ class Intake:
             if self._catcher is not None:
                 self._catcher.receive()  # what a catcher that has died has left
                 self._catcher.close()
-            self._catcher = PacketChannel(connection, _DECODER, self._caught, lambda: None)
+            self._catcher = PacketChannel(connection, _DECODER, self._caught, self._lost)
             self._tell_hosts()
+
+    def _lost(self) -> None:
+        self.has_lost_catcher = True
 
     def _caught(self, caught: Caught) -> None:
         try:

@@ -64,6 +64,8 @@ from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
 IDLE_S: Final = 60.0
+COMPILER_IDLE_S: Final = 900.0
+"""A compiler jail waits so long for the next build, which then finds its programs and headers cached."""
 _BUILD_TIMEOUT_S: Final = scaled(30.0)
 _RECOVERIES_TIMEOUT_S, _RECOVERIES_POLL_S = scaled(600.0), 0.25
 _DOMAIN_NAME: Final = Path("/proc/sys/kernel/domainname")
@@ -201,13 +203,14 @@ class StandingHost:
         finally:
             self._close()
 
-    def poll(self) -> None:
+    def poll(self, *, awaits_builds: bool) -> None:
         """End the link if it is idle, or can serve no job any more."""
+        idle_s = COMPILER_IDLE_S if self.for_compilers and awaits_builds else IDLE_S
         if self._server.ended():
             self._end("its file server has ended")
         elif self.lease.certainly_gone(now()):
             self._end("no sign of life")
-        elif not self._jobs and (now() > self._used_at + IDLE_S or not self.takes_jobs):
+        elif not self._jobs and (now() > self._used_at + idle_s or not self.takes_jobs):
             self._end("it is idle")
 
     def shut_out(self, request: ShutOutRequest) -> None:

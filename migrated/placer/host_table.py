@@ -51,10 +51,10 @@ class HostTable:
         """Whether a link is open, or is being opened."""
         return bool(self._hosts or self._retired) or any(lock.locked() for lock in self._linking.values())
 
-    def poll(self) -> None:
-        """Call this about once a second."""
+    def poll(self, *, awaits_builds: bool) -> None:
+        """Call this about once a second.  With `awaits_builds`, idle compiler jails stay longer than others."""
         for host in self:
-            host.poll()
+            host.poll(awaits_builds=awaits_builds)
         self._announce_changes()
 
     def renew(self, spec: PlacerSpec) -> None:

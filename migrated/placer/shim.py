@@ -70,7 +70,8 @@ class PlacerShim:
             idle_s = 0.0
             while idle_s < _IDLE_S:
                 await next_beat(_POLL_S)
-                self._hosts.poll()
+                # The catcher ends with its daemon.  After a stop or an upgrade, this process should not stay for long.
+                self._hosts.poll(awaits_builds=not self._intake.has_lost_catcher)
                 idle_s = 0.0 if self._hosts or self._running else idle_s + _POLL_S
         finally:
             searching.cancel()

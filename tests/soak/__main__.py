@@ -22,7 +22,7 @@ from collections import Counter
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from functools import partial
 
-from migrated.placer.host import IDLE_S
+from migrated.placer.host import COMPILER_IDLE_S, IDLE_S
 from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from tests.real.__main__ import install
@@ -145,7 +145,8 @@ def _unmoved(jobs: Jobs, workload: Workload) -> Result:
 def _left_behind(lab: FaultLab) -> str:
     try:
         lab.wait_for_map()
-        lab.home.wait_for(lambda: not processes_named(lab.home, "om-placer"), "the end of idle placers", 2 * IDLE_S)
+        limit_s = COMPILER_IDLE_S + IDLE_S
+        lab.home.wait_for(lambda: not processes_named(lab.home, "om-placer"), "the end of idle placers", limit_s)
         lab.wait_clean()
     except (AssertionError, TimeoutError) as error:
         return str(error)

@@ -104,8 +104,8 @@ class PlacerRig:
         self._shims: dict[str, Process] = {}
         self._is_ending = False
 
-    async def start(self, *, for_compilers: bool = False, **terms: Any) -> None:
-        """Start the ports of both nodes, and the placer with these fields of its spec."""
+    async def start(self, *, for_compilers: bool = False, prelude: str = "", **terms: Any) -> None:
+        """Start the ports of both nodes, and the placer with these fields of its spec.  It first runs `prelude`."""
         self._port = await self._listen(HOST, {STANDING_VERB: self._start_standing, "guest-fate": self._fate})
         self._home_port = await self._listen(HOME, {"guest-wanted": self._wanted})
         spec = PlacerSpec(
@@ -117,14 +117,22 @@ class PlacerRig:
             carry_cpu_time=False,  # a credit would stop the test's own process
             **{"recovery": RecoveryTerms(), **terms},
         )
-        self.placer, _ = await _start_shim("migrated.placer.main", spec)
+        self.placer, _ = await _start_shim("migrated.placer.main", spec, prelude)
         self._cleanup.push_async_callback(self._end)
         (catcher := socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)).connect(
             str(placer_socket(self.run_dir, OWNER))
         )
         self._catcher = PacketChannel(catcher, msgspec.msgpack.Decoder(FromPlacer), self.reports.append, lambda: None)
         self._cleanup.callback(self._catcher.close)
+        await self.link(for_compilers=for_compilers)
+
+    async def link(self, *, for_compilers: bool) -> None:
+        """Have the placer ask the host for such a jail."""
         await self.ask(LinkRequest(OWNER, Destination(HOST, ADDRESS, self._port.port), for_compilers), NoResult)
+
+    def end_catcher(self) -> None:
+        """Close the catcher's connection, as the end of home's daemon does."""
+        self._catcher.close()
 
     async def _listen(self, node: int, handlers: dict[str, Any]) -> PeerServer:
         verbs, ready = PeerRegistry(), asyncio.Event()
@@ -228,7 +236,7 @@ class PlacerRig:
 
 @contextlib.asynccontextmanager
 async def placer_rig(**terms: Any) -> AsyncIterator[PlacerRig]:
-    """A placer that is linked to its host.  `terms`: fields of its PlacerSpec, and `for_compilers`."""
+    """A placer that is linked to its host.  `terms`: fields of its PlacerSpec, and the arguments of `start`."""
     async with contextlib.AsyncExitStack() as cleanup:
         (top := Path(cleanup.enter_context(tempfile.TemporaryDirectory()))).chmod(0o755)
         rig = PlacerRig(top, cleanup)
@@ -236,9 +244,9 @@ async def placer_rig(**terms: Any) -> AsyncIterator[PlacerRig]:
         yield rig
 
 
-async def _start_shim(module: str, spec: msgspec.Struct) -> tuple[Process, bytes]:
+async def _start_shim(module: str, spec: msgspec.Struct, prelude: str = "") -> tuple[Process, bytes]:
     """Returns the shim and its first line."""
-    program = f"from {module} import main; raise SystemExit(main())"
+    program = f"{prelude}\nfrom {module} import main; raise SystemExit(main())"
     shim = await asyncio.create_subprocess_exec(sys.executable, "-c", program, stdin=PIPE, stdout=PIPE)
     assert shim.stdin is not None
     assert shim.stdout is not None

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from migrated.core.devices import mix_in_device, tag_atime, unique_inode
 from migrated.linux import fs_syscalls
 from migrated.linux.disks.file_systems import file_system_of
-from migrated.mfs.modes import ServerConfig
+from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.content_offers import ContentOffers
 from migrated.mfs.protocol.empty_xattrs import keeps_labels, lacking
 from migrated.mfs.protocol.file_origin import FileOrigin
@@ -39,7 +39,7 @@ from migrated.mfs.server.readdir_prefetch import TreeWalk
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
-from migrated.mfs.server.standing.leases import LONG_LEASE_S, Leases, StandingLeases
+from migrated.mfs.server.standing.leases import COMPILER_LEASE_S, LONG_LEASE_S, Leases, StandingLeases
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.opens import StandingOpens
 from migrated.mfs.server.write_credits import Credits
@@ -106,7 +106,8 @@ class ServerSession:
         self.nodes = NodeTable(root_fd, options.max_fds, first_id=options.first_id)
         self.has_labels = keeps_labels(self.nodes.root)
         period_s = options.cache_s
-        self.standing_leases = StandingLeases(self.nodes, period_s) if options.is_standing else None
+        long_s = COMPILER_LEASE_S if options.mode is ServerMode.COMPILER else LONG_LEASE_S
+        self.standing_leases = StandingLeases(self.nodes, period_s, long_s) if options.is_standing else None
         self.standing_opens = None if self.standing_leases is None else StandingOpens(self.standing_leases)
         self.attr_leases: Leases = self.standing_leases or AttrLeases(self.nodes, period_s)
         self.watch = Invalidator(period_s, self.attr_leases) if options.watches else None
@@ -116,7 +117,7 @@ class ServerSession:
         self.walk = TreeWalk(self.nodes, kept_s)
         keeper = None
         if kept_s and self.watch is not None:
-            held_s = LONG_LEASE_S if options.is_standing else kept_s
+            held_s = long_s if options.is_standing else kept_s
             keeper = self.watch.dir_leases = DirLeaseTable(self.watch.fd, held_s, owns_fd=False)
         elif kept_s and asker is not None:
             keeper = multi_user_table(kept_s)

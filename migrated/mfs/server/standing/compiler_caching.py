@@ -28,7 +28,7 @@ from migrated.mfs.protocol.no_opens import CONTENTS, DROP_PAGES, about_node
 from migrated.mfs.server.ops_files import PUSH_MAX_BYTES
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.standing.compiler_handles import ALL_JOBS, CompilerHandles
-from migrated.mfs.server.standing.leases import LONG_LEASE_S, StandingLeases
+from migrated.mfs.server.standing.leases import COMPILER_LEASE_S, StandingLeases
 from migrated.mfs.server.undo.recorder import UndoRecorder
 from omprotocol.known_programs import COMPILATION
 
@@ -97,7 +97,7 @@ class CompilerCaching:
     def described(self, header: Header, node: Inode, status: os.stat_result, *, may_be_open: bool) -> int:
         """The kernel gets the attributes of any node.  Returns for how many seconds at most it may cache them."""
         if (cached := self._cached.get(node.id)) is None:
-            return LONG_LEASE_S
+            return COMPILER_LEASE_S
         is_stable = self._is_stable(node, status)
         is_current = self._check_pages(node, status, is_stable=is_stable, is_open=may_be_open and cached.has_name)
         if node.kind == stat.S_IFREG and not is_stable:
@@ -220,5 +220,5 @@ class CompilerCaching:
 
 def _lifetime_s(cached: _Cached, *, is_stable: bool) -> int:
     if is_stable:
-        return LONG_LEASE_S
+        return COMPILER_LEASE_S
     return 0 if cached.has_name else 1

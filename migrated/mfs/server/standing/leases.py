@@ -25,6 +25,8 @@ from migrated.mfs.server.standing.reported_names import ReportedNames
 STANDING_LEASE_S: Final = 60
 LONG_LEASE_S: Final = 300
 """For what inotify covers, which costs nothing at a check."""
+COMPILER_LEASE_S: Final = 3600
+"""The same in a compiler jail, where it must outlast the pauses between builds. A compiler ignores access times."""
 MAX_NAMES: Final = 4096
 """Limits the cost of a check to about 10 ms. Further names get no lease, and leave the table after two periods."""
 MAX_SEARCHED_DIRECTORIES, MAX_MISSING_NAMES = 1024, 1024
@@ -65,18 +67,21 @@ class _Missing:
 
 
 class StandingLeases:
-    """What the host's kernel may have cached. Without a lease, it caches a name or attributes for `period_s`."""
+    """What the host's kernel may have cached. Without a lease, it caches a name or attributes for `period_s`.
+
+    `long_s` is the length of a lease for what inotify covers.
+    """
 
     are_enabled: Final = True
     held_s: Final = STANDING_LEASE_S
 
-    def __init__(self, nodes: NodeTable, period_s: float) -> None:
+    def __init__(self, nodes: NodeTable, period_s: float, long_s: int) -> None:
         self.expiry = NameExpiry(nodes)
         self.is_resting: Callable[[], bool] = lambda: False
         self.on_change: Callable[[Key | None], None] = lambda key: None
         """Is given each file that may have changed or lost a name; None for all that were below a directory."""
         self.mapped: MappedForWriting | None = None
-        self.nodes = nodes
+        self.nodes, self._long_s = nodes, long_s
         self._period_s, self._facts_of = period_s, facts_of
         self._names: dict[Slot, _Name] = {}
         self._missing: dict[int, _Missing] = {}
@@ -120,7 +125,7 @@ class StandingLeases:
 
     def lease_s(self, node: Inode) -> int:
         """The length of the lease that `node` has just got."""
-        return LONG_LEASE_S if node.id in self._covered or node is self.nodes.root else self.held_s
+        return self._long_s if node.id in self._covered or node is self.nodes.root else self.held_s
 
     def record_attributes(self, node: Inode, status: os.stat_result, now: float) -> bool:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
@@ -154,7 +159,7 @@ class StandingLeases:
         if (earlier := self._drop((directory.id, name))) is not None:
             self._invalidate(earlier.node)
         self._suspects.add((directory.id, name))
-        lease_s = LONG_LEASE_S if missing.is_covered else self.held_s
+        lease_s = self._long_s if missing.is_covered else self.held_s
         missing.until_s = max(missing.until_s, now + lease_s)
         return lease_s
 
@@ -164,7 +169,7 @@ class StandingLeases:
         if missing is None:
             return False
         missing.listed = set(names) if missing.listed is None else missing.listed.intersection(names)
-        missing.until_s = now + LONG_LEASE_S
+        missing.until_s = now + self._long_s
         return True
 
     def record_open(self, node: Inode, status: os.stat_result) -> bool:

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import mmap
 import os
 import select
 import subprocess
@@ -81,6 +82,24 @@ def test_stale_pages_are_dropped_after_their_lease_has_ended(tmp_path: Path) -> 
             time.sleep(3.1)
             same_size_and_mtime(link)
             assert (AWAY / "in/file").read_bytes() == b"new"
+
+    in_lab(tmp_path, work)
+
+
+def test_the_leases_outlast_ten_minutes_of_editing(tmp_path: Path) -> None:
+    """Only the server's clock is put forward.  Had it let the leases end, it would not tell the host of the file."""
+
+    def work() -> None:
+        ahead_s, check = memoryview(mmap.mmap(-1, 8)).cast("q"), StandingLeases.check
+        StandingLeases.check = lambda self, now: check(self, now + ahead_s[0])  # type: ignore[method-assign]
+        (HOME / "include").mkdir()
+        with without_opens() as lab:
+            assert not (AWAY / "include/new.h").exists()
+            ahead_s[0] = 600
+            lab.before_job()
+            (HOME / "include/new.h").touch()
+            lab.before_job()
+            assert (AWAY / "include/new.h").exists()
 
     in_lab(tmp_path, work)
 

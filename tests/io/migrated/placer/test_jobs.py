@@ -35,6 +35,18 @@ async def test_a_short_job_needs_neither_a_journal_record_nor_a_lock() -> None:
         assert not (rig.run_dir / "away").exists()
 
 
+async def test_an_idle_compiler_jail_outlasts_an_ordinary_one_but_not_the_daemon() -> None:
+    async with placer_rig(for_compilers=True, prelude="from migrated.placer import host; host.IDLE_S = 0") as rig:
+        for_compilers, links = rig.standing, await rig.ask(LinksRequest(), StandingLinks)
+        await rig.link(for_compilers=False)
+        await asyncio.wait_for(rig.standing.wait(), LIMIT_S)
+        async with asyncio.timeout(LIMIT_S):
+            while await rig.ask(LinksRequest(), StandingLinks) != links:
+                await asyncio.sleep(0.01)
+        rig.end_catcher()
+        await asyncio.wait_for(for_compilers.wait(), LIMIT_S)
+
+
 async def test_a_job_that_the_host_refuses_runs_at_home() -> None:
     async with placer_rig() as rig:
         fcntl.flock(rig.gate, fcntl.LOCK_UN)
