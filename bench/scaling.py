@@ -112,7 +112,7 @@ def _serving(tool: str, cluster: Cluster, config: str) -> Iterator[str]:
         with rig.daemons(cluster, config):
             for node in (home, *hosts):  # what each daemon does a minute after its start
                 node.run(digests_ahead.command_line(Paths().run_dir))
-            yield f"make -j{rig.shell(home, 'mosctl nproc').strip()}"
+            yield f"make -j{rig.shell(home, 'mosctl nproc build').strip()}"
     elif tool == peers.DISTCC:
         peers.start_distcc(home, hosts)
         yield peers.with_distcc("make", len(cluster.nodes))

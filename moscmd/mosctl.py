@@ -103,7 +103,10 @@ SUBCOMMANDS: dict[str, Subcommand] = {
         "[NODE|ADDRESS|HOST]", 0, 1, "the number of this node or of a host, or the address of a node",
         lambda i: whois(i.words[0] if i.words else None, i.as_json),
     ),
-    "nproc": Subcommand("", 0, 0, "the number of jobs that keeps the cluster busy, for make -j", lambda i: _nproc(i)),
+    "nproc": Subcommand(
+        "[build]", 0, 1, "the number of jobs that keeps the cluster busy; with build, more for a queue of compilers",
+        lambda i: _nproc(i),
+    ),
     "slurm-config": Subcommand(
         "", 0, 0, "print a slurm.conf that gives the cluster a queue; as root, also write its two scripts",
         lambda i: _slurm_config(i),
@@ -239,7 +242,9 @@ def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
 
 def _nproc(given: Invocation) -> int:
     _require_this_node(given)
-    return nproc(given.as_json)
+    if given.words not in ([], ["build"]):
+        raise MosixError("usage", "Usage: mosctl nproc [build]", EXIT_USAGE)
+    return nproc(given.as_json, for_build=bool(given.words))
 
 
 def _slurm_config(given: Invocation) -> int:

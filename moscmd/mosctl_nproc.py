@@ -43,8 +43,8 @@ class UsableProcessors(NamedTuple):
         return max(self.jobs, with_queue) if self.hosts else self.jobs
 
 
-def nproc(as_json: bool) -> int:
-    """Print the number to give to `make -j` on this node.
+def nproc(as_json: bool, *, for_build: bool = False) -> int:
+    """Print the number of jobs to start on this node.  `for_build`: they are compilers, which wait for room.
 
     It prints one even if the daemon does not answer, because `make -j` without a number has no limit.
     """
@@ -55,10 +55,11 @@ def nproc(as_json: bool) -> int:
             raise
         usable = _alone(cpu_count(), error.message)
         print(f"mosctl: only this machine's processors are counted. {printable(error.message)}", file=sys.stderr)
+    jobs = usable.build_jobs if for_build else usable.jobs
     if as_json:
-        print_json("nproc", {"jobs": usable.build_jobs, "cpus": usable.cpus, "hosts": usable.hosts})
+        print_json("nproc", {"jobs": jobs, "cpus": usable.cpus, "hosts": usable.hosts})
     else:
-        print(usable.build_jobs)
+        print(jobs)
     return EXIT_OK
 
 

@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-from moscmd.mosctl_nproc import UsableProcessors
 from omlab.process import PIPE
 from tests.support.clusters import ask, configure, own_cluster, wait_for_map
 
@@ -104,13 +103,7 @@ def test_nproc_counts_no_host_for_jobs_that_would_stay(home):
         return int(home.run([*command, "mosctl", "nproc"], user="om").stdout)
 
     own = int(home.run(["nproc"]).stdout)
-    assert int(home.run(["mosrun", "--wide", "nproc"], user="om").stdout) == 4 * own
-    assert (
-        nproc()
-        == UsableProcessors(
-            2 * own, own, [2], home_bytes=int(home.run(["cat", "/run/openmosix/hpc/nodes/1/tmem"]).stdout)
-        ).build_jobs
-    )
+    assert nproc() == int(home.run(["mosrun", "--wide", "nproc"], user="om").stdout) == 4 * own
     assert nproc("nomig") == nproc("iojob") == nproc("unshare", "-Urm") == own
     try:
         for setting in "automatic = false", 'exclude_users = ["om"]', 'policy = "none"':

@@ -35,7 +35,7 @@ complete -c mosctl -n __fish_use_subcommand -a 'getyard' -d 'the yardstick: the 
 complete -c mosctl -n __fish_use_subcommand -a 'getdecay' -d 'how fast the balancer forgets a process'\''s past CPU and I/O use'
 complete -c mosctl -n __fish_use_subcommand -a 'gettune' -d 'openMosix'\''s cost parameters, which have no effect here'
 complete -c mosctl -n __fish_use_subcommand -a 'whois' -d 'the number of this node or of a host, or the address of a node'
-complete -c mosctl -n __fish_use_subcommand -a 'nproc' -d 'the number of jobs that keeps the cluster busy, for make -j'
+complete -c mosctl -n __fish_use_subcommand -a 'nproc' -d 'the number of jobs that keeps the cluster busy; with build, more for a queue of compilers'
 complete -c mosctl -n __fish_use_subcommand -a 'slurm-config' -d 'print a slurm.conf that gives the cluster a queue; as root, also write its two scripts'
 complete -c mosctl -n __fish_use_subcommand -a 'slurm-update' -d 'tell Slurm the present size of the cluster; slurmd runs this by itself'
 complete -c mosctl -n __fish_use_subcommand -a 'setspeed' -d 'override the measured speed of the node (1-65535); auto undoes it'

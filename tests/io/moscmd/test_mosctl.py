@@ -240,9 +240,10 @@ async def test_nproc_counts_the_nodes_that_would_take_jobs(bench: CommandBench) 
     bench.cluster.others[4] = blocked
     own = bench.service.nodes.own().cpus
     jobs = UsableProcessors(own + 2, own, [2], home_bytes=bench.service.nodes.own().tmem).build_jobs
-    assert (await bench.say(mosctl.main, "nproc")).out == f"{jobs}\n"
+    assert (await bench.say(mosctl.main, "nproc", "build")).out == f"{jobs}\n"
+    assert (await bench.say(mosctl.main, "nproc")).out == f"{2 * (own + 2)}\n"
     told = json.loads((await bench.say(mosctl.main, "--json", "nproc")).out)
-    assert told["data"] == {"jobs": jobs, "cpus": own + 2, "hosts": [2]}
+    assert told["data"] == {"jobs": 2 * (own + 2), "cpus": own + 2, "hosts": [2]}
     await bench.say(mosctl.main, "stay")
     assert (await bench.say(mosctl.main, "nproc")).out == f"{own}\n"
 
