@@ -59,6 +59,7 @@ class ProcessSample(msgspec.Struct, gc=False):
     asked_bytes: float = 0.0
     is_placeable_compiler: bool = False  # it is part of a compiler run, and such runs are started on other nodes
     recent_tasks: RecentTasks | None = None
+    is_wide: bool = False  # it was started below `mosrun --wide`; only known if it has no vetoes
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):

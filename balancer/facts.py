@@ -88,7 +88,8 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     also_allowed: frozenset[int] = frozenset()
     asked_cpus: int = 0
     asked_bytes: float = 0.0
-    is_placeable_compiler: bool = False  # see ProcessSample
+    is_placeable_compiler: bool = False  # see ProcessSample, also for the next
+    is_wide: bool = False
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):

@@ -147,6 +147,7 @@ class TrackedProcess:
             asked_cpus=sample.asked_cpus,
             asked_bytes=sample.asked_bytes,
             is_placeable_compiler=sample.is_placeable_compiler,
+            is_wide=sample.is_wide,
         )
 
 

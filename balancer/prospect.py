@@ -2,6 +2,10 @@
 
 The life of a process whose program is unknown is a guess, so its move must gain many times its cost. If earlier runs
 tell how long it will live, the move need only take clearly more work off this node than it adds.
+
+With `mosrun --wide` the user says that the work is worth spreading. Its guessed life then counts like a known life,
+once the process has run for as long as a small process must. Otherwise a worker that has imported large libraries
+would stay for much of its job.
 """
 
 from __future__ import annotations
@@ -15,6 +19,8 @@ from balancer.migration_cost import lost_s
 COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
 starting the next compiler elsewhere evens out the load almost for free."""
+_SMALL_BYTES = 20e6
+"""The size of a bare interpreter."""
 ENDS_SOON = "it is a compiler that will probably end soon"
 
 
@@ -54,9 +60,7 @@ class Prospect:
         self._view, self._process = view, process
         self._share = min(1.0, own.cpus / max(1.0, own.load))
         self.saved = relief(own, process, view.nodes)
-        self.cost_s = view.move_cost.seconds(size)
-        if not view.move_cost.moves:  # the prior is a freeze time, of which a crowded process loses only its share
-            self.cost_s = lost_s(self.cost_s, self._share)
+        self.cost_s = self._cost_of(size)
         if process.remaining_s is None:
             self.life_s = max(limits.least_life_s, process.cpu_s)
             lasting = lasting_s(process, own, limits)
@@ -86,7 +90,19 @@ class Prospect:
             per_cpu_s = max(process.program_loss, loss / max(0.01, self._share * process.demand))
             loss = max(loss, per_cpu_s * (self.saved + added) / 2)
         rate = cpu_weight(process) * (self.saved - added) - loss
-        needed = view.limits.kappa * self.cost_s
+        return Offer(added, loss, rate * self.lasting_s, self._needed(added))
+
+    def _needed(self, added: float) -> float:
+        view, process = self._view, self._process
+        if_known = view.limits.known_kappa * self.cost_s * view.own.speed * max(0.0, self.saved - added)
         if process.remaining_s is not None:
-            needed = view.limits.known_kappa * self.cost_s * view.own.speed * max(0.0, self.saved - added)
-        return Offer(added, loss, rate * self.lasting_s, needed)
+            return if_known
+        if_guessed = view.limits.kappa * self.cost_s
+        if process.is_wide:
+            return min(if_guessed, max(if_known, view.limits.kappa * self._cost_of(_SMALL_BYTES)))
+        return if_guessed
+
+    def _cost_of(self, size_bytes: float) -> float:
+        """The prior is a freeze time, of which a crowded process loses only its share."""
+        model = self._view.move_cost
+        return model.seconds(size_bytes) if model.moves else lost_s(model.seconds(size_bytes), self._share)

@@ -15,7 +15,7 @@ from balancer.events import ProcessSample
 from balancer.runs import TOO_SHORT, is_held_for_system_time
 from migrated.core.hints import Hints
 from migrated.core.refusals import listed, plain
-from migrated.probe.status import ProcessVanished, children, layout_of, read_facts
+from migrated.probe.status import ProcessVanished, children, children_or_empty, layout_of, read_facts
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing.automatic import (
@@ -38,6 +38,7 @@ from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.program_keys import (
     arguments_key,
     arguments_of,
+    is_wide,
     is_worker_without_semaphores,
     program_key,
     program_names,
@@ -188,6 +189,7 @@ class ProcessFactsOfHere:
                 sample.exempt = self._exempt(entry, names, server) if server else ""
                 surveys -= asked
             sample.is_placeable_compiler = not sample.vetoes and self._is_placeable_compiler(entry, sample)
+            sample.is_wide = not sample.vetoes and bool(sample.program) and is_wide(entry.pid)
             samples.append(sample)
         self._local_calls.keep_only(in_the_kernel)
         self._pool_tasks.keep_only({entry.pid for entry in seen})
@@ -307,6 +309,8 @@ class ProcessFactsOfHere:
         """Return the reasons against a move, the desktop server it uses, and the number of surveys made (0 or 1)."""
         key = (entry.pid, entry.start_ticks, entry.command)
         known = self._reasons.get(key)
+        if known is not None and known[1] == (_HAS_CHILDREN,) and not children_or_empty(entry.pid):
+            known = None  # many libraries run a short command when they are imported
         if known is not None and (now - known[0] < REASONS_FOR_S or not may_ask):
             return known[1], known[2], 0
         if not may_ask:

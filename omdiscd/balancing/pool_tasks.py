@@ -12,12 +12,11 @@ from collections.abc import Container
 from typing import NamedTuple
 
 from balancer.events import RecentTasks
-from migrated.linux.procfs import read_proc
 from migrated.probe.maps import SEMAPHORE_PREFIX, maps_lines
 from migrated.probe.status import ProcessVanished, parent_of
 from omdiscd.balancing.sampler import Seen
 from omdiscd.balancing.traffic import io_counters
-from omprotocol.job_mark import WIDE_VARIABLE
+from omdiscd.io.program_keys import is_wide
 
 HALF_LIFE_CPU_S = 0.25
 """The tasks of a pool can change at any time, so only the latest count."""
@@ -70,8 +69,7 @@ def _updated(recent: RecentTasks, before: _Counts, after: _Counts) -> RecentTask
 
 def _new_worker(entry: Seen) -> tuple[int, _Counts, RecentTasks]:
     main = entry.parent if _has_semaphores(entry.parent) else parent_of(entry.parent)
-    is_wide = f"\0{WIDE_VARIABLE}=".encode() in b"\0" + read_proc(entry.pid, "environ")
-    return main, _Counts(), RecentTasks(is_declared=is_wide)
+    return main, _Counts(), RecentTasks(is_declared=is_wide(entry.pid))
 
 
 def _counts_of(entry: Seen, main: int) -> _Counts:

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from migrated.linux.procfs import read_proc
 from migrated.probe.status import ProcessVanished, read_facts, stat_fields
+from omprotocol.job_mark import WIDE_VARIABLE
 from omprotocol.known_programs import SPAWNED_WORKER, profile_of
 
 _COMMAND_LINE_BYTES = 4096
@@ -120,6 +121,13 @@ def _operand(interpreter: str, arguments: Iterable[bytes]) -> bytes:
 def arguments_key(arguments: Iterable[bytes]) -> int:
     """A checksum of the arguments that are the same each time: without those that name a temporary file."""
     return zlib.crc32(b"\0".join(word for word in arguments if not _TEMPORARY.fullmatch(word)))
+
+
+def is_wide(pid: int) -> bool:
+    """Whether the process was started below `mosrun --wide`.  False if it has ended."""
+    with contextlib.suppress(OSError):
+        return f"\0{WIDE_VARIABLE}=".encode() in b"\0" + read_proc(pid, "environ")
+    return False
 
 
 def is_worker_without_semaphores(pid: int, arguments: Iterable[bytes]) -> bool:

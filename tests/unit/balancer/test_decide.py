@@ -76,6 +76,18 @@ def test_a_compiler_moves_for_the_load_only_if_it_will_run_long(
     assert is_moved(True, mem_used=4.1 * GB)
 
 
+@pytest.mark.parametrize(
+    ("rss_bytes", "cpu_s", "plain", "wide"),
+    [(150e6, 1.5, False, False), (150e6, 2.5, False, True), (150e6, 6.0, True, True), (20e6, 0.5, False, False)],
+)
+def test_a_large_worker_of_a_wide_job_moves_sooner(rss_bytes: float, cpu_s: float, plain: bool, wide: bool) -> None:
+    def is_moved(is_wide: bool) -> bool:
+        pair = (process(pid, cpu_s=cpu_s, rss_bytes=rss_bytes, is_wide=is_wide) for pid in (10, 11))
+        return isinstance(choose(view(*pair, peers=(peer(2),), steady_s=cpu_s), 1), MoveTo)
+
+    assert (is_moved(False), is_moved(True)) == (plain, wide)
+
+
 def test_a_lone_process_moves_to_a_faster_node() -> None:
     assert isinstance(choose(view(process(10), peers=(peer(2, speed=3.0),)), 1), MoveTo)
 

@@ -240,6 +240,25 @@ def test_a_short_placed_job_stays_on_its_host(bench, is_placed: bool, cpu_s: flo
     assert sample.vetoes == ((facts_module.PASS_OF_PLACEABLE,) if stays else ())
 
 
+@pytest.mark.parametrize("environment", [{}, {"OPENMOSIX_WIDE": "4,2,1"}])
+def test_a_job_is_wide_by_its_environment(bench, environment):
+    with subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as job:
+        os.write(job.stdin.fileno(), b"\n")
+        job.stdout.readline()
+        bench.sweep[:] = [dataclasses.replace(JOB, pid=job.pid)]
+        (sample,) = bench.facts.sample(0.0, 1, (2, 3))
+    assert sample.is_wide == bool(environment)
+
+
+def test_a_job_may_move_as_soon_as_its_child_has_ended(bench, monkeypatch):
+    children = [51]
+    for name in "children", "children_or_empty":
+        monkeypatch.setattr(facts_module, name, lambda pid: children)
+    assert bench.facts.sample(0.0, 1, (2, 3))[0].vetoes == ("it has children, which move one by one",)
+    children.clear()
+    assert bench.facts.sample(0.25, 1, (2, 3))[0].vetoes == ()
+
+
 def test_a_deputy_is_no_load(bench: SimpleNamespace) -> None:
     bench.migration.away_list = [ProcessAway(50, 2)]
     assert bench.facts.sample(0.0, 1, (2, 3)) == []
