@@ -144,6 +144,13 @@ class Lifetimes:
                 new.append(program.learned_as)
         return new
 
+    def expect(self, programs: Iterable[Executable]) -> list[Executable]:
+        """Take programs that a user is about to run.  Returns the new programs that are known to be worth placing."""
+        new = [one for one in programs if one.profile.is_worth_placing and one not in self._programs]
+        for program in new:
+            self._use(program)
+        return new
+
     def _rest_for_children(self, uid: int, program: Executable, why: str, now: float) -> None:
         """The rest ends a minute after the program was last seen so, unless it has a longer one."""
         rest = self.rest_of(uid, program, now)

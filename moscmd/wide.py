@@ -15,8 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from moscmd.mosctl_nproc import UsableProcessors, usable_processors
+from moscmd.mosctl_request import QUERY_S
 from moscmd.no_io_uring import add_to_preloads, install_library
 from moscmd.placement_watch import warn
+from omprotocol.control import request
+from omprotocol.errors import MosixError
+from omprotocol.installed_compilers import compilers_on
 from omprotocol.job_mark import WIDE_VARIABLE as WIDE_VARIABLE
 
 PRELOAD_VARIABLE: Final = "OPENMOSIX_WIDE_PRELOAD"
@@ -34,10 +38,20 @@ def widen(command: Sequence[str] = ()) -> None:
     """Change the environment of this process for `command`, or say why not.  Raises MosixError."""
     usable = usable_processors()
     if usable.hosts:
+        _announce_compilers()
         os.environ.update(wide_variables(usable, os.environ))
         _avoid_io_uring(command)
     else:
         warn(f"--wide counts only this node: {usable.why_alone}.")
+
+
+def _announce_compilers() -> None:
+    """The daemon knows only the system's compilers until it has seen others run."""
+    try:
+        request("placement.expect", {"programs": compilers_on(os.environ.get("PATH", os.defpath))}, timeout_s=QUERY_S)
+    except MosixError as error:
+        if error.code != "unknown-verb":  # a daemon of an earlier release learns them a little later
+            raise
 
 
 def _avoid_io_uring(command: Sequence[str]) -> None:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
-import shutil
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +11,7 @@ import msgspec
 from balancer.lifetimes import Executable
 from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
 from omprotocol.atomic_file import replace_file
-from omprotocol.known_programs import PLACED_AT_FIRST
+from omprotocol.installed_compilers import compilers_on
 
 log = logging.getLogger(__name__)
 
@@ -27,10 +25,7 @@ class _Stored(msgspec.Struct):
 
 
 def load_programs(state_dir: Path) -> list[Executable]:
-    """The stored programs; without any file, this machine's compilers.
-
-    A build begins with as many runs as it has slots, before anything can be learned of them.
-    """
+    """The stored programs; without any file, this machine's compilers."""
     try:
         stored = read_record(state_dir / FILE_NAME, _Stored, FIRST_VERSION)
     except UnreadableRecord as error:
@@ -38,8 +33,7 @@ def load_programs(state_dir: Path) -> list[Executable]:
         stored = None
     if stored is not None:
         return stored.programs
-    compilers = filter(None, (shutil.which(name, path=_SEARCHED) for name in PLACED_AT_FIRST))
-    return [Executable(os.path.realpath(path)) for path in compilers]
+    return [Executable(path) for path in compilers_on(_SEARCHED)]
 
 
 def save_programs(state_dir: Path, programs: list[Executable]) -> None:

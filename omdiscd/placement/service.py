@@ -16,7 +16,7 @@ from typing import Any, Final
 from balancer.admission import placers_for
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
-from balancer.lifetimes import Executable, Lifetimes
+from balancer.lifetimes import PROGRAMS_MAX, Executable, Lifetimes
 from balancer.memory_needs import MemoryNeeds, RunSize
 from balancer.slots import NodeSize
 from balancer.speed import relative_speed
@@ -29,11 +29,11 @@ from omdiscd.balancing.plugin import Balancing
 from omdiscd.balancing.programs import selection_of
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.sections import BalancingForm
-from omdiscd.control.registry import Registry
+from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.service import Migration
-from omdiscd.placement.busy_jobs import busy_job, executable_of, own_and_parents_file, source_of
+from omdiscd.placement.busy_jobs import busy_job, executable_of, is_usable_path, own_and_parents_file, source_of
 from omdiscd.placement.catcher_process import CatcherProcess
 from omdiscd.placement.history import StartHistory
 from omdiscd.placement.home_load import COUNTED_MAX
@@ -60,6 +60,7 @@ from omprotocol.timeouts import scaled
 log = logging.getLogger(__name__)
 
 OPEN_S: Final = scaled(20.0)
+EXPECT_S: Final = scaled(1.0)
 RULES_MAX: Final = 2048
 """With more processes that have settings of their own, nothing is placed: the catcher could not be told of all."""
 OBSERVED_MAX: Final = 32
@@ -104,7 +105,7 @@ class PlacementService:
         self._catcher = CatcherProcess(node.paths.run_dir, self._tell_all, self._heard)
         self._orders = OrderedStarts(migration, self._open_link, self._catcher.send)
         self._tasks: asyncio.TaskGroup | None = None
-        self._has_hosts, self._files_due = asyncio.Event(), asyncio.Event()
+        self._has_hosts, self._files_due, self._files_told = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._files: list[ProgramFile] = []
         self._files_at = 0.0
         self._busy: dict[int, float] = {}
@@ -146,7 +147,23 @@ class PlacementService:
         return self._why_none_is_placed(now) or (rest.why if rest else "")
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:
-        """It has no verbs of its own."""
+        """Add the verb of placement."""
+        verbs.add("placement.expect", self._expect, "anyone")
+
+    async def _expect(self, _caller: Caller, args: dict[str, Any]) -> dict[str, Any]:
+        """Answers once the catcher has been told.  Any user can make a program known anyway, by running it."""
+        paths = args.get("programs")
+        if not isinstance(paths, list) or len(paths) > PROGRAMS_MAX or not all(isinstance(one, str) for one in paths):
+            raise MosixError("bad-request", f"A list of at most {PROGRAMS_MAX} paths is expected.")
+        programs = [Executable(path) for path in paths if is_usable_path(path)]
+        if self._form.place_at_exec and (new := self._lifetimes.expect(programs)):
+            for program in new:
+                log.info("placement.learned", extra={"program": program.path})
+            self._files_told.clear()
+            self._files_due.set()
+            with contextlib.suppress(TimeoutError):  # the first runs then start at home
+                await asyncio.wait_for(self._files_told.wait(), EXPECT_S)
+        return {}
 
     def on_member_change(self, member: MemberView, before: str | None) -> None:
         """The members reach it with the balancer's next sample."""
@@ -166,6 +183,8 @@ class PlacementService:
             programs, self._files_at = self._lifetimes.programs, time.monotonic()
             self._files = await asyncio.to_thread(_files_of, {program.path for program in programs})
             self._tell()
+            if not self._files_due.is_set():
+                self._files_told.set()
             if set(programs) != self._stored:
                 self._stored = set(programs)
                 await asyncio.to_thread(save_programs, self._node.paths.state_dir, programs)

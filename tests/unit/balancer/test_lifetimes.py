@@ -43,6 +43,12 @@ def test_a_compiler_is_no_launcher_but_its_wrapper_is() -> None:
     assert lifetimes.resting(1) == [(1000, SCRIPT)]
 
 
+def test_only_a_compiler_can_be_announced() -> None:
+    lifetimes = Lifetimes()
+    assert lifetimes.expect([GCC, Executable("/usr/bin/make"), Executable("/usr/bin/xz")]) == [GCC]
+    assert (lifetimes.expect([GCC]), lifetimes.programs) == ([], [GCC])
+
+
 def test_make_is_never_learned() -> None:
     assert Lifetimes().observe(runs_of(Executable("/usr/bin/make"), 10, 11), 0) == []
 
