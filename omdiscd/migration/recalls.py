@@ -28,13 +28,14 @@ class RecallOrder(msgspec.Struct, frozen=True):
     """A home shim's `recall` argument to `migrate`: the reason, and the PID in the tree that caused it.
 
     `cause` is a value of `migrated.core.recall.Cause`, a key of SENT_HOME, or "input"; `name` is the file or command
-    that it is about.  The shims of release 0.2.0 send neither.
+    that it is about.  The shims of release 0.2.0 send neither.  The daemon sets `was_placed`.
     """
 
     why: Annotated[str, msgspec.Meta(max_length=1000)]
     pid: int
     cause: str = ""
     name: str = ""
+    was_placed: bool = False
 
     @property
     def is_for_semaphore(self) -> bool:
@@ -43,8 +44,12 @@ class RecallOrder(msgspec.Struct, frozen=True):
 
     @property
     def can_move_again(self) -> bool:
-        """Whether the recall says nothing against the process or its program."""
-        return self.is_for_semaphore or self.cause in (Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS, *SENT_HOME)
+        """Whether the recall says nothing against moving the process or its program.
+
+        A placed job is recalled for much that a moved job can do, such as taking a lock or using the network.
+        """
+        causes = Cause.NO_POINT, Cause.ORPHANS, Cause.WORKERS, *SENT_HOME
+        return self.was_placed or self.is_for_semaphore or self.cause in causes
 
 
 class _Recall(NamedTuple):

@@ -349,6 +349,8 @@ class Migration:
             needs = msgspec.convert(args.get("needs", ()) if caller.is_admin else (), tuple[str, ...])
         except msgspec.ValidationError as error:
             raise MosixError("bad-request", f"The reason for the recall cannot be read: {error}.", 255) from None
+        if recall is not None and any(entry.is_placed and facts.pid in entry.tree for entry in self.away()):
+            recall = msgspec.structs.replace(recall, was_placed=True)
         if recall is not None:  # already now: other runs may be about to leave, and this one may end once it is back
             for pid in {facts.pid, recall.pid}:
                 self.recalls.note_program(program_of(pid), recall, time.monotonic())

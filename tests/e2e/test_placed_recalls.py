@@ -212,6 +212,19 @@ def test_a_job_comes_home_to_ask_for_the_holder_of_a_lock(home: Node) -> None:
     assert named == holder
 
 
+def test_the_recall_of_a_placed_job_leaves_other_runs_free_to_move(home: Node) -> None:
+    locks = [PYTHON, "-ISuc", "import fcntl; print(); input(); fcntl.lockf(open('f', 'w'), fcntl.LOCK_EX)"]
+    with home.popen(locks, user=USER, stdin=PIPE, stdout=PIPE) as other:
+        read_line(other)
+        recalled(home, f"echo | mosrun -2 {shlex.join(locks)}", "lock a file")
+        assert "brought home" not in home.run(["mosctl", "explain", str(other.pid)]).stdout
+
+
+def test_wide_announces_the_compilers_in_the_users_path(home: Node) -> None:
+    directory = run_at_home(home, "cp /bin/true clang; PATH=$PWD:$PATH mosrun --wide pwd").strip()
+    assert f"placement.learned program={directory}/clang" in home.log()
+
+
 def test_a_job_comes_home_to_watch_only_a_pipe_that_others_share(home: Node) -> None:
     program = (
         "import os, select; (watches := select.epoll()).register({0}); os.close({0}); "
