@@ -1,7 +1,7 @@
 """Resolves a path from outside a jail as the kernel would for a thread inside it.
 
-The kernel cannot do that in one call: absolute symbolic links would lead to the caller's root, and /proc/self to the
-caller.  Source: path_resolution(7).
+The kernel does that in one call only for an absolute path within one mount.  Otherwise absolute symbolic links would
+lead to the caller's root, and /proc/self to the caller.  Source: path_resolution(7).
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import contextlib
 import errno
 import functools
 import os
+import re
 import stat
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -17,12 +18,14 @@ from typing import Final
 from migrated.core.login_rights import LOGIN_CAPABILITIES
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.linux.syscalls import set_effective_capabilities
-from migrated.probe.maps import own_id, read_status
+from migrated.linux.procfs import read_proc
+from migrated.linux.syscalls import open_on_mount, set_effective_capabilities
+from migrated.probe.maps import as_process_gone, own_id
 
 AT_FDCWD: Final = -100
 _LINKS_MAX: Final = 40
 _ONLY_PATH: Final = os.O_PATH | os.O_CLOEXEC
+_STATUS_FIELDS: Final = re.compile(r"\n(Uid|Gid|Groups|NStgid|NSpid|CapPrm):\t(.*)")
 
 
 class Unresolved(Exception):
@@ -47,17 +50,16 @@ def open_path(
     proc_device: int,
     *,
     follows: bool,
-    on_step: Callable[[int, bytes], None] = lambda directory, name: None,
+    on_step: Callable[[int, bytes], None] | None = None,
 ) -> int:
     """An O_PATH descriptor for `path`, looked up with the thread's rights from the descriptor `start` of this process.
 
     `proc_device`: that of the jail's /proc.  `follows`: a symbolic link at the end is followed.  `on_step` is
     called before each name is looked up.  Raises the OSError that the thread would get, Unresolved, or ProcessGone.
     """
-    status = read_status(tid)
+    status = _rights_and_ids(tid)
     process, thread = own_id(status, "NStgid"), own_id(status, "NSpid")
     own_names = {b"self": b"%d" % process, b"thread-self": b"%d/task/%d" % (process, thread)}
-    status_of = functools.cache(_status)  # no descriptor is closed during the walk
     with contextlib.ExitStack() as opened:
 
         def enter(name: bytes, directory: int | None, flags: int = 0) -> int:
@@ -71,6 +73,9 @@ def open_path(
             raise Unresolved from error
         here, left, links = root if path.startswith(b"/") else start, _names(path), 0
         with acting_as(user_of(status)):
+            if on_step is None and path.startswith(b"/") and (fd := _open_at_once(root, path, follows)) is not None:
+                return fd
+            status_of = functools.cache(_status)  # no descriptor is closed during the walk
             if os.geteuid() and (held := int(status["CapPrm"], 16) & LOGIN_CAPABILITIES):
                 set_effective_capabilities(held)  # without them, the thread's links in /proc may not be followed
             while left:
@@ -81,7 +86,8 @@ def open_path(
                         continue
                 elif name == b".." and status_of(here) == status_of(root):
                     name = b"."
-                on_step(here, name)
+                if on_step is not None:
+                    on_step(here, name)
                 try:
                     found = enter(name, here, os.O_NOFOLLOW)
                     if not (stat.S_ISLNK(status_of(found)[2]) and (left or follows)):
@@ -98,6 +104,22 @@ def open_path(
                         raise Unresolved from error
                     raise
         return os.dup(here)
+
+
+def _rights_and_ids(tid: int) -> dict[str, str]:
+    """A part of `read_status`.  Parsing all fields would take as long as the rest of an emulated stat(2)."""
+    with as_process_gone(tid):
+        return dict(_STATUS_FIELDS.findall(read_proc(tid, "status").decode("latin-1")))
+
+
+def _open_at_once(root: int, path: bytes, follows: bool) -> int | None:
+    """None if the absolute `path` leaves the root's mount, or a rename has disturbed the lookup."""
+    try:
+        return open_on_mount(root, path, _ONLY_PATH | (0 if follows else os.O_NOFOLLOW))
+    except OSError as error:
+        if error.errno not in (errno.EXDEV, errno.EAGAIN):
+            raise
+        return None
 
 
 def _names(path: bytes) -> list[bytes]:

@@ -129,6 +129,16 @@ def test_only_libuv_below_a_runtime_does_without_io_uring(wide, tmp_path, monkey
     assert wide(script, **variables) == ["refused", "refused", plain, plain]
 
 
+@pytest.mark.needs("gcc")
+def test_the_preloaded_library_leaves_other_calls_to_the_c_library_whose_hooks_a_host_needs(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    (tmp_path / "next.c").write_text("long syscall(long number) { return number + 1; }")
+    (tmp_path / "main.c").write_text("long syscall(long); int main(void) { return syscall(39); }")
+    subprocess.run("gcc -shared -fpic -o next.so next.c && gcc main.c", shell=True, cwd=tmp_path, check=True)
+    preloads = {"LD_PRELOAD": f"{install_library()} {tmp_path}/next.so"}
+    assert subprocess.run([tmp_path / "a.out"], env=preloads, check=False).returncode == 40
+
+
 def test_only_installed_tools_are_wrapped_and_only_once(tmp_path):
     (tmp_path / "nproc").symlink_to(shutil.which("nproc"))
     once = wide_variables(USABLE, {"PATH": str(tmp_path), "PYTHONPATH": "mine"})
