@@ -60,7 +60,7 @@ def install(tools: Toolset) -> None:
         f"mount -t tmpfs home /home; mount --mkdir --no-canonicalize --bind . {_IN_HOME}; cd {_IN_HOME}",
         f"micromamba create -qy -r $PWD/.mamba -p {tools.prefix} --override-channels -c conda-forge {tools.conda}",
         f"PATH={tools.prefix}/bin:$PATH",
-        tools.pypi and f"pip install -q --no-compile --root-user-action=ignore {tools.pypi}",
+        tools.pypi and f"pip install -q --root-user-action=ignore {tools.pypi}",
         tools.npm and f"npm install --global --no-audit --no-fund --prefix {tools.prefix} {tools.npm}",
         f"chown -R {ORDINARY_UID}:{ORDINARY_UID} {tools.prefix}",
     ]

@@ -8,7 +8,7 @@ from spin import TASKS
 
 @numba.njit(cache=True)
 def spin(seed):
-    for _ in range(130_000_000):
+    for _ in range(110_000_000):
         seed = (seed * 48271 + 1) % 2147483647
     return seed
 

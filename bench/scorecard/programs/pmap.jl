@@ -1,5 +1,5 @@
 @everywhere function spin(seed)
-    for _ in 1:50_000_000
+    for _ in 1:25_000_000
         seed = (seed * 48271 + 1) % 2147483647
     end
     seed

@@ -8,7 +8,7 @@ from spin import TASKS
 
 def task(number):
     sales = pl.read_parquet("sales.parquet")
-    prices = ((pl.col("price") * factor % (1000 + number)).cast(pl.String).n_unique() for factor in range(1, 51))
+    prices = ((pl.col("price") * factor % (1000 + number)).cast(pl.String).n_unique() for factor in range(1, 21))
     return sum(sales.group_by("shop").agg(price)["price"].sum() for price in prices)
 
 

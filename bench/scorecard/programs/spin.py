@@ -7,7 +7,7 @@ TASKS = range(int(os.environ["TASKS"]))
 
 
 def spin(seed):
-    for _ in range(7_000_000):
+    for _ in range(3_500_000):
         seed = (seed * 48271 + 1) % 2147483647
     return seed
 

@@ -13,7 +13,7 @@ if __name__ == "__main__":
     loader = torch.utils.data.DataLoader(data, 512, shuffle=True, num_workers=1, persistent_workers=True)
     model = torch.nn.Sequential(torch.nn.Linear(256, 2048), torch.nn.Tanh(), torch.nn.Linear(2048, 1))
     optimizer = torch.optim.SGD(model.parameters(), 0.001)
-    for _ in TASKS:
+    for _ in TASKS[::2]:
         for batch, wanted in loader:
             optimizer.zero_grad()
             (loss := torch.nn.functional.mse_loss(model(batch), wanted)).backward()
