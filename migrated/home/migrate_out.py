@@ -36,6 +36,7 @@ from migrated.linux.limits.shortage import check_spare_descriptors
 from migrated.memory.check import flag_reasons, page_table_reasons
 from migrated.memory.layout import can_be_streamed, inspect_memory
 from migrated.memory.rounds import Precopy
+from migrated.mfs.mount_point import before_leaving_home
 from migrated.probe.relatives import IN_VFORK
 from migrated.probe.thread_activity import until_asleep
 from migrated.probe.tree import Survey
@@ -83,6 +84,7 @@ async def _attempt_move(
     home: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: ReportProgress
 ) -> MoveReport:
     began = time.monotonic()
+    await before_leaving_home(home.run_dir)
     await take_over_tracing(home)
     await _check(home, precopy)
     await home.tree_locks.hold_when_free([one.facts.pid for one in home.tree.members], _SHIM_EXIT_S)

@@ -58,6 +58,15 @@ async def until_mounted(run_dir: Path) -> str | None:
     return mount_point
 
 
+async def before_leaving_home(run_dir: Path) -> None:
+    """Wait for the mount, unless this node makes none.
+
+    A later mount would replace the directory on which a jail has its host's /mfs, and so unmount that.
+    """
+    if recorded_mount_point(run_dir):
+        await until_mounted(run_dir)
+
+
 def mounted_for(run_dir: Path, at_home: str | None) -> str | None:
     """The mount point to bind into a jail.  `at_home`: home's `recorded_mount_point`; release 0.2.0 sends none."""
     path = mounted_here(run_dir)

@@ -27,7 +27,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.fork_child import fork_child
 from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
-from migrated.mfs.mount_point import recorded_mount_point, until_mounted
+from migrated.mfs.mount_point import before_leaving_home, recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.export import Export
@@ -128,9 +128,7 @@ class StandingHost:
         for_compilers: bool,
     ) -> StandingHost:
         """Return when `destination` has built a standing jail.  Raises MosixError, OSError; nothing stays open then."""
-        if recorded_mount_point(run_dir := Path(spec.run_dir)):
-            # A later mount at home would replace the directory on which the jail has its own /mfs, and so unmount that.
-            await until_mounted(run_dir)
+        await before_leaving_home(Path(spec.run_dir))
         reservation = await reserve_standing(spec, destination)
         order = (CompilerOrder if for_compilers else StandingOrder)(mapped)
         link = None

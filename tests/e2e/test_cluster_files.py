@@ -13,6 +13,7 @@ from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.placed_lab import processes_named, send_signal
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -75,6 +76,17 @@ def test_a_program_that_walks_the_root_stays_on_its_node(everywhere: Cluster) ->
         assert ask(guest, f"run find /mfs {MOUNT_POINT} -mindepth 1 -maxdepth 1") == ""
         assert ask(guest, "read /mfs/here/tmp/which") == "node 2"
     assert says(home, "find /mfs/[0-9] -maxdepth 2 -name which").split() == [f"/mfs/{n}/tmp/which" for n in (1, 2, 3)]
+
+
+def test_a_job_that_leaves_before_home_has_mounted_gets_the_mfs_of_its_host(everywhere: Cluster) -> None:
+    home = everywhere.nodes[1]
+    with start(home, PYTHON, "/tmp/answers.py", user="om") as guest:
+        (client,) = processes_named(home, "om-mfs-client")
+        send_signal(home, client, signal.SIGTERM)  # it unmounts, and the daemon starts another within a second
+        home.wait_for(lambda: client not in processes_named(home, "om-mfs-client"), "the end of the client")
+        migrate(home, guest, 2)
+        home.wait_for(partial(shows_all, home), "the new mount")
+        assert ask(guest, "read /mfs/here/tmp/which") == "node 2"
 
 
 def test_concurrent_writes_are_there_after_close(everywhere: Cluster) -> None:
