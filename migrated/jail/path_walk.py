@@ -10,7 +10,6 @@ import contextlib
 import errno
 import functools
 import os
-import re
 import stat
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -18,14 +17,13 @@ from typing import Final
 from migrated.core.login_rights import LOGIN_CAPABILITIES
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.linux.procfs import read_proc
+from migrated.linux.procfs import some_status_fields
 from migrated.linux.syscalls import open_on_mount, set_effective_capabilities
 from migrated.probe.maps import as_process_gone, own_id
 
 AT_FDCWD: Final = -100
 _LINKS_MAX: Final = 40
 _ONLY_PATH: Final = os.O_PATH | os.O_CLOEXEC
-_STATUS_FIELDS: Final = re.compile(r"\n(Uid|Gid|Groups|NStgid|NSpid|CapPrm):\t(.*)")
 
 
 class Unresolved(Exception):
@@ -57,7 +55,8 @@ def open_path(
     `proc_device`: that of the jail's /proc.  `follows`: a symbolic link at the end is followed.  `on_step` is
     called before each name is looked up.  Raises the OSError that the thread would get, Unresolved, or ProcessGone.
     """
-    status = _rights_and_ids(tid)
+    with as_process_gone(tid):  # parsing all fields would take as long as the rest of an emulated stat(2)
+        status = some_status_fields(tid, "Uid", "Gid", "Groups", "NStgid", "NSpid", "CapPrm")
     process, thread = own_id(status, "NStgid"), own_id(status, "NSpid")
     own_names = {b"self": b"%d" % process, b"thread-self": b"%d/task/%d" % (process, thread)}
     with contextlib.ExitStack() as opened:
@@ -104,12 +103,6 @@ def open_path(
                         raise Unresolved from error
                     raise
         return os.dup(here)
-
-
-def _rights_and_ids(tid: int) -> dict[str, str]:
-    """A part of `read_status`.  Parsing all fields would take as long as the rest of an emulated stat(2)."""
-    with as_process_gone(tid):
-        return dict(_STATUS_FIELDS.findall(read_proc(tid, "status").decode("latin-1")))
 
 
 def _open_at_once(root: int, path: bytes, follows: bool) -> int | None:

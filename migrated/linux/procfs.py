@@ -111,6 +111,12 @@ def status_field(task: TaskPath, name: str) -> str:
     return _field(read_proc(task, "status"), name)
 
 
+def some_status_fields(task: TaskPath, *names: str) -> dict[str, str]:
+    """Like `status_field`, for several fields."""
+    text = read_proc(task, "status")
+    return {name: _field(text, name) for name in names}
+
+
 def pending_for_process(task: TaskPath) -> set[int]:
     """The signals that are pending for the process as a whole."""
     pending = int(status_field(task, "ShdPnd"), 16)
