@@ -7,6 +7,7 @@ because they are expensive.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Collection, Hashable
 
 from balancer.candidates import LOCKED
@@ -51,6 +52,8 @@ from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
 
 REASONS_FOR_S = 5.0
+SURVEY_SHARE = 0.005
+"""Of a processor, for repeating the survey of one process.  With a thousand mappings, a survey takes 0.1 s."""
 REFUSED_FOR_S = 30.0
 ARRIVING_S = 5.0
 MAX_SURVEYS = 16
@@ -311,10 +314,11 @@ class ProcessFactsOfHere:
         known = self._reasons.get(key)
         if known is not None and known[1] == (_HAS_CHILDREN,) and not children_or_empty(entry.pid):
             known = None  # many libraries run a short command when they are imported
-        if known is not None and (now - known[0] < REASONS_FOR_S or not may_ask):
+        if known is not None and (now < known[0] or not may_ask):
             return known[1], known[2], 0
         if not may_ask:
             return (NOT_SURVEYED,), "", 0
+        began_s = time.thread_time()
         try:
             reasons = (
                 (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._migration.cantmove(entry.pid)))
@@ -322,7 +326,7 @@ class ProcessFactsOfHere:
         except (ProcessVanished, OSError):
             reasons = ("it has ended",)
         server = desktop.server_of(entry.pid)
-        self._reasons[key] = (now, reasons, server)
+        self._reasons[key] = now + max(REASONS_FOR_S, (time.thread_time() - began_s) / SURVEY_SHARE), reasons, server
         return reasons, server, 1
 
 

@@ -259,6 +259,15 @@ def test_a_job_may_move_as_soon_as_its_child_has_ended(bench, monkeypatch):
     assert bench.facts.sample(0.25, 1, (2, 3))[0].vetoes == ()
 
 
+def test_a_costly_survey_is_repeated_less_often(bench, monkeypatch):
+    monkeypatch.setattr(facts_module, "time", SimpleNamespace(thread_time=iter([0.0, 0.1, 0.1, 0.2]).__next__))
+    surveys = []
+    for now in 0.0, 19.0, 21.0:
+        bench.facts.sample(now, 1, (2, 3))
+        surveys.append(len(bench.migration.asked_reasons))
+    assert surveys == [1, 1, 2]
+
+
 def test_a_deputy_is_no_load(bench: SimpleNamespace) -> None:
     bench.migration.away_list = [ProcessAway(50, 2)]
     assert bench.facts.sample(0.0, 1, (2, 3)) == []
