@@ -22,6 +22,13 @@ if TYPE_CHECKING:
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 _WORKER_VARIABLES = {"_pytest": "PYTEST_XDIST_AUTO_NUM_WORKERS", "mesonbuild": "MESON_TESTTHREADS"}
 """By package: the variable that gives the number of its worker processes."""
+_SIZING_PROCESSES = (
+    "concurrent.futures.process",
+    "black.concurrency",
+    "flake8.checker",
+    "sphinx.cmd.build",
+)
+"""The modules of libraries that count processors only to size a pool of processes."""
 _THREAD_VARIABLES = (
     *(f"{library}_NUM_THREADS" for library in ("OMP", "OPENBLAS", "MKL", "NUMBA", "NUMEXPR", "RAYON")),
     "POLARS_MAX_THREADS",
@@ -85,7 +92,7 @@ def _may_start_processes(caller: FrameType | None) -> bool:
         return not isinstance(caller.f_locals["self"], caller.f_globals["ThreadPool"])
     is_library = "-packages/" in file or file.startswith((_STANDARD_LIBRARY, "<frozen ")) or file == __file__
     _Counts.was_asked |= not is_library
-    return module == "concurrent.futures.process" or not is_library
+    return module in _SIZING_PROCESSES or not is_library
 
 
 def _explain_missing_processor(set_affinity: Callable[..., None], *arguments: Any) -> None:
@@ -182,6 +189,7 @@ _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", _Counts.cluster),
     "numba": _adapt_numba,
     "numexpr": _limiting("set_num_threads"),
+    "pylint.lint.run": lambda module: _wrap(module, "_cpu_count", lambda _of_node: _Counts.cluster),
     "pyarrow": _limiting("set_cpu_count"),
     "threadpoolctl": _adapt_threadpoolctl,
     "torch": _limiting("set_num_threads", "set_num_interop_threads"),

@@ -53,10 +53,10 @@ def installing(test):
 @pytest.fixture(scope="module")
 def path_with_pypi_tools():
     venv = CHECKOUT / "build" / "wide-venv"
-    if not (venv / "bin" / "meson").exists():
+    if not (venv / "bin" / "pylint").exists():
         subprocess.run([sys.executable, "-m", "venv", venv], check=True)
         tools = "joblib", "numpy", "threadpoolctl", "snakemake", "numba", "numexpr", "pyarrow", "distributed", "meson"
-        subprocess.run([venv / "bin" / "pip", "install", "-q", *tools], check=True)
+        subprocess.run([venv / "bin" / "pip", "install", "-q", *tools, "black", "flake8", "pylint"], check=True)
     return f"{venv}/bin:/usr/bin:/bin"
 
 
@@ -220,6 +220,37 @@ def test_pools_of_processes_count_the_cluster_and_pools_of_threads_the_node(wide
     plain = wide(f"env -u {WIDE_VARIABLE} python pools.py", PYTHONPATH=str(packages))
     assert wide("python pools.py", PYTHONPATH=str(packages)) == [CPUS] * 4 + plain[4:]
     assert wide("PYTHON_CPU_COUNT=$(nproc --all) python pools.py", PYTHONPATH=str(packages))[2] == os.cpu_count()
+
+
+def test_linters_that_size_their_own_pools_count_the_cluster(wide, tmp_path):
+    """The modules stand in for the real ones, which the next test uses."""
+    for name, count in ("flake8/checker", "multiprocessing.cpu_count()"), ("pylint/lint/run", "1"):
+        (module := tmp_path / f"site-packages/{name}.py").parent.mkdir(parents=True)
+        module.write_text(f"import multiprocessing\ndef _cpu_count(): return {count}")
+    code = "import flake8.checker as f, pylint.lint.run as p; print(f._cpu_count(), p._cpu_count())"
+    assert wide(f"python -c '{code}'", PYTHONPATH=str(tmp_path / "site-packages")) == [CPUS, CPUS]
+
+
+COUNTS_WORKERS = """
+import multiprocessing.process, runpy, sys
+start, started = multiprocessing.process.BaseProcess.start, []
+multiprocessing.process.BaseProcess.start = lambda process: (started.append(process), start(process))
+if __name__ == "__main__":
+    try:
+        runpy.run_module(sys.argv.pop(1), run_name="__main__")
+    finally:
+        print(len(started))
+"""
+
+
+@installing
+def test_real_linters_start_a_worker_for_each_processor(wide, tmp_path, path_with_pypi_tools):
+    (tmp_path / "count.py").write_text(COUNTS_WORKERS)
+    for number in range(200):
+        (tmp_path / f"m{number}.py").write_text("")
+    commands = "black -q", "flake8", "pylint -sn -j0"
+    script = "; ".join(f"python count.py {command} m*.py" for command in commands)
+    assert wide(script, PATH=path_with_pypi_tools) == [CPUS] * len(commands)
 
 
 THREADS = """
