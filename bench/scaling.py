@@ -28,6 +28,7 @@ import msgspec
 
 from bench import peers, rig
 from bench.own_work import Timed, start_accounting, timed
+from bench.page import write_table
 from bench.projects import C_COMPILER, CXX_COMPILER, install_googletest_units, install_lua
 from bench.scaling_report import BUILDS, OURS, BuildPair, Scaled, load, plot, save, table
 from bench.spread_jobs import one_core_each
@@ -169,6 +170,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--save", type=rig.writable, metavar="FILE.json", help="write every run's figures")
     parser.add_argument("--load", action="append", metavar="FILE.json", help="run nothing, use saved runs; repeatable")
     parser.add_argument("--plot", type=rig.writable, metavar="FILE.svg", help="draw the speed-ups")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     return parser
 
 
@@ -195,6 +197,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 save(results, options.save)
         print(f"Load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores.", file=sys.stderr)
     print(table(results))
+    if options.write:
+        write_table("python -m bench.scaling --write", table(results))
     if options.plot:
         options.plot.write_text(plot(results))
     if differing := [str(one.nodes) for one in results if not one.is_consistent]:

@@ -25,14 +25,13 @@ from random import Random
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from bench.page import write_table
 from bench.spread_jobs import PYTHON, Bench, Job, Outcome, one_core_each, round_s
 from bench.spread_programs import WORKLOADS, run_programs
 from omlab import cgroups
 from omlab.cluster import Cluster
 from omlab.node_root import ORDINARY_USER
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "benchmarks.md"
-BEGIN, END = "<!-- table: python bench/spread.py --write -->", "<!-- end of the table -->"
 LABELS = {
     "even": "placed round-robin at start",
     "none": "no balancing",
@@ -155,8 +154,7 @@ def main() -> int:
         lines += found
         failed += wrong
     if options.write:
-        before, _, rest = PAGE.read_text().partition(BEGIN)
-        PAGE.write_text(f"{before}{BEGIN}\n" + "\n".join(lines) + f"\n\n{END}{rest.partition(END)[2]}")
+        write_table("python bench/spread.py --write", "\n".join(lines))
     return int(failed > 0)
 
 

@@ -1,6 +1,6 @@
 """What a second node gives to twenty everyday commands, in current releases of their tools.
 
-    python -m bench.scorecard [NAME]... [--resume] [--rounds N] [--seconds N] [--untimed] [--output DIRECTORY]
+    python -m bench.scorecard [NAME]... [--resume] [--rounds N] [--seconds N] [--untimed | --write] [--output DIRECTORY]
 
 Each command runs on one node with one core, under `mosrun --wide` on two such nodes, and on one node with both cores,
 which is the limit. The nodes run the openMosix that is installed for this interpreter, so the interpreter of another
@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench import rig
+from bench.page import PAGE, write_table
 from bench.scorecard import toolsets
 from bench.scorecard.entries import Entry, entries
 from bench.scorecard.report import ALONE, LIMIT, OURS, Score, Scorecard, plot, resume, table
@@ -38,7 +39,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     timing = parser.add_mutually_exclusive_group()
     timing.add_argument("--untimed", action="store_true", help="for a busy machine: no speed-up and no limit")
-    timing.add_argument("--plot", type=rig.writable, metavar="FILE.svg", help="draw the speed-ups")
+    timing.add_argument("--write", action="store_true", help="renew the table and the picture in docs/")
     return parser
 
 
@@ -90,8 +91,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         _complete(card, entry, options.rounds, settings, options.output)
     scores = [card.scores[one.name] for one in chosen]
     print(table(scores))
-    if options.plot:
-        options.plot.write_text(plot(scores))
+    if options.write:
+        write_table("make scorecard ARGS=--write", table(scores))
+        PAGE.with_name("scorecard.svg").write_text(plot(scores))
     return 0 if all(one.verdict == "equal" for one in scores) else 1
 
 

@@ -20,7 +20,7 @@ for n in $(seq $TASKS); do
 done"""
 _DOCUMENTS = """\
 for n in $(seq $TASKS); do
-    mkdir -p in$((n % 4)); seq -f "Paragraph %g of document $n." 2000 >in$((n % 4))/$n.txt
+    mkdir -p in$((n % 4)); seq -f "Paragraph %g of document $n." 3000 >in$((n % 4))/$n.txt
 done; ls -d in? >folders"""
 _CONVERT = "soffice -env:UserInstallation=file://$PWD/profile-$0 --headless --convert-to pdf --outdir pdf $0/*"
 _CXX_MAKEFILE = f"""\
@@ -78,14 +78,14 @@ def entries(tasks: int) -> list[Entry]:
             "make -C cxx -j4",
             "cat cxx/src/*.o",
             f"echo '{_CXX_MAKEFILE}' >cxx/Makefile",
-            partial(projects.install_cxx, units=math.ceil(tasks * 0.55)),
+            partial(projects.install_cxx, units=math.ceil(tasks * 0.7)),
         ),
         Entry(
             "ccache",
             COMPILERS,
             "make -C lua -j4 CC='ccache clang'",
             "cat lua/*/*.o",
-            install=partial(projects.install_lua, copies=math.ceil(tasks / 15)),
+            install=partial(projects.install_lua, copies=math.ceil(tasks / 10)),
         ),
         Entry(
             "cargo",
@@ -95,7 +95,7 @@ def entries(tasks: int) -> list[Entry]:
             install=partial(projects.install_crates, count=math.ceil(tasks * 0.4)),
         ),
         Entry(
-            "go", COMPILERS, "go build -p 4 main.go", "cat main", install=partial(_install_go, imports=1 + tasks // 20)
+            "go", COMPILERS, "go build -p 4 main.go", "cat main", install=partial(_install_go, imports=1 + tasks // 9)
         ),
     ]
 
