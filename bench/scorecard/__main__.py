@@ -4,7 +4,7 @@
 
 Each command runs on one node with one core, under `mosrun --wide` on two such nodes, and on one node with both cores,
 which is the limit. The nodes run the openMosix that is installed for this interpreter, so the interpreter of another
-checkout scores that checkout. Needs root, two idle cores and micromamba. One round takes about 45 minutes.
+checkout scores that checkout. Needs root, two idle cores and micromamba. One round takes about 30 minutes.
 """
 
 from __future__ import annotations
