@@ -65,7 +65,7 @@ def busy_job(pid: int, cpu_s: float) -> BusyJob | None:
         is_computing &= sum(traffic_of(pid, Traffic()).counters[2:]) <= CALLS_AT_START + CALLS_PER_CPU_S * cpu_s
         program = executable_of(pid)
         is_run = program.variant or not int(stat[_FLAGS]) & FORKED_WITHOUT_EXEC
-        if (is_computing or program.profile.is_worth_placing) and is_run and is_usable_path(program.path):
+        if (is_computing or program.profile.is_worth_placing) and is_run and fits_message(program):
             uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[_PARENT])
             return BusyJob(uid, program, cpu_s, parent, _parents_program(parent), _launchers(parent, cpu_s))
     return None
@@ -88,11 +88,11 @@ def _launchers(ancestor: int, job_cpu_s: float) -> tuple[Executable, ...]:
 
 def _parents_program(pid: int) -> Executable | None:
     with contextlib.suppress(OSError):
-        if is_usable_path((program := executable_of(pid)).path):
+        if fits_message(program := executable_of(pid)):
             return program
     return None
 
 
-def is_usable_path(path: str) -> bool:
-    """Whether a program with this path can be passed to the catcher."""
-    return path.startswith("/") and path.isprintable() and len(path.encode()) <= PATH_BYTES_MAX
+def fits_message(program: Executable) -> bool:
+    """Whether its path is short enough to be passed to the catcher."""
+    return len(os.fsencode(program.path)) <= PATH_BYTES_MAX

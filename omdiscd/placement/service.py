@@ -33,7 +33,7 @@ from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.service import Migration
-from omdiscd.placement.busy_jobs import busy_job, executable_of, is_usable_path, own_and_parents_file, source_of
+from omdiscd.placement.busy_jobs import busy_job, executable_of, fits_message, own_and_parents_file, source_of
 from omdiscd.placement.catcher_process import CatcherProcess
 from omdiscd.placement.history import StartHistory
 from omdiscd.placement.home_load import COUNTED_MAX
@@ -155,8 +155,8 @@ class PlacementService:
         paths = args.get("programs")
         if not isinstance(paths, list) or len(paths) > PROGRAMS_MAX or not all(isinstance(one, str) for one in paths):
             raise MosixError("bad-request", f"A list of at most {PROGRAMS_MAX} paths is expected.")
-        programs = [Executable(path) for path in paths if is_usable_path(path)]
-        if self._form.place_at_exec and (new := self._lifetimes.expect(programs)):
+        programs = (Executable(path) for path in paths if path.startswith("/") and path.isprintable())
+        if self._form.place_at_exec and (new := self._lifetimes.expect(filter(fits_message, programs))):
             for program in new:
                 log.info("placement.learned", extra={"program": program.path})
             self._files_told.clear()
