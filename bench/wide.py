@@ -78,7 +78,10 @@ class WideBuild(NamedTuple):
 
 
 def build(cluster: Cluster, files: int, seconds: float) -> WideBuild:
-    """Run `make -j$(mosctl nproc)` on node 1 of a cluster whose daemons are up."""
+    """Run `make -j$(mosctl nproc)` on node 1 of a cluster whose daemons are up.
+
+    Under `mosrun --wide`, nproc(1) gives that number too, but only to a process that may use all of home's processors.
+    """
     nodes, home = list(cluster.nodes.values()), cluster.nodes[1]
     lengths_ms = _write_project(home, files, seconds)
     for node in nodes:
