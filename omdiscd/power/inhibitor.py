@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from asyncio.subprocess import PIPE, Process
+import socket
+from asyncio.subprocess import Process
 from typing import Final
 
 from omprotocol.timeouts import scaled
@@ -16,7 +17,8 @@ _COMMAND: Final = (
     "--who=openMosix",
     "--why=Working for the cluster",
 )
-_HOLDER: Final = ("sh", "-c", "echo; read _")
+_HELD: Final = "<held>"
+_HOLDER: Final = ("sh", "-c", f"printf '{_HELD}'; read _")
 """Reports that the lock is held, and ends with its input.  So the lock does not outlive a daemon that is killed."""
 _TIMEOUT_S = scaled(10.0)
 
@@ -26,28 +28,41 @@ class SleepInhibitor:
 
     def __init__(self) -> None:
         self._process: Process | None = None
+        self._channel: socket.socket | None = None
 
     async def hold(self) -> None:
         """Take the lock, unless it is held already.  Raises OSError."""
         if self._process is not None and self._process.returncode is None:
             return
         await self.release()
-        self._process = await asyncio.create_subprocess_exec(*_COMMAND, *_HOLDER, stdin=PIPE, stdout=PIPE, stderr=PIPE)
-        assert self._process.stdout is not None
+        # No PIPE: if the start is cancelled, asyncio waits for the end of its pipes, which the holder keeps open.
+        self._channel, theirs = socket.socketpair()
+        self._channel.setblocking(False)
+        with theirs:
+            self._process = await asyncio.create_subprocess_exec(
+                *_COMMAND, *_HOLDER, stdin=theirs, stdout=theirs, stderr=theirs
+            )
         try:
             async with asyncio.timeout(_TIMEOUT_S):
-                if not await self._process.stdout.readline():
-                    _, complaint = await self._process.communicate()
-                    raise OSError(complaint.decode(errors="replace").strip())
+                await _read_until_held(self._channel)
         except TimeoutError:
             raise TimeoutError("logind does not answer") from None
 
     async def release(self) -> None:
         """Give up the lock, if it is held."""
         process, self._process = self._process, None
+        if self._channel is not None:
+            self._channel.close()
         if process is not None:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
-            assert process.stdin is not None
-            process.stdin.close()
             await process.wait()
+
+
+async def _read_until_held(channel: socket.socket) -> None:
+    """Raises OSError with the output of systemd-inhibit, if that ends first."""
+    output = b""
+    while _HELD.encode() not in output:
+        if not (more := await asyncio.get_running_loop().sock_recv(channel, 4096)):
+            raise OSError(output.decode(errors="replace").strip())
+        output += more

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import subprocess
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from omdiscd.power import service
+from omdiscd.power.inhibitor import SleepInhibitor
 from omdiscd.power.input_devices import InputDevices
 from omdiscd.power.supply import is_on_battery
 
@@ -159,3 +161,17 @@ def test_what_counts_as_battery_power(desktop: Desktop, supplies: dict[str, dict
     for name, files in supplies.items():
         desktop.write(f"sys/class/power_supply/{name}", **files)
     assert is_on_battery(desktop.root) == expected
+
+
+@pytest.mark.parametrize("turns", range(1, 8))
+async def test_a_cancellation_while_the_lock_is_taken_releases_it(desktop: Desktop, turns: int) -> None:
+    inhibitor = SleepInhibitor()
+    taking = asyncio.create_task(inhibitor.hold())
+    await asyncio.sleep(0)
+    subprocess.run(["sh", "-c", f"while flock --nonblock {desktop.root}/lock true; do :; done"], check=True)
+    for _ in range(turns - 1):
+        await asyncio.sleep(0)
+    taking.cancel()
+    assert taking in (await asyncio.wait([taking], timeout=30))[0]
+    await inhibitor.release()
+    await until(lambda: not desktop.is_locked())
