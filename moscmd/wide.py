@@ -8,7 +8,9 @@ unless WIDE_VARIABLE is set.
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -27,6 +29,8 @@ PRELOAD_VARIABLE: Final = "OPENMOSIX_WIDE_PRELOAD"
 """The library that the wrappers of `_LIBUV_RUNTIMES` preload."""
 TOOLS: Final = Path(__file__).absolute().with_name("wide_tools")
 _LIBUV_RUNTIMES: Final = ("node", "julia")
+_RUNTIME_BY_PATH: Final = re.compile(rf"/({'|'.join(_LIBUV_RUNTIMES)})(?![\w./-])")
+_SCRIPT_WORDS, _SCRIPT_BYTES = 16, 64 << 10
 _WRAPPED: Final = ("nproc", "ninja", "cmake", "meson", "cargo", "parallel", "snakemake", *_LIBUV_RUNTIMES)
 _START_UP_FILES: Final = {
     "R": ("R_PROFILE", "R/Rprofile.site"),
@@ -55,8 +59,11 @@ def _announce_compilers() -> None:
 
 
 def _avoid_io_uring(command: Sequence[str]) -> None:
-    """Only the runtimes get the library: a 32-bit program or a sandbox cannot load it, and would print an error."""
-    has_path = any("/" in word and Path(word).name in _LIBUV_RUNTIMES and shutil.which(word) for word in command)
+    """Only the runtimes get the library: a 32-bit program or a sandbox cannot load it, and would print an error.
+
+    If the command or its script names a runtime by a path, no wrapper is run, and so all its programs get the library.
+    """
+    has_path = any(_RUNTIME_BY_PATH.search(text) for text in (*command, *map(_script_named, command[:_SCRIPT_WORDS])))
     if not has_path and not any(map(shutil.which, _LIBUV_RUNTIMES)):
         return
     try:
@@ -66,8 +73,18 @@ def _avoid_io_uring(command: Sequence[str]) -> None:
         warn(f"Node.js and Julia may stay at home. {why}. Set XDG_CACHE_HOME to another directory of yours.")
         return
     os.environ[PRELOAD_VARIABLE] = str(library)
-    if has_path:  # no wrapper is run then
+    if has_path:
         add_to_preloads(library)
+
+
+def _script_named(word: str) -> str:
+    """The beginning of the text file or script that a word of the command names; empty if it names none."""
+    path = shutil.which(word) or word
+    with contextlib.suppress(OSError):  # the command reports that
+        if os.path.isfile(path) and os.path.getsize(path):  # reading a FIFO or a file of /proc could take its data
+            with open(path, "rb") as file:
+                return "" if b"\0" in (text := file.read(_SCRIPT_BYTES)) else os.fsdecode(text)
+    return ""
 
 
 def wide_variables(usable: UsableProcessors, environment: Mapping[str, str]) -> dict[str, str]:

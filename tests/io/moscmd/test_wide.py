@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -11,7 +12,7 @@ import pytest
 
 from moscmd.mosctl_nproc import UsableProcessors
 from moscmd.no_io_uring import install_library
-from moscmd.wide import PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, wide_variables
+from moscmd.wide import PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, _avoid_io_uring, wide_variables
 from tests.real.__main__ import install
 from tests.support.paths import CHECKOUT
 
@@ -414,3 +415,23 @@ def test_the_wheel_from_which_every_installation_is_made_has_the_tools(tmp_path)
         packed = {one.filename: bool(one.external_attr >> 16 & 1) for one in wheel.infolist()}
     files = [one for one in (source / "moscmd" / TOOLS.name).rglob("*") if one.is_file()]
     assert {str(one.relative_to(source)): bool(one.stat().st_mode & 1) for one in files}.items() <= packed.items()
+
+
+@pytest.mark.parametrize(
+    ("command", "script", "is_preloaded"),
+    [
+        ("/opt/js/bin/node a.js", "", True),
+        ("sh -c '~/bin/julia; true'", "", True),
+        ("./job", "#!/usr/bin/node\n", True),
+        ("bash job", 'NODE="$HOME/js/bin/node"', True),
+        ("./job", "#!/usr/bin/env node\n// /opt/node/lib /a/node_modules /a/node.js", False),
+        ("cat fifo .", "", False),
+    ],
+)
+def test_a_runtime_that_is_named_by_a_path_gets_the_library(tmp_path, monkeypatch, command, script, is_preloaded):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(os, "environ", {"PATH": "/nowhere", "XDG_CACHE_HOME": str(tmp_path)})
+    (tmp_path / "job").write_text(script)
+    os.mkfifo("fifo")
+    _avoid_io_uring(shlex.split(command))
+    assert ("LD_PRELOAD" in os.environ) == is_preloaded
