@@ -42,12 +42,16 @@ class FileLock(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LockTarget(msgspec.Struct, frozen=True):
-    """The descriptor through which a body is about to take a record lock, with its open(2) flags and its file."""
+    """The descriptor through which a body is about to take a record lock, with its open(2) flags and its file.
+
+    `pid_in_jail`: for a placed job, the PID by which the file server knows the body.
+    """
 
     fd: int
     flags: int
     inode: int
     path: bytes
+    pid_in_jail: int = 0
 
 
 class LockOperation(enum.IntEnum):

@@ -42,6 +42,7 @@ from migrated.mfs.server.undo.control import UndoControl
 from migrated.mfs.server.undo.failed_writes import FailedWrites
 from migrated.mfs.server.undo.fence import SLOTS, FileFence
 from migrated.placer.job_settings import JobSettings
+from migrated.placer.lock_router import LockRouter
 from migrated.placer.mount_watch import MountWatch
 from migrated.registry.table import PLACER_SIDES
 from migrated.wire.job_link import JobLinks
@@ -105,14 +106,16 @@ class StandingHost:
         """Their slots in the table of undo logs.  A job needs its slot again for each new point."""
         self._used_at = now()
         self._why_closed = ""
-        self._locks = SharedLockPage()
+        self._locks, self.lock_router = SharedLockPage(), LockRouter()
         self._mounts = MountWatch()
         self._has_old_mounts = False
-        keep = {*order.for_server, *self.files.for_server, *self.undo.for_server, self._job_files.servers_end.fileno()}
+        sockets = self._job_files.servers_end, self.lock_router.channel.server_end
+        keep = {*order.for_server, *self.files.for_server, *self.undo.for_server, *(one.fileno() for one in sockets)}
         self._server = fork_child("files", keep, partial(self._serve_files, lookups))
         order.server_pid = self._server.pid
         self.undo.forked()
-        self._job_files.servers_end.close()
+        for one in sockets:
+            one.close()
         loop = asyncio.get_running_loop()
         loop.add_reader(self._mounts, self._follow_mounts)
         loop.add_reader(order.renames, self._tell_renamed)
@@ -305,6 +308,7 @@ class StandingHost:
         self._order.close()
         self.files.close()
         self._job_files.close()
+        self.lock_router.channel.close()
         self.undo.close()
 
     def _serve_files(self, lookups: LookupJournal) -> int:
@@ -316,7 +320,7 @@ class StandingHost:
             ServerConfig(
                 ServerMode.COMPILER if self.for_compilers else ServerMode.STANDING, heartbeat_s=spec.lease_s / 2
             ),
-            locks=Locks(board=self._locks, home=os.open("/", os.O_PATH | os.O_CLOEXEC)),
+            locks=Locks(self.lock_router.channel.server_end, self._locks, os.open("/", os.O_PATH | os.O_CLOEXEC)),
             news=self._order,
             digests=DigestTable(Path(spec.run_dir)),
             inherited=self.files,

@@ -91,7 +91,8 @@ class JobAtHome:
         order = StartJob(session.job, program, (0, 0), b"", may_fork=self._held.may_fork)
         if self._is_watched:  # a host of c3951ee9 does not know `forks`, and recalls it before the first
             order.may_fork, order.forks = False, STEP - 1  # a placeholder parent may take one PID
-        home = JobState(self._site, JobStart(order, self._host.files, self._need_deputy), pidfd)
+        start = JobStart(order, self._host.files, self._need_deputy, lockers=self._host.lock_router.lockers)
+        home = JobState(self._site, start, pidfd)
         home.session, home.lease = session, self._host.lease
         home.record.node, home.record.address = session.node, session.destination.address
         home.record.migration_id = session.migration_id

@@ -24,7 +24,7 @@ ROWS = {
     "order/told_of_writes": AWAY,
     "usage/children": AWAY,
     "screens/script": RECALLED,
-    "locks/record_lock": RECALLED,
+    "locks/record_lock": AWAY,
     "memory/shared_anonymous": RECALLED,
 }
 CASES = [

@@ -6,12 +6,13 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+from collections.abc import Callable, Iterator
 
 import pytest
 
 from omlab.cluster import Cluster
 from omlab.node import Node
-from omlab.process import PIPE
+from omlab.process import PIPE, NodeProcess
 from tests.e2e.conftest import PYTHON, ask, read_line
 from tests.e2e.test_placed_jobs import USER, WHERE, home, jobs, lab, placed_shell, recalled, run_at_home, shell  # noqa: F401
 from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
@@ -40,6 +41,11 @@ while not select.select([0], [], [], 0.002)[0]:
         for at in range(0, len(memory), 1 << 16):
             memory[at] ^= 1
 print(sys.stdin.readline().strip(), hashlib.sha1(memory).digest() == digest, flush=True)
+"""
+EVALUATES = "import fcntl, os, sys\nfor line in sys.stdin: print(eval(line))"
+NAMES_HOLDER = """
+import fcntl, struct, sys
+print(struct.unpack("hhqqi4x", fcntl.fcntl(open(sys.argv[1]), fcntl.F_GETLK, struct.pack("h30x", fcntl.F_WRLCK)))[4])
 """
 JOBSERVER = 'mkfifo tokens; exec 9<> tokens; printf abc >&9; export MAKEFLAGS="-j4 --jobserver-auth=fifo:$PWD/tokens"; '
 RECALL = "flock other true"
@@ -212,8 +218,54 @@ def test_a_job_comes_home_to_ask_for_the_holder_of_a_lock(home: Node) -> None:
     assert named == holder
 
 
+@contextlib.contextmanager
+def locking_job(home: Node, size: int) -> Iterator[tuple[NodeProcess, Callable[[], str]]]:
+    """A placed Python in whose directory `f` has `size` bytes, and a function that names the holder of its lock."""
+    top = new_directory(home)
+    home.run(["truncate", f"--size={size}", f"{top}/f"], user=USER)
+    argv = ["mosrun", "-2", PYTHON, "-ISuc", EVALUATES]
+    with home.popen(argv, user=USER, directory=top, stdin=PIPE, stdout=PIPE) as job:
+        assert ask(job, "len([open('f').close() for _ in range(3)])") == "3"  # an open lease, if the file can have one
+        assert job.pid in jobs(home)
+        yield job, lambda: home.run([PYTHON, "-ISc", NAMES_HOLDER, f"{top}/f"]).stdout.strip()
+
+
+@pytest.mark.parametrize(("size", "mode", "kind"), [(12288, "r", "LOCK_SH"), (5, "r+", "LOCK_EX")])
+def test_a_record_lock_needs_no_recall_and_comes_home(home: Node, size: int, mode: str, kind: str) -> None:
+    with locking_job(home, size) as (job, holder):
+        lock = f"fcntl.lockf(file := open('f', '{mode}'), fcntl.{kind})"
+        for release in ("fcntl.lockf(file, fcntl.LOCK_UN)", "os.close(os.dup(file.fileno()))", "open('f').close()"):
+            assert (ask(job, lock), holder()) == ("None", str(job.pid))
+            assert (ask(job, release), holder()) == ("None", "0")
+            assert ask(job, "file.close()") == "None"
+        assert ask(job, f"{lock} or file.seek(2)") == "2"
+        assert job.pid in jobs(home)
+        home.run(["migrate", str(job.pid), "home"])
+        assert (ask(job, "os.lseek(file.fileno(), 0, os.SEEK_CUR)"), holder()) == ("2", str(job.pid))
+        assert (ask(job, "file.close()"), holder()) == ("None", "0")
+
+
+def test_a_record_lock_under_an_open_lease_is_taken_at_home(home: Node) -> None:
+    with locking_job(home, 5) as (job, holder):
+        assert (ask(job, "fcntl.lockf(file := open('f'), fcntl.LOCK_SH)"), holder()) == ("None", str(job.pid))
+        home.wait_for(lambda: job.pid not in jobs(home), "the recall")
+
+
+def test_sqlite_reads_on_the_host_and_keeps_a_writer_out(home: Node) -> None:
+    with locking_job(home, 0) as (job, _):
+        path = ask(job, "os.path.abspath('f')")
+        write = [PYTHON, "-c", f"import sqlite3; sqlite3.connect('{path}', 0).executescript(input())"]
+        home.run(write, user=USER, data=b"create table t (n); insert into t values (1), (2), (3)")
+        assert ask(job, "next(rows := __import__('sqlite3').connect('f').execute('select * from t'))") == "(1,)"
+        assert "locked" in home.run(write, user=USER, data=b"delete from t", check=False).stderr
+        assert ask(job, "list(rows)") == "[(2,), (3,)]"
+        home.run(write, user=USER, data=b"delete from t where n > 1")
+        assert ask(job, "list(rows.execute('select * from t'))") == "[(1,)]"
+        assert job.pid in jobs(home)
+
+
 def test_the_recall_of_a_placed_job_leaves_other_runs_free_to_move(home: Node) -> None:
-    locks = [PYTHON, "-ISuc", "import fcntl; print(); input(); fcntl.lockf(open('f', 'w'), fcntl.LOCK_EX)"]
+    locks = [PYTHON, "-ISuc", "import fcntl; print(); input(); fcntl.flock(open('f', 'w'), fcntl.LOCK_EX)"]
     with home.popen(locks, user=USER, stdin=PIPE, stdout=PIPE) as other:
         read_line(other)
         recalled(home, f"echo | mosrun -2 {shlex.join(locks)}", "lock a file")

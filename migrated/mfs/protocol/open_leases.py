@@ -26,11 +26,20 @@ _FIRST_SERIAL, _SERIAL_MAX = 1, (1 << 64 - _SERIAL_SHIFT) - 1
 _LEASE: Final = struct.Struct("=QQI")
 _NEEDS_HOME: Final = os.O_ACCMODE | os.O_TRUNC | os.O_DIRECT | os.O_NOATIME
 _RELEASE_BATCH: Final = 512
+_SECTOR_BYTES: Final = 512
 
 
 def is_leasable(flags: int) -> bool:
     """Whether an open with these flags can be served by an open lease."""
     return not flags & _NEEDS_HOME
+
+
+def is_likely_locked(size: int) -> bool:
+    """Whether a file of this size gets no lease, so that a placed job can lock it through a descriptor for reading.
+
+    Lock files are empty, and databases consist of whole sectors.  Few sources and libraries have such a size.
+    """
+    return size % _SECTOR_BYTES == 0
 
 
 def grant(node_id: int, handle: int, how: int) -> tuple[bytes, int]:

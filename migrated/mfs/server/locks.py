@@ -172,6 +172,10 @@ class Locks:
         self._publish_holders()
         return self._release_deputy_lock(unique, file, place)
 
+    def is_held_by_deputy(self, key: tuple[int, int]) -> bool:
+        """Whether a deputy holds a lock on the file with this device and inode."""
+        return any(file == key for _, file in self._deputy_locks)
+
     def descriptors_of(self, file: ServedFile) -> list[int]:
         """The descriptors that hold locks for this open file."""
         locked = self._flocks.descriptor_of(file)

@@ -113,10 +113,11 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
     how = OpenReply.KEEP_CACHE if keeps_pages and session.options.cache_s else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors and session.locks is None:
         how |= OpenReply.NOFLUSH  # otherwise any close of the file releases its owner's record locks
+    may_lease = keeps_pages and not (session.locks is not None and session.locks.is_held_by_deputy(node.key))
     if _bypasses_cache(session, file, flags, is_mapped=data_files is not None and data_files.is_mapped(node)):
         how |= OpenReply.DIRECT_IO
-    elif keeps_pages and standing is not None and standing.grants_lease(fd, node, status, flags, len(session.files)):
-        how |= OpenReply.NOFLUSH  # a placed job is recalled before it takes a record lock
+    elif may_lease and standing is not None and standing.grants_lease(fd, node, status, flags, len(session.files)):
+        how |= OpenReply.NOFLUSH  # a placed job is recalled before a record lock that would need it
         lease, handle = open_leases.grant(node.id, handle, how)
         session.ahead += lease
     return OPEN_OUT.pack(handle, how, 0)

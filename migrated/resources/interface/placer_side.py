@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
+from migrated.core.file_locks import LockReply, LockRequest
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.mfs.server.standing.inherited_files import InheritedFiles
 from migrated.probe.fds import Descriptor
@@ -15,12 +16,16 @@ from migrated.wire.messages import Message, Prepare
 from migrated.wire.placement_messages import StartJob
 from omprotocol.reason import Reason
 
+DeputyLockers = dict[int, tuple[int, Callable[[LockRequest], LockReply]]]
+"""By the PID of a body in its standing jail: its PID at home, and what has its deputy carry out a lock request."""
+
 
 @dataclass
 class JobStart:
     """What the kinds share about one job.  They complete `order` before it is sent.
 
-    `files` belongs to the host's file server.  `need_deputy` has the held process turned into the usual deputy soon.
+    `files` and `lockers` belong to the host's file server.
+    `need_deputy` has the held process turned into the usual deputy soon.
     A kind sets `needs_other_ends` in `classify` to have `HomeRelays.other_ends` filled, which takes milliseconds.
     `cpu_s`: what the body and its children have used, once it has ended.
     """
@@ -30,6 +35,7 @@ class JobStart:
     need_deputy: Callable[[], None]
     needs_other_ends: bool = False
     cpu_s: float = 0.0
+    lockers: DeputyLockers = field(default_factory=dict)
 
 
 class PlacerSide(HomeSide):

@@ -12,8 +12,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import stat
-import struct
 from collections.abc import AsyncIterator, Mapping, Sequence
 
 from migrated.core.compatibility import DEPUTY_ACTS_REVISION
@@ -23,19 +21,15 @@ from migrated.core.x86 import Call
 from migrated.deputy.lock_competitors import competitors_stopped
 from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.linux.cached_stat import stat_cached
-from migrated.linux.procfs import read_memory
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.linux.syscalls import copy_descriptor
-from migrated.probe.fds import open_flags
 from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 from migrated.resources.locks.flock_holders import add_unlocked
 from migrated.resources.locks.messages import LockedInodes, LocksAtHome
-from migrated.resources.locks.unnamed_locks import TESTS, action_of, involves_pid
-
-_CHANGES = (fcntl.F_SETLK, fcntl.F_SETLKW)
+from migrated.resources.locks.unnamed_locks import CHANGES, TESTS, action_of, involves_pid, target_of, type_of
 
 
 class GuestLocks(GuestSide):
@@ -64,12 +58,9 @@ class GuestLocks(GuestSide):
     def _target_for_deputy(self, call: InterceptedCall) -> LockTarget | None:
         """None unless the call takes a record lock on a file of the tree's file server, and home can serve that."""
         can_serve = self.guest.spec.root == "mfs" and self.guest.home_revision >= DEPUTY_ACTS_REVISION
-        if can_serve and call.number == Call.FCNTL and call.integer(1) in _CHANGES:
-            link = f"/proc/{call.tid}/fd/{(fd := call.integer(0))}"
+        if can_serve and call.number == Call.FCNTL and call.integer(1) in CHANGES:
             with contextlib.suppress(OSError):  # closed meanwhile
-                file = stat_cached(link)
-                if stat.S_ISREG(file.st_mode) and file.st_dev == stat_cached(f"/proc/{call.tid}/root").st_dev:
-                    return LockTarget(fd, open_flags(call.tid, fd), file.st_ino, os.fsencode(os.readlink(link)))
+                return target_of(call)
         return None
 
     def _needs_home(self, call: InterceptedCall) -> bool:
@@ -79,9 +70,9 @@ class GuestLocks(GuestSide):
                 inode = stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}").st_ino
                 may_be_in_flight = is_local and any(map(sockets_with_descriptors, self.guest.jail.pids()))
                 return (may_be_in_flight or inode in self._record_locked) and not call.integer(1) & fcntl.LOCK_UN
-            if is_local and call.integer(1) in _CHANGES:
-                return read_memory(call.tid, call.words[2], 2) != struct.pack("=h", NONE)
-            return call.integer(1) in (*_CHANGES, *TESTS) and involves_pid(call)
+            if is_local and call.integer(1) in CHANGES:
+                return type_of(call) != NONE
+            return call.integer(1) in (*CHANGES, *TESTS) and involves_pid(call)
         return False
 
     @contextlib.asynccontextmanager

@@ -35,7 +35,6 @@ from migrated.resources.locks.return_side import ReturningLocks, captured_files
 from migrated.resources.locks.session_locks import Phase, SessionLocks
 from migrated.wire.messages import BodyEnded, Message, Prepare
 from migrated.wire.recall_messages import RecallWanted
-from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _log = logging.getLogger(__name__)
@@ -69,12 +68,7 @@ class HomeFileLocks(HomeSide):
         home.recall_judges[Cause.RECORD_LOCK] = self
 
     async def allows(self, wanted: RecallWanted) -> bool:
-        server = self.home.session and self.home.session.file_server_pid
-        try:
-            return bool(server and wanted.lock and self._descriptors.provide(wanted.pid, wanted.lock, server))
-        except (OSError, MosixError) as error:
-            _log.info("home.lock_needs_recall", extra={"pid": wanted.pid, "why": str(error)})
-            return False
+        return self._descriptors.provide(wanted)
 
     def recall_failed(self, wanted: RecallWanted) -> None:
         """The file server takes the lock."""

@@ -8,6 +8,7 @@ releases a process's record locks on it, so a restore in place must be able to k
 from __future__ import annotations
 
 import fcntl
+import logging
 import os
 from collections.abc import Iterable
 from functools import partial
@@ -26,7 +27,10 @@ from migrated.ptrace.process_state import BodyState
 from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.home import Home
+from migrated.wire.recall_messages import RecallWanted
+from omprotocol.errors import MosixError
 
+_log = logging.getLogger(__name__)
 _CAUTIOUSLY: Final = os.O_NONBLOCK | os.O_NOCTTY
 """The path may have become that of a FIFO or a terminal."""
 
@@ -45,11 +49,19 @@ class LockDescriptors:
         self._provided: dict[tuple[int, tuple[int, int]], _Provided] = {}
         """By PID, and the file's device and inode."""
 
-    def provide(self, pid: int, target: LockTarget, server: int) -> bool:
-        """Make sure that the deputy `pid` has the body's descriptor.  Returns False if it cannot have it.
+    def provide(self, wanted: RecallWanted) -> bool:
+        """Make sure that the deputy has the descriptor through which its body is about to take a lock.
 
-        `server`: the PID of the file server.  Blocks for a few milliseconds.  Raises OSError, MosixError.
+        Returns False if it cannot have it.  Blocks for a few milliseconds.
         """
+        server = self._home.session and self._home.session.file_server_pid
+        try:
+            return bool(server and wanted.lock and self._provide(wanted.pid, wanted.lock, server))
+        except (OSError, MosixError) as error:
+            _log.info("home.lock_needs_recall", extra={"pid": wanted.pid, "why": str(error)})
+            return False
+
+    def _provide(self, pid: int, target: LockTarget, server: int) -> bool:
         deputy, path = self._home.deputies.get(pid), os.fsdecode(target.path)
         if deputy is None or target.inode in _locked_inodes(server):
             return False

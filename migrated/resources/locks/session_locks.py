@@ -14,43 +14,21 @@ migrated.mfs.server.locks describes the protocol.  What a request may do depends
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import enum
 import errno
 import os
-import socket
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
-from msgspec.structs import replace
-
-from migrated.core.errors import ProcessGone
-from migrated.core.file_locks import (
-    FLOCK,
-    NONE,
-    POSIX,
-    FileLock,
-    LockOperation,
-    LockReply,
-    LockRequest,
-    pack,
-    unpack_lock_request,
-)
-from migrated.core.recall import Cause
-from migrated.deputy.file_locks import change_lock, conflicting_lock, read_file_locks
-from migrated.deputy.remote_calls import close_descriptors
+from migrated.core.file_locks import FLOCK, POSIX, FileLock, LockOperation, LockReply, LockRequest
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks, copy_taken_locks
 from migrated.images.open_files import DumpedFile
-from migrated.linux.cached_stat import stat_cached
-from migrated.linux.clock import now
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
 from migrated.mfs.server.locks import Locks
-from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.interface.home import Home, Session
+from migrated.resources.locks.deputy_locks import DeputyLocks, LockChannel, locks_on, or_failure
 from migrated.resources.locks.lock_descriptors import LockDescriptors
-from migrated.wire.recall_messages import RecallWanted
 
-_BYTES = 4096
 _POLL_S = 0.01
 
 
@@ -67,16 +45,15 @@ class SessionLocks:
     """The lock service for one session that has a file server.  Needs a running event loop."""
 
     def __init__(self, home: Home, session: Session, descriptors: LockDescriptors) -> None:
-        self._home, self._session, self._descriptors = home, session, descriptors
-        self._has_recalled = False
+        self._deputies = DeputyLocks(home, session, descriptors)
         self.phase = Phase.ARRIVING
         self._shared_page = SharedLockPage()
         self._shared_page.arriving = True
-        self._socket, self.server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._channel = LockChannel(self._process)
+        self.server_end = self._channel.server_end
         self._queued: list[LockRequest] = []
         self._found: list[FileLock] = []
         self._offered: list[TakenLock] = []
-        asyncio.get_running_loop().add_reader(self._socket.fileno(), self._read)
 
     def for_server(self) -> Locks:
         """The file server's end.  Call it in that process, before it enters its own mount namespace."""
@@ -120,38 +97,21 @@ class SessionLocks:
     def close(self) -> None:
         """Release everything after the file server has ended.  Idempotent."""
         self._close_offered()
-        if self._socket.fileno() >= 0:
-            asyncio.get_running_loop().remove_reader(self._socket.fileno())
-            self._socket.close()
-            self.server_end.close()
+        if not self._channel.is_closed:
+            self._channel.close()
             self._shared_page.close()
 
     def _close_offered(self) -> None:
         offered, self._offered = self._offered, []
         close_taken_locks(offered)
 
-    def _read(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            while data := self._socket.recv(_BYTES, socket.MSG_DONTWAIT):
-                self._process(unpack_lock_request(data))
-            asyncio.get_running_loop().remove_reader(self._socket.fileno())
-
     def _process(self, request: LockRequest) -> None:
         if self.phase is Phase.HELD_UP:
             self._queued.append(request)
-            return
-        descriptors: list[int] = []
-        try:
-            if (offered := self._find_offered(request)) is not None:
-                answer, descriptors = LockReply(request.number, lock=offered.lock), [offered.fd]
-            else:
-                answer = self._answer(request)
-        except ProcessGone:
-            answer = LockReply(request.number, left=False)  # its locks ended with it
-        except (OSError, TimeoutError) as error:
-            answer = LockReply(request.number, getattr(error, "errno", None) or errno.ENOLCK)
-        with contextlib.suppress(OSError):  # the file server has ended
-            socket.send_fds(self._socket, [pack(answer)], descriptors, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+        elif (offered := self._find_offered(request)) is not None:
+            self._channel.reply(LockReply(request.number, lock=offered.lock), [offered.fd])
+        else:
+            self._channel.reply(or_failure(self._answer, request))
 
     def _find_offered(self, request: LockRequest) -> TakenLock | None:
         if request.asked is not LockOperation.HELD:
@@ -161,75 +121,19 @@ class SessionLocks:
         return next(same, None)
 
     def _answer(self, request: LockRequest) -> LockReply:
-        number, wanted, deputies = request.number, request.lock, self._home.deputies
-        file = request.device, request.inode
+        number, wanted = request.number, request.lock
         if request.asked is LockOperation.HELD:
-            held = (one for one in _locks_on(wanted.pid, request) if one not in self._found and _is_same(one, wanted))
+            held = (one for one in locks_on(wanted.pid, request) if one not in self._found and _is_same(one, wanted))
             if (found := next(held, None)) is None:
                 return LockReply(number, errno.ENOLCK)
             self._found.append(found)
             return LockReply(number, lock=found)
         if self.phase is not Phase.RUNNING:
             return LockReply(number)
-        if request.asked is LockOperation.SHARED:
-            holders = _open_file(deputies, request)
-            return LockReply(number, lock=replace(wanted, pid=holders[0][0], fd=holders[0][1]) if holders else None)
-        if request.asked is LockOperation.PROVIDED:
-            provided = self._descriptors.number_of(wanted.pid, file)
-            return LockReply(number, lock=None if provided is None else replace(wanted, fd=provided))
-        self._home.mark_effect()
-        if request.asked is LockOperation.CLOSED:
-            for pid, fd in _open_file(deputies, request, (wanted.pid, wanted.fd)):
-                close_descriptors(pid, deputies[pid], [fd])
-            return LockReply(number, left=False)
-        if wanted.pid not in deputies:
-            raise ProcessGone(wanted.pid)
-        if request.asked is LockOperation.TEST:
-            return LockReply(number, lock=conflicting_lock(deputies[wanted.pid], wanted))
-        try:
-            change_lock(deputies[wanted.pid], wanted)
-        except OSError as error:
-            if error.errno == errno.EAGAIN and request.waits and wanted.kind == POSIX:
-                self._recall_if_it_may_deadlock(wanted.pid)
-            raise
-        if not (left := wanted.kind == FLOCK or wanted.type != NONE or any(_locks_on(wanted.pid, request))):
-            self._descriptors.release(wanted.pid, file)
-        return LockReply(number, left=left)
-
-    def _recall_if_it_may_deadlock(self, pid: int) -> None:
-        """The file server waits for a lock by trying again, so the kernel cannot report EDEADLK."""
-        if not self._has_recalled and any(lock.kind == POSIX for lock in read_file_locks(pid)):
-            self._has_recalled = True
-            wanted = RecallWanted(Cause.PRECAUTION, pid, name="wait for a record lock while it held another")
-            self._home.recalls.put_nowait((self._session.link, wanted, now()))
-
-
-def _is_file(pid: int, fd: int, request: LockRequest) -> bool:
-    with contextlib.suppress(OSError):
-        status = stat_cached(f"/proc/{pid}/fd/{fd}")
-        return (status.st_dev, status.st_ino) == (request.device, request.inode)
-    return False
-
-
-def _locks_on(pid: int, request: LockRequest) -> Iterator[FileLock]:
-    """The locks that a process holds on the request's file."""
-    return (lock for lock in read_file_locks(pid) if _is_file(pid, lock.fd, request))
+        return self._deputies.answer(request)
 
 
 def _is_same(held: FileLock, wanted: FileLock) -> bool:
     """Whether the locks match.  `wanted` does not distinguish POSIX locks from open file description locks."""
     kind = FLOCK if held.kind == FLOCK else POSIX
     return (kind, held.type, held.start, held.end) == (wanted.kind, wanted.type, wanted.start, wanted.end)
-
-
-def _open_file(pids: Iterable[int], request: LockRequest, like: tuple[int, int] | None = None) -> list[tuple[int, int]]:
-    """PID and number of all descriptors that share one open file description of the request's file.
-
-    That is the description of `like`.  Without `like`, the result is empty unless there is only one.
-    """
-    numbers = {pid: sorted(map(int, os.listdir(f"/proc/{pid}/fd"))) for pid in pids if os.path.exists(f"/proc/{pid}")}
-    holders = [(pid, fd) for pid, fds in numbers.items() for fd in fds if _is_file(pid, fd, request)]
-    if not holders:
-        return []
-    same = [one for one in holders if is_same_open_file(like or holders[0], one)]
-    return same if like is not None or len(same) == len(holders) else []

@@ -11,7 +11,7 @@ from typing import Final
 
 from migrated.linux.disks.file_systems import file_system_of
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.protocol.open_leases import is_leasable
+from migrated.mfs.protocol.open_leases import is_leasable, is_likely_locked
 from migrated.mfs.server.standing.leases import StandingLeases
 
 MAX_OPEN_FILES: Final = 2048
@@ -39,6 +39,7 @@ class StandingOpens:
         return (
             self.may_lease
             and is_leasable(flags)
+            and not is_likely_locked(status.st_size)
             and open_files < MAX_OPEN_FILES
             and file_system_of(fd).is_watched
             and not (status.st_mode & 0o111 and os.fstatvfs(fd).f_flag & os.ST_NOEXEC)
