@@ -99,7 +99,7 @@ class Hosting:
         await fault_point(paths.run_dir, "guest-offered")
         line = await self._shims.start("guest", msgspec.json.encode(spec), lambda: self._guest_ended(directory))
         ports: dict[str, Any] = json.loads(line)
-        return ports | {"protocol": spec.protocol}
+        return ports | {"protocol": spec.protocol, "takes_page_offers": True}
 
     def outcome(self, migration_id: str) -> str:
         """Return the outcome of a migration or a standing jail here.  "running" and "pending" are not final."""

@@ -17,6 +17,7 @@ from typing import Any
 import msgspec
 
 from migrated.core.errors import DeputyCreationFailed, ProcessGone
+from migrated.core.page_runs import Run, split
 from migrated.core.x86 import ALL_SIGNALS, PAGE_BYTES, WORD, Call, Registers
 from migrated.deputy.blob import CODE, PARK_OFFSET, RUN_OFFSET, SITE_OFFSET
 from migrated.deputy.outbox import OUTBOX_OFFSET, take_unsent
@@ -127,15 +128,20 @@ def make_deputy(pid: int, freezer: Freezer, *, thaw_on_failure: bool = False, fa
 
 
 def make_deputies(
-    pids: Sequence[int], freezer: Freezer | None, *, thaw_on_failure: bool = False, fault: Fault = _no_fault
+    pids: Sequence[int],
+    freezer: Freezer | None,
+    *,
+    thaw_on_failure: bool = False,
+    fault: Fault = _no_fault,
+    kept: Sequence[Run] = (),
 ) -> dict[int, Deputy]:
     """Like `make_deputy` for a process tree in one freezer, root first: all become deputies, or none does.
 
     Descendants that have been killed meanwhile are left out; ProcessGone is raised only for the root.  Processes that
-    run no code of their own, as a held process, need no freezer.
+    run no code of their own, as a held process, need no freezer.  `kept`: pages that the root does not drop.
     """
     try:
-        return _convert_tree(pids, freezer, fault)
+        return _convert_tree(pids, freezer, fault, kept)
     except DeputyCreationFailed:
         if thaw_on_failure:
             _release_quietly(freezer)
@@ -145,7 +151,7 @@ def make_deputies(
         raise
 
 
-def _convert_tree(pids: Sequence[int], freezer: Freezer | None, fault: Fault) -> dict[int, Deputy]:
+def _convert_tree(pids: Sequence[int], freezer: Freezer | None, fault: Fault, kept: Sequence[Run]) -> dict[int, Deputy]:
     root = pids[0]
     try:
         for pid in pids:
@@ -181,7 +187,7 @@ def _convert_tree(pids: Sequence[int], freezer: Freezer | None, fault: Fault) ->
                 if pid in records:
                     if pid != root and records[pid].death_signal:  # the body gets this signal on the host
                         _quietly(tracees[0].call, Call.PRCTL, PR_SET_PDEATHSIG, 0)
-                    become_deputy(pid, tracees, records[pid])
+                    become_deputy(pid, tracees, records[pid], kept if pid == root else ())
                     continue
             except ProcessGone:
                 if pid == root:
@@ -322,8 +328,11 @@ def _quietly(action: Callable[..., Any], *arguments: Any) -> None:
         action(*arguments)
 
 
-def become_deputy(pid: int, tracees: list[Tracee], record: Deputy) -> None:
-    """Disarm the timers, drop the memory and start the deputy's code. Irreversible; raises only ProcessGone."""
+def become_deputy(pid: int, tracees: list[Tracee], record: Deputy, kept: Sequence[Run] = ()) -> None:
+    """Disarm the timers, drop all memory but `kept`, and start the deputy's code.
+
+    Irreversible; raises only ProcessGone.
+    """
     main = tracees[0]
     zeros = record.stack + PAGE_BYTES // 2
     for which in range(3):
@@ -342,7 +351,9 @@ def become_deputy(pid: int, tracees: list[Tracee], record: Deputy) -> None:
             # Only this tree uses the shared memory, and MADV_DONTNEED would not free it.
             _quietly(main.call, Call.MADVISE, mapping.start, mapping.end - mapping.start, _MADV_REMOVE)
     for start, end in _droppable(pid, record.own_ranges):
-        _drop(main, start, end)
+        for low, length, is_kept in split(start, end - start, kept):
+            if not is_kept:
+                _drop(main, low, low + length)
     run_as_deputy(tracees, record)
 
 

@@ -8,6 +8,7 @@ guest until that is gone.  The outcome stays in the run directory, where the dae
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import shutil
@@ -34,6 +35,7 @@ from migrated.guest.migrate_in import in_background
 from migrated.guest.restore import CriuBodyMaker
 from migrated.guest.root import GuestRoot
 from migrated.guest.shim import GuestShim
+from migrated.guest.siblings import SiblingMemory
 from migrated.guest.state import GuestState
 from migrated.jail.guest_records import GuestSpec, write_guest
 from migrated.jail.init_process import InitProcess
@@ -111,7 +113,8 @@ def _receive_rounds(
     try:
         while control.find(partial(is_handshake_with, spec.node)) is None:
             if pages.find(rounds.is_greeting) is not None:
-                memory.receive_rounds()
+                with contextlib.closing(SiblingMemory(spec)) as siblings:
+                    memory.receive_rounds(siblings.read)
                 break
             if time.monotonic() > end_s:
                 raise TimeoutError("nothing came")

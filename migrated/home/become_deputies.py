@@ -9,6 +9,7 @@ from migrated.deputy.pending_signals import PendingFilter
 from migrated.home.recovery.first_point import check_first_point, take_first_point
 from migrated.home.state import HomeState
 from migrated.home.stopped_tasks import after_deputies_made
+from migrated.memory.sharing import inherited_runs
 from migrated.ptrace.freezer import Freezer
 from migrated.wire.fault_points import fault_point_blocking
 
@@ -31,7 +32,10 @@ def make_originals_deputies(home: HomeState, freezer: Freezer | None) -> dict[in
     def fault(step: str) -> None:
         fault_point_blocking(home.spec.run_dir, f"home-deputy-{step}")
 
-    return make_deputies([home.pid, *home.originals.descendants.members], freezer, fault=fault)
+    originals = home.originals
+    if originals.inherited:  # it may have written to some since the move began
+        originals.inherited = inherited_runs(home.pid)
+    return make_deputies([home.pid, *originals.descendants.members], freezer, fault=fault, kept=originals.inherited)
 
 
 def record_deputies(home: HomeState, deputies: dict[int, Deputy]) -> None:

@@ -75,7 +75,7 @@ class PlannedReturn:
     def begin(self, precopied: Mapping[int, Sequence[Run]]) -> None:
         """Give the deputies the threads and the memory layout of the tree."""
         self.new_children.send(self.home.remote_children.last_signals(), os.getpgid(next(iter(self.home.deputies))))
-        self.restore.begin(precopied)
+        self.restore.begin(precopied, self.home.originals.inherited)
 
     async def commit(self) -> None:
         """Complete the restore, journal HOME, and let the tree run."""

@@ -30,12 +30,14 @@ from migrated.home.processors import take_over_tracing, untrace_frozen
 from migrated.home.recovery.saved_point import SavedPoint
 from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
+from migrated.home.siblings import sibling_on
 from migrated.home.state import HomeState, HostSession
 from migrated.home.stopped_tasks import stopped_of
 from migrated.linux.limits.shortage import check_spare_descriptors
 from migrated.memory.check import flag_reasons, page_table_reasons
 from migrated.memory.layout import can_be_streamed, inspect_memory
 from migrated.memory.rounds import Precopy
+from migrated.memory.sharing import inherited_runs
 from migrated.mfs.mount_point import before_leaving_home
 from migrated.probe.relatives import IN_VFORK
 from migrated.probe.thread_activity import until_asleep
@@ -77,11 +79,17 @@ async def migrate_out_once(
     if the process is gone; after NotNow, CannotMove or any other MosixError it runs at home.
     """
     with contextlib.closing(home.tree_locks), contextlib.closing(Precopy()) as precopy:
-        return await _attempt_move(home, destination, precopy, dispatch, progress)
+        async with contextlib.AsyncExitStack() as until_moved:
+            return await _attempt_move(home, destination, precopy, dispatch, progress, until_moved)
 
 
 async def _attempt_move(
-    home: HomeState, destination: Destination, precopy: Precopy, dispatch: Dispatch, progress: ReportProgress
+    home: HomeState,
+    destination: Destination,
+    precopy: Precopy,
+    dispatch: Dispatch,
+    progress: ReportProgress,
+    until_moved: contextlib.AsyncExitStack,
 ) -> MoveReport:
     began = time.monotonic()
     await before_leaving_home(home.run_dir)
@@ -91,12 +99,15 @@ async def _attempt_move(
     await progress(MoveProgress("offer"))
     pids = {one.facts.pid: one.facts.pid for one in home.tree.all_processes}
     layout = inspect_memory(pids)
+    home.originals.inherited = precopy.inherited[home.pid] = inherited_runs(home.pid)
     rounds = Rounds(reason_against(home, layout))
     reservation: Reservation | None = None
     if not rounds.why_not:
         reservation = await _reservation(home, destination, layout)
         if reservation.may_precopy and reservation.streamed:
             async with cancelling_on_failure(home.spec, reservation):
+                if home.originals.inherited and reservation.takes_offers:
+                    precopy.sibling = await until_moved.enter_async_context(sibling_on(destination.node, home))
                 rounds = await precopy_out(home, reservation, layout, precopy, progress)
                 await _check(home, precopy)
         else:  # it has grown since the early offer

@@ -43,12 +43,12 @@ async def receive_memory(
     held = {pid: without(runs, restore.replaced(pid)) for pid, runs in memory.take_written().items() if pid in mains}
     order, write = _order(held), partial(_write_pages, restore.write_pages, root)
     with PageStream(order.secret, LAST_PASS, RETURN_STALL_S) as stream, _as_restore_failure(root):
-        memory.allow_all(restore.deputies)
+        inherited = memory.begin_last_pass(restore)
         end = await _by_stream(session, dispatcher, write, memory, stream, order)
         written = memory.take_written()
-        for pid, runs in held.items():
+        for pid, main in mains.items():
             current = union(end.kept.get(pid, ()), written.get(pid, ())) if end is not None else []
-            memory.discard(mains[pid], without(runs, current))
+            memory.discard(main, without(union(held.get(pid, ()), inherited[pid]), current))
     if end is None:
         session.link.post(WantPages())
         await _by_link(dispatcher, write, None)

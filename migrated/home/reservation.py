@@ -86,7 +86,8 @@ async def _send(spec: HomeSpec, offer: GuestOffer, destination: Destination) -> 
     except msgspec.ValidationError:
         raise MosixError("bad-message", "The other node answered the offer with no usable ports.") from None
     hello = Hello(migration_id=offer.migration_id, token=offer.token, protocol=PROTOCOL)
-    return Reservation(destination, hello, ports, offer.root, offer.streamed, offer.may_precopy)
+    takes_offers = answer.get("takes_page_offers") is True
+    return Reservation(destination, hello, ports, offer.root, offer.streamed, offer.may_precopy, takes_offers)
 
 
 def _users(facts: ProcessStatus) -> list[tuple[int, str]]:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
+from collections.abc import Sequence
 
 import msgspec
 
 from migrated.core.deleted_suffix import DELETED
+from migrated.core.page_runs import Run, within
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.probe.maps import Mapping
 from omprotocol.reason import Reason
@@ -52,11 +54,12 @@ class Grow(msgspec.Struct, frozen=True):
 Step = Unmap | Protect | Map | Grow
 
 
-def layout_steps(present: list[Mapping], wanted: list[Mapping]) -> list[Step]:
+def layout_steps(present: list[Mapping], wanted: list[Mapping], inherited: Sequence[Run] = ()) -> list[Step]:
     """Return the steps that turn the mappings `present` into `wanted`, in execution order.
 
     The kernel's own mappings are left alone, and the caller must have set brk already. A mapping that is only partly
-    present is recreated in one piece, because mremap(2) refuses a range that spans several mappings.
+    present is recreated in one piece, because mremap(2) refuses a range that spans several mappings.  One with
+    `inherited` pages is only completed, since they would no longer be shared with the parent.
     """
     edges = sorted({edge for mapping in (*present, *wanted) for edge in (mapping.start, mapping.end)})
     old, new = _Cursor(present), _Cursor(wanted)
@@ -77,7 +80,7 @@ def layout_steps(present: list[Mapping], wanted: list[Mapping]) -> list[Step]:
         elif before is None and after.name == "[stack]":
             steps.append(Grow(start, end))
         else:
-            if after.name != "[heap]" and not after.is_shared_anonymous:
+            if after.name != "[heap]" and not after.is_shared_anonymous and not _has_any(after, inherited):
                 start, end = after.start, after.end
                 while steps and steps[-1].start >= start:
                     steps.pop()
@@ -124,6 +127,10 @@ def is_memory_shared(mapping: Mapping) -> bool:
     if not mapping.is_file or mapping.name.endswith(DELETED):
         return True
     return mapping.name.startswith(("/dev/zero", "/SYSV", "/memfd:", "anon_inode:"))
+
+
+def _has_any(mapping: Mapping, anonymous: Sequence[Run]) -> bool:
+    return not mapping.is_file and bool(within([(mapping.start, mapping.end - mapping.start)], anonymous))
 
 
 def _backing(mapping: Mapping, address: int) -> tuple[str, int, bool]:

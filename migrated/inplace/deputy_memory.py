@@ -3,13 +3,15 @@
 For the rounds, a deputy is first given the body's large anonymous mappings at their own addresses.  It does not use
 them, and the restore later keeps those that the body still has.  The host is trusted with its guest's memory only, so
 every address is checked.
+
+A deputy may have kept *inherited* pages, which it shares with its parent.  Such a page is written only if it differs.
 """
 
 from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -17,6 +19,7 @@ from migrated.core.page_runs import Run, size_of, union, within, without
 from migrated.core.x86 import PAGE_BYTES, TASK_TOP, WORD, Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.memory.layout import HUGE_PAGES, NO_RESERVE, ranges_of
 from migrated.memory.pages import extents, is_plain
 from migrated.memory.process_vm import ProcessMemory
@@ -35,7 +38,10 @@ _DISCARD_BYTES: Final = 256 << 10
 class DeputyMemory:
     """A Sink for one return, as a context manager.  If that is left by an exception, the deputies drop the rounds."""
 
-    def __init__(self) -> None:
+    def __init__(self, inherited: Sequence[Run] = ()) -> None:
+        self._kept = inherited
+        self._inherited: dict[int, list[Run]] = {}
+        """By PID, where a deputy may have inherited pages.  One that is forked for a new child has its parent's."""
         self.areas: dict[int, list[Run]] = {}
         """By PID, the ranges that were mapped for the rounds."""
         self._deputies: dict[int, Deputy] = {}
@@ -66,7 +72,8 @@ class DeputyMemory:
 
     def _map_and_allow(self, main: Tracee, areas: Sequence[Area]) -> list[Area]:
         """The memory is opened while the deputy is stopped, and so is known to be a deputy's."""
-        if some := _map_areas(main, self._deputies[main.tid], areas):
+        if some := _map_areas(main, self._deputies[main.tid], areas, self._kept):
+            self._inherited[main.tid] = list(self._kept)
             self.areas[main.tid] = union(ranges_of(some))
             self._allow(main.tid, self.areas[main.tid], is_held=False)
         return some
@@ -76,6 +83,15 @@ class DeputyMemory:
         for pid, deputy in deputies.items():
             own = union((start, end - start) for start, end in deputy.own_ranges)
             self._allow(pid, without([(0, TASK_TOP)], own), is_held=True)
+
+    def begin_last_pass(self, restore: TreeRestore) -> dict[int, list[Run]]:
+        """Call `allow_all` for a restore that has begun.  Raises OSError.
+
+        Returns, by PID, the inherited pages that are left.  The caller must `discard` those that it does not write.
+        """
+        self.allow_all(restore.deputies)
+        self._inherited = {pid: without(self._kept, restore.replaced(pid)) for pid in restore.held}
+        return self._inherited
 
     def take_written(self) -> dict[int, list[Run]]:
         """By PID, the pages written since the last call."""
@@ -92,7 +108,23 @@ class DeputyMemory:
             raise StreamBroken(f"pages at {runs[0][0]:#x} of process {pid} are not its own")
         with self._lock:
             self._written.setdefault(pid, []).extend(runs)
-        self._opened[pid].write(runs, data)
+        if not within(runs, self._inherited.get(pid, [])):
+            self._opened[pid].write(runs, data)
+            return
+        at = 0
+        for address, length in runs:
+            for start, part in self.differing(pid, address, data[at : at + length]):
+                self._opened[pid].write([(start, len(part))], part)
+            at += length
+
+    def differing(self, pid: int, address: int, data: memoryview) -> Iterator[tuple[int, memoryview]]:
+        """The parts of `data`, with their addresses, except for inherited pages that are equal.  Raises OSError."""
+        equal: list[Run] = []
+        for start, length in within([(address, len(data))], self._inherited.get(pid, [])):
+            self._opened[pid].read_shared(start, present := bytearray(length))
+            equal += _equal_pages(start, present, data[start - address : start - address + length])
+        for start, length in without([(address, len(data))], union(equal)):
+            yield start, data[start - address : start - address + length]
 
     def discard(self, main: Tracee, runs: Sequence[Run]) -> None:
         """Make stale pages read as zeros.  `main`: the prepared deputy.  Raises OSError, ProcessGone."""
@@ -111,7 +143,14 @@ class DeputyMemory:
         self._opened[pid] = ProcessMemory(pid, may_exec=not is_held)
 
 
-def _map_areas(main: Tracee, deputy: Deputy, areas: Sequence[Area]) -> list[Area]:
+def _equal_pages(start: int, present: bytearray, wanted: memoryview) -> list[Run]:
+    if present == wanted:
+        return [(start, len(present))]
+    offsets = range(0, len(present), PAGE_BYTES)
+    return [(start + at, PAGE_BYTES) for at in offsets if present.startswith(wanted[at : at + PAGE_BYTES], at)]
+
+
+def _map_areas(main: Tracee, deputy: Deputy, areas: Sequence[Area], inherited: Sequence[Run]) -> list[Area]:
     present = read_layout(main.tid)
     own = [(start, end - start) for start, end in deputy.own_ranges]
     free = without(
@@ -129,7 +168,8 @@ def _map_areas(main: Tracee, deputy: Deputy, areas: Sequence[Area]) -> list[Area
                     continue
             elif within([run], anonymous) != [run]:
                 flags = _FIXED_PRIVATE_ANONYMOUS | (_MAP_NORESERVE if NO_RESERVE in area.flags else 0)
-                main.call(Call.MMAP, *run, _READ_WRITE, flags, WORD, 0)
+                for part in without([run], anonymous) if within([run], inherited) else [run]:
+                    main.call(Call.MMAP, *part, _READ_WRITE, flags, WORD, 0)
             mapped.append(area)
             if HUGE_PAGES in area.flags:
                 main.call(Call.MADVISE, *run, _MADV_HUGEPAGE)

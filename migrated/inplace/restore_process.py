@@ -218,11 +218,11 @@ class InPlaceRestore:
             kept += without([one for one in present if not one.is_special], *((one.start, one.end) for one in kept))
         return sorted(kept, key=lambda one: one.start), wanted
 
-    def begin(self, precopied: Sequence[Run] = ()) -> None:
+    def begin(self, precopied: Sequence[Run] = (), inherited: Sequence[Run] = ()) -> None:
         """Seize the deputy and give it the body's threads and memory layout.
 
-        `precopied`: ranges that already hold pages of the body, which are kept where the layout allows.  Raises
-        InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
+        `precopied`: ranges that already hold pages of the body, which are kept where the layout allows.  `inherited`:
+        see `layout_steps`.  Raises InPlaceRestoreFailed or ProcessGone, after which the caller must call `abort`.
         """
         if self._room is None:
             raise InPlaceRestoreFailed(self.pid, "it was not planned")
@@ -250,7 +250,8 @@ class InPlaceRestore:
                 place_vdso(main, self._layout.mappings)
             if main.call(Call.BRK, self._state.brk) != self._state.brk:
                 raise InPlaceRestoreFailed(self.pid, "its heap does not fit")
-            for step in layout_steps(self._present_mappings(), self._layout.mappings):
+            inherited = () if self.is_other_program else inherited
+            for step in layout_steps(self._present_mappings(), self._layout.mappings, inherited):
                 self._apply_step(main, step)
                 if isinstance(step, Unmap | Map):
                     self.replaced.append((step.start, step.end - step.start))

@@ -89,10 +89,10 @@ class TreeRestore:
         """The PIDs whose bodies have started another program with execve(2); available after `plan`."""
         return {pid for pid, process in self._restores.items() if process.is_other_program}
 
-    def begin(self, precopied: Mapping[int, Sequence[Run]] | None = None) -> None:
+    def begin(self, precopied: Mapping[int, Sequence[Run]] | None = None, inherited: Sequence[Run] = ()) -> None:
         """Call InPlaceRestore.begin for every process.  `precopied`: by PID."""
         for pid, process in self._restores.items():
-            process.begin((precopied or {}).get(pid, ()))
+            process.begin((precopied or {}).get(pid, ()), inherited if pid == self._root else ())
 
     def replaced(self, pid: int) -> list[Run]:
         """The ranges of a process that `begin` has unmapped or mapped anew."""

@@ -168,9 +168,11 @@ class LastPass:
         return shared, owned
 
     def _parts(self, opened: contextlib.ExitStack) -> Iterator[Part]:
+        def memory(name: int, pid: int) -> ProcessMemory:
+            keeps_sharing = name == SNAPSHOT or bool(self._precopy.inherited.get(name))
+            return opened.enter_context(ProcessMemory(pid, keeps_sharing=keeps_sharing))
+
         for name, runs in self._early.items():
-            yield Part(name, opened.enter_context(ProcessMemory(self._pids[name])), runs, skips_zeros=True)
+            yield Part(name, memory(name, self._pids[name]), runs, skips_zeros=True)
         for name, pid, runs, skips_zeros in self._rest.result():
-            yield Part(
-                name, opened.enter_context(ProcessMemory(pid, keeps_sharing=name == SNAPSHOT)), runs, skips_zeros
-            )
+            yield Part(name, memory(name, pid), runs, skips_zeros)

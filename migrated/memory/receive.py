@@ -26,7 +26,7 @@ from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPla
 from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S
 from migrated.memory.staging import Staging, contents, release
-from migrated.memory.stream import PageStream, StreamBroken
+from migrated.memory.stream import PageStream, ReadSibling, StreamBroken
 from omprotocol.errors import MosixError
 
 _POLL_S = 0.002
@@ -104,11 +104,11 @@ class StreamedMemory(Memory):
         self._users: list[threading.Thread] = []
         """The threads that use the staging area."""
 
-    def receive_rounds(self) -> None:
+    def receive_rounds(self, read_sibling: ReadSibling = lambda *_: False) -> None:
         """Before `begin`, and before any fork: receive the rounds.  Blocks, and leaves no thread.  Raises OSError."""
         with PageStream(self._secret, ROUNDS, ROUNDS_STALL_S) as stream:
             stream.accept(self._listener)
-            stream.receive(self._staging)
+            stream.receive(self._staging, read_sibling)
 
     def begin(self, timeout_s: float) -> None:
         """Start the receiving threads."""

@@ -84,6 +84,10 @@ class Precopy:
 
     def __init__(self) -> None:
         self.status = RoundsStatus()
+        self.inherited: dict[int, list[Run]] = {}
+        """By PID, pages that a process shares with a parent that does not move."""
+        self.sibling = 0
+        """Another child of that parent, which runs on the receiving node."""
         self._processes: dict[int, _Process] = {}
 
     def track(self, areas: Mapping[int, Sequence[Area]], pids: Mapping[int, int], freezer: Freezable | None) -> None:
@@ -173,13 +177,16 @@ class Precopy:
         return not reads
 
     def _send(self, stream: RoundsCarrier, left: Mapping[int, list[Run]]) -> None:
+        sibling, self.sibling = self.sibling, 0  # the pages of later rounds have been written
         with contextlib.ExitStack() as opened:
             parts = []
             for name, runs in left.items():
                 with contextlib.suppress(OSError, ProcessGone):  # it has ended
                     pid = self._processes[name].pid
                     memory = opened.enter_context(ProcessMemory(pid, keeps_sharing=shares_pages(pid)))
-                    parts.append(Part(name, memory, runs, skips_zeros=True))
+                    offered = within(runs, self.inherited.get(name, [])) if sibling else []
+                    parts.append(Part(name, memory, offered, skips_zeros=True, sibling=sibling))
+                    parts.append(Part(name, memory, without(runs, offered), skips_zeros=True))
             sent = stream.send(parts, is_running=True)
         for name, process in self._processes.items():
             process.held, process.zeros = union(process.held, sent.data[name]), union(process.zeros, sent.zeros[name])

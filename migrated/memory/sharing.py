@@ -3,6 +3,8 @@
 CRIU forks the copies.  So a page stays shared only between a child and its parent, and only if both have a mapping with
 the same bounds (check_cow_vmas in criu/mem.c).  Every other process gets its own copy: siblings whose parent has freed
 or rewritten the page, and a process that moves without those it shares with.
+
+At home, the deputy of such a process keeps what it shares with its parent, so that a return makes no copy of that.
 """
 
 from __future__ import annotations
@@ -12,10 +14,10 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from migrated.core.errors import ProcessGone
-from migrated.core.page_runs import Run, size_of, union, within, without
+from migrated.core.page_runs import Run, largest, size_of, union, within, without
 from migrated.core.reasons.staying import Why
 from migrated.memory.node_memory import free_bytes
-from migrated.memory.pages import common_runs, extents, own_runs
+from migrated.memory.pages import common_runs, extents, is_plain, own_runs
 from migrated.probe.maps import read_layout, read_memory_totals, read_status
 from migrated.probe.status import ProcessVanished, children, parent_of
 from omprotocol.reason import NO_REASON, Reason
@@ -24,6 +26,8 @@ _TOLERATED_BYTES: Final = 64 << 20
 """More than a pool worker inherits of an interpreter and its usual libraries."""
 _TOLERATED_SHARE: Final = 0.25
 _DEPUTY_BYTES: Final = 1 << 20
+_INHERITED_RUNS_MAX: Final = 2048
+"""Each costs an injected call when the process becomes a deputy."""
 
 
 class Sharing(NamedTuple):
@@ -56,6 +60,20 @@ def find_sharing(pages: Mapping[int, Sequence[Run]]) -> Sharing:
         taken, found.owned[parent] = union(taken, new), union(found.owned[parent], new)
         found.inherited[pid] = within(common, union(found.inherited[parent], found.owned[parent]))
     return found
+
+
+def inherited_runs(pid: int) -> list[Run]:
+    """The plain pages that a process still shares with its parent, if they are many.  Walks its page tables."""
+    if _anonymous_bytes(pid) <= _TOLERATED_BYTES:
+        return []
+    with contextlib.suppress(OSError, ProcessGone, ProcessVanished):  # one of the two has ended
+        totals = read_memory_totals(pid)
+        # After MADV_FREE the kernel may take a page away until it is written, so a restore must not skip that write.
+        if totals.get("Anonymous", 0) - totals.get("Pss_Anon", 0) > _TOLERATED_BYTES / 2 and not totals.get("LazyFree"):
+            own = own_runs(pid, extents(filter(is_plain, read_layout(pid))))
+            runs = largest(common_runs(pid, parent_of(pid), own), _INHERITED_RUNS_MAX)
+            return runs if size_of(runs) > _TOLERATED_BYTES else []
+    return []
 
 
 def multiplying_reason(pids: Collection[int]) -> Reason:
@@ -92,7 +110,8 @@ def _excess_bytes(pids: Collection[int]) -> int:
 def _can_return(pid: int, added_bytes: int) -> bool:
     """Whether this node could take back a worker with its own copy, and so too all its siblings that have left.
 
-    A deputy has next to no memory.  Half of the room is kept for workers that are leaving now, and for growth.
+    A deputy has next to no memory, unless it has kept its `inherited_runs` and so needs no room.  Half of the room is
+    kept for workers that are leaving now, and for growth.
     """
     away = sum(_anonymous_bytes(sibling) < _DEPUTY_BYTES for sibling in children(parent_of(pid)))
     return (away + 1) * added_bytes <= free_bytes(pid) / 2

@@ -8,6 +8,10 @@ A record is a length (4 bytes) followed by a payload encrypted with AES-128-OCB,
 The payload holds the contents of some address ranges ("runs"), a table of these runs (address, length), their count and
 the PID.  A record without runs ends a round or, with the highest PID, the stream, which is incomplete without it.
 
+An *offer* is a record with the highest bit of its PID set.  In place of the contents it has their authentication tag,
+and the PID of a sibling on the receiving node.  The receiver answers at once, with one encrypted byte, whether that
+sibling has the same contents at these addresses.  If not, an ordinary record follows.
+
 OCB (RFC 7253) took 0.7 of the time of GCM on an AMD Zen 2, which has no VAES.  The contents come first so that they are
 page-aligned: at a small offset the kernel takes twice as long to copy them.
 
@@ -61,7 +65,9 @@ _NICE: Final = -5
 _CONNECT_TIMEOUT_S, _POLL_S = scaled(10.0), 0.1
 _LENGTH, _RUN, _TRAILER = struct.Struct("!I"), struct.Struct("!QQ"), struct.Struct("!II")
 _END: Final = 0xFFFF_FFFF
+_OFFERED: Final = 1 << 31
 _TAG_BYTES: Final = 16
+_OFFER: Final = struct.Struct(f"!{_TAG_BYTES}sI")
 _KEY_BYTES: Final = 16
 """AES-128 is as strong as the secret and the TLS that carried it; AES-256 takes a third longer."""
 _GREETING_BYTES: Final = 1 + 32 - _KEY_BYTES
@@ -72,6 +78,8 @@ _ZERO_PAGE: Final = bytes(PAGE_BYTES)
 _NOT_TAKEN: Final = "the other node takes no more of its memory"
 _NOT_ARRIVING: Final = "its memory has stopped arriving"
 _Result = TypeVar("_Result")
+ReadSibling = Callable[[int, Sequence[Run], memoryview], bool]
+"""Reads these runs of the sibling with this PID at home into the buffer.  Returns False if that is not possible."""
 
 
 class StreamBroken(OSError):
@@ -79,12 +87,16 @@ class StreamBroken(OSError):
 
 
 class Part(NamedTuple):
-    """Pages to send under the name `pid`.  `skips_zeros`: the receiver takes a page that it is not sent for zeros."""
+    """Pages to send under the name `pid`.  `skips_zeros`: the receiver takes a page that it is not sent for zeros.
+
+    `sibling`: a process on the receiving node that probably has the same pages; they are offered before they are sent.
+    """
 
     pid: int
     memory: ProcessMemory
     runs: Sequence[Run]
     skips_zeros: bool = False
+    sibling: int = 0
 
 
 @dataclass
@@ -188,12 +200,12 @@ class PageStream:
         for connection in self._connections:
             connection.wait_for_end()
 
-    def receive(self, sink: PageSink) -> None:
+    def receive(self, sink: PageSink, read_sibling: ReadSibling = lambda *_: False) -> None:
         """Receive until the sender has finished, and then end the stream, for which the sender waits."""
 
         def receive_share(connection: _Connection) -> None:
             try:
-                while connection.receive_round(sink):
+                while connection.receive_round(sink, read_sibling):
                     self._round_over.wait(self._stall_s)
             except threading.BrokenBarrierError:
                 raise StreamBroken(_NOT_ARRIVING) from None
@@ -251,6 +263,7 @@ class _Connection:
         self._stall_s = stall_s
         self._cipher = AESOCB3(key)
         self._nonces = (number.to_bytes(12, "big") for number in itertools.count())
+        self._offer_nonces = (number.to_bytes(12, "big") for number in itertools.count(1 << 95))
         self._plain, self._encrypted = buffer(_BUFFER_BYTES), buffer(_BUFFER_BYTES)
         opened.settimeout(None)  # the kernel's timeouts instead, which let MSG_WAITALL take a record in one call
         for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
@@ -267,36 +280,68 @@ class _Connection:
                 return [], []
             raise
         data, zeros = _squeeze_out_zeros(batch, self._plain[:size]) if part.skips_zeros else (batch, [])
-        if data:
+        if data and not (part.sibling and self._offer(part, data)):
             self.write(part.pid, data)
         return data, zeros
 
     def write(self, pid: int, runs: Sequence[Run]) -> None:
         """Send a record for `runs`, whose contents are in the buffer."""
-        at = size_of(runs)
+        self._write_record(self._plain, size_of(runs), pid, runs)
+
+    def _offer(self, part: Part, runs: Sequence[Run]) -> bool:
+        """Whether the receiver has taken `runs`, whose contents stay in the buffer, from the sibling."""
+        record = memoryview(bytearray(_OFFER.size + len(runs) * _RUN.size + _TRAILER.size))
+        _OFFER.pack_into(record, 0, self._tag_of(self._plain[: size_of(runs)]), part.sibling)
+        self._write_record(record, _OFFER.size, part.pid | _OFFERED, runs)
+        self._receive_exactly(answer := self._encrypted[: 1 + _TAG_BYTES])
+        try:
+            return self._cipher.decrypt(next(self._nonces), answer, None) == b"\1"
+        except InvalidTag:
+            raise StreamBroken("an answer about its memory is forged or damaged") from None
+
+    def _accept(self, offer: memoryview, runs: Sequence[Run], contents: memoryview, read: ReadSibling) -> bool:
+        """Answer an offer.  Returns whether `contents` has been filled from the sibling."""
+        tag, sibling = _OFFER.unpack(offer)
+        is_read = read(sibling, runs, contents)
+        is_equal = hmac.compare_digest(tag, self._tag_of(contents)) and is_read
+        self._send(memoryview(self._cipher.encrypt(next(self._nonces), bytes([is_equal]), None)))
+        return is_equal
+
+    def _tag_of(self, contents: memoryview) -> bytes:
+        """Offers have nonces of their own, so that the tag can be computed before its record."""
+        return self._cipher.encrypt(next(self._offer_nonces), b"", contents)
+
+    def _write_record(self, plain: memoryview, at: int, pid: int, runs: Sequence[Run]) -> None:
+        """`plain` has the first `at` bytes of the payload, and room for the rest."""
         for run in runs:
-            _RUN.pack_into(self._plain, at, *run)
+            _RUN.pack_into(plain, at, *run)
             at += _RUN.size
-        _TRAILER.pack_into(self._plain, at, len(runs), pid)
+        _TRAILER.pack_into(plain, at, len(runs), pid)
         at += _TRAILER.size
         end = _LENGTH.size + at + _TAG_BYTES
         _LENGTH.pack_into(self._encrypted, 0, at + _TAG_BYTES)
-        self._cipher.encrypt_into(next(self._nonces), self._plain[:at], None, self._encrypted[_LENGTH.size : end])
-        left = self._encrypted[:end]
+        self._cipher.encrypt_into(next(self._nonces), plain[:at], None, self._encrypted[_LENGTH.size : end])
+        self._send(self._encrypted[:end])
+        self.carried_bytes += end
+
+    def _send(self, left: memoryview) -> None:
         while left:
             left = left[self._unless_stalled(partial(self.socket.send, left), _NOT_TAKEN) :]
-        self.carried_bytes += end
 
     def wait_for_end(self) -> None:
         """Wait until the receiver has closed the connection."""
         self._unless_stalled(partial(self.socket.recv, 1), _NOT_TAKEN)
 
-    def receive_round(self, sink: PageSink) -> bool:
+    def receive_round(self, sink: PageSink, read_sibling: ReadSibling) -> bool:
         """Pass the records of one round to `sink`.  Returns False at the end of the stream."""
         spare, slot = _spare_buffers(), self._plain
         waiting: list[tuple[int, list[Run], memoryview]] = []
         while True:
             pid, runs, data = self._read(slot)
+            if runs and pid & _OFFERED:
+                pid, offer, data = pid ^ _OFFERED, data, slot[: size_of(runs)]
+                if not self._accept(offer, runs, data, read_sibling):
+                    continue
             waiting += [(pid, runs, data)] if runs else []
             if runs and not sink.is_ready(pid) and (free := next(spare, None)):
                 slot = free
@@ -324,7 +369,7 @@ class _Connection:
         count, pid = _TRAILER.unpack_from(plain, end)
         table = end - count * _RUN.size
         runs: list[Run] = list(_RUN.iter_unpack(plain[table:end])) if table >= 0 else []
-        if size_of(runs) != table:
+        if table != (_OFFER.size if runs and pid & _OFFERED else size_of(runs)) or size_of(runs) > _PLAIN_LIMIT_BYTES:
             raise StreamBroken("a record of its memory is cut short")
         return pid, runs, plain[:table]
 

@@ -52,7 +52,7 @@ class Reservation(msgspec.Struct, frozen=True):
     """An accepted offer: a guest shim waits 30 seconds for a connection that sends `hello`.
 
     `streamed`: the memory goes by the page stream (`migrated.memory.stream`) and not through CRIU's images.
-    `may_precopy`: rounds of pre-copy may come first.
+    `may_precopy`: rounds of pre-copy may come first.  `takes_offers`: the page stream may have offers.
     """
 
     destination: Destination
@@ -61,3 +61,4 @@ class Reservation(msgspec.Struct, frozen=True):
     root: str
     streamed: bool
     may_precopy: bool = False
+    takes_offers: bool = False

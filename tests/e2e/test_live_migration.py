@@ -17,6 +17,7 @@ import pytest
 from omlab.process import PIPE
 from tests.e2e.conftest import PROGRAMS, ask, start
 from tests.support.fault_lab import held
+from tests.support.forked_data import own_mb
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -141,6 +142,39 @@ def test_the_kernel_finds_all_pages_as_soon_as_the_process_runs(home):
     with start(home, "/tmp/resident", user="om") as process:
         assert [move(home, process, to)["stop_and_copy"] for to in (2, 3)] == ["", ""]
         assert ask(process, "") == "no page was missing, the waiter has the mutex"
+
+
+def test_forked_data_is_sent_once_and_stays_shared_at_home(home):
+    def migrate(pid, to):
+        return json.loads(home.run(["migrate", "--json", pid, str(to)], user="om").stdout)["data"]
+
+    with start(home, PYTHON, "/tmp/forked_data.py", user="om") as parent:
+        pids = [ask(parent, f"{worker} os.getpid()") for worker in range(3)]
+        assert ask(parent, "1 data.move(50 * MB, 0, 9)") == "None"
+        digests, before_mb = [ask(parent, f"{worker} digest()") for worker in range(3)], own_mb(home, parent.pid, *pids)
+        with ThreadPoolExecutor(3) as threads:
+            sent = sorted(report["bytes"] for report in threads.map(migrate, pids, [2, 2, 2]))
+        assert sent[1] < 12 * MB < 80 * MB < sent[2]
+        assert [ask(parent, f"{worker} digest()") for worker in range(3)] == digests
+        digests = [ask(parent, f"{worker} change({worker}) or digest()") for worker in range(3)]
+        assert migrate(pids[0], "home")["rounds"]
+        assert ask(parent, "1 os.getpriority(os.PRIO_USER, 0)") == "0"  # a recall, which has no rounds
+        assert migrate(pids[2], 3)["target"] == 3
+        assert migrate(pids[2], "home")["in_place"]
+        assert [ask(parent, f"{worker} digest()") for worker in range(3)] == digests
+        assert own_mb(home, parent.pid, *pids) < 1.5 * before_mb
+
+
+def test_a_child_that_was_forked_away_gets_none_of_the_pages_that_the_deputy_has_kept(home):
+    with start(home, PYTHON, "/tmp/forked_data.py", user="om") as parent:
+        home.run(["migrate", ask(parent, "0 os.getpid()"), "2"])
+        digest = ask(parent, "0 change(0) or workers.append(fork()) or ask(0, 'digest()')")
+        assert ask(parent, "0 digest()") == digest
+        assert ask(parent, "0 ask(0, 'data.madvise(mmap.MADV_DONTNEED) or digest()')") != digest
+        cleared = ask(parent, "0 ask(0, 'digest()')")
+        assert ask(parent, "0 os.getpriority(os.PRIO_USER, 0)") == "0"
+        assert (ask(parent, "0 digest()"), ask(parent, "0 ask(0, 'digest()')")) == (digest, cleared)
+        assert ask(parent, "0 'Seccomp:\\t0' in open('/proc/self/status').read()") == "True"
 
 
 def refusal(home, process, to):

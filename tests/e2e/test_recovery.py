@@ -17,10 +17,12 @@ from pathlib import Path
 import pytest
 
 from omlab.process import PIPE, TERMINAL, NodeProcess
-from tests.e2e.conftest import PROGRAMS
+from tests.e2e.conftest import PROGRAMS, start
+from tests.e2e.conftest import ask as ask_process
 from tests.support.clusters import ask
 from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
 from tests.support.fault_lab import PYTHON, FaultLab, Mover, held
+from tests.support.forked_data import own_mb
 from tests.support.recovery_lab import (
     FREQUENT,
     Chain,
@@ -410,6 +412,17 @@ def test_the_workers_of_a_pool_are_recovered_in_a_task_and_between_tasks(
             os.write(pool.terminal, b"more tasks\n")
             assert b"[0, 1, 4, 9, 16, 25]" in _read_until(pool.terminal, b"done")
         assert pool.wait() == 0
+
+
+def test_a_recovered_worker_shares_its_unchanged_pages_with_its_parent(lab: FaultLab) -> None:
+    lab.home.path_of("/tmp/forked_data.py").write_bytes((PROGRAMS / "forked_data.py").read_bytes())
+    with start(lab.home, PYTHON, "/tmp/forked_data.py", user="om") as parent:
+        ask(lab.home, "migrate", pid=(pid := int(ask_process(parent, "0 os.getpid()"))), to=2)
+        digest = ask_process(parent, "0 change(0) or digest()")
+        lab.home.wait_for(lambda: not outlook(lab.home, pid)["why_lost"], "its point")
+        crash_guests(lab.host)
+        assert ask_process(parent, "0 digest()") == digest
+        assert own_mb(lab.home, pid) < 50
 
 
 def test_the_user_of_a_stuck_pool_is_told_how_to_end_it(rare: FaultLab) -> None:

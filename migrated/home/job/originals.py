@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass, field
 
+from migrated.core.page_runs import Run
 from migrated.core.stop_state import StopState
 from migrated.deputy.channel import DeputyChannel
 from migrated.deputy.create import Deputy
@@ -22,6 +23,8 @@ class JobDeputies:
     stop_state: StopState = field(default_factory=StopState)
     pending: PendingFilter = field(default_factory=lambda: PendingFilter(()))
     descendants: Descendants = field(default_factory=Descendants)
+    inherited: list[Run] = field(default_factory=list)
+    """The pages that the root shares with its parent since a fork.  Its deputy keeps them."""
     is_root_killed: bool = False
     """Whether the root's deputy has been killed, while those of descendants live on."""
     successor: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)

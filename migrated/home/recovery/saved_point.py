@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
+from migrated.core.page_runs import without
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.ending_signals import Disposition, may_end
 from migrated.core.recovery.treatment import Treatment
@@ -20,6 +21,8 @@ from migrated.home.recovery.page_log import StoredPages
 from migrated.home.recovery.pinned_files import PinnedFiles
 from migrated.home.recovery.point import EndingSignal, RecoveryPoint
 from migrated.home.state import HomeState, HostSession
+from migrated.inplace.deputy_memory import DeputyMemory
+from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.clock import now
 from migrated.linux.syscalls import user_siginfo
 from migrated.ptrace.process_state import BodyState, decode_state
@@ -119,12 +122,19 @@ class SavedPoint(RecoveryPoint):
         with planned_return(self._home, back, with_new_children=True) as planned:
             planned.begin({})
             await self._home.at("home-restoring")
-            for pid, address, data in self.tree.pages.read():
-                planned.restore.write_pages(pid, address, data)
-                await asyncio.sleep(0)
+            await self._write_pages(planned.restore, self.tree.pages)
             self.close()  # the journal may need its room
             await planned.commit()
         return back.needs_shim
+
+    async def _write_pages(self, restore: TreeRestore, pages: StoredPages) -> None:
+        with DeputyMemory(self._home.originals.inherited) as memory:
+            for pid, inherited in memory.begin_last_pass(restore).items():
+                memory.discard(restore.held[pid], without(inherited, pages.valid.get(pid, [])))
+            for pid, address, data in pages.read():
+                for start, part in memory.differing(pid, address, memoryview(data)):
+                    restore.write_pages(pid, start, bytes(part))
+                await asyncio.sleep(0)
 
     def _thawed(self) -> Return:
         """The tree as if it had paused at the point: the logged input is unread, and the logged signals are pending.

@@ -193,7 +193,7 @@ class HomeMoves:
 
     async def _in_place(self, progress: ReportProgress, *, with_new_children: bool) -> MoveReport:
         home, dispatcher = self._home, self._current_dispatcher()
-        with DeputyMemory() as memory:
+        with DeputyMemory(home.originals.inherited) as memory:
             async with resuming_on_failure(dispatcher):
                 rounds = await precopy_back(home, dispatcher, memory, progress)
                 self._current_dispatcher()  # the process may have ended meanwhile
