@@ -39,9 +39,8 @@ class SleepInhibitor:
         self._channel, theirs = socket.socketpair()
         self._channel.setblocking(False)
         with theirs:
-            self._process = await asyncio.create_subprocess_exec(
-                *_COMMAND, *_HOLDER, stdin=theirs, stdout=theirs, stderr=theirs
-            )
+            fd = theirs.fileno()
+            self._process = await asyncio.create_subprocess_exec(*_COMMAND, *_HOLDER, stdin=fd, stdout=fd, stderr=fd)
         try:
             async with asyncio.timeout(_TIMEOUT_S):
                 await _read_until_held(self._channel)
