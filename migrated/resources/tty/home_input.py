@@ -1,7 +1,8 @@
 """Reads the home terminal for a foreground job that is away.  Input may be for the job, its pager or the shell.
 
 A body that is blocked reading gets input at once.  Any other body may be polling, so it gets what no other process has
-read after a moment, unless the job has a pager.  Input that is unread when the body ends is put back.
+read after a moment, unless the job has a pager or is a pool's worker.  Input that is unread when the body ends is put
+back.
 """
 
 from __future__ import annotations
@@ -25,11 +26,19 @@ class HomeTerminalSource(OnDemand):
     """Reads the home terminal; paused at first.  An empty read in canonical mode is a Ctrl-D, not the end.
 
     `in_foreground` is checked before every read, and the source pauses if it is false.  `pids`: the deputies.
+    `is_worker`: whether the job works for a process at home, for which the input is meant.
     """
 
     def __init__(
-        self, relay: int, fd: int, post: Post, in_foreground: Callable[[], bool], pids: Collection[int]
+        self,
+        relay: int,
+        fd: int,
+        post: Post,
+        in_foreground: Callable[[], bool],
+        pids: Collection[int],
+        is_worker: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_worker = is_worker
         self._in_foreground = in_foreground
         self._pids = pids
         self._sent = bytearray()
@@ -76,7 +85,7 @@ class HomeTerminalSource(OnDemand):
             return
         if self._paused or not self._in_foreground():
             self._announce_again()
-        elif has_pager(self.fd, self._pids):
+        elif self._is_worker() or has_pager(self.fd, self._pids):
             self._later(_PAGER_S, self._announce_again)
         else:
             self._send_all()

@@ -111,8 +111,13 @@ class HomeTerminal(HomeSide):
             if not hung_up(relay.fd):
                 relay.attach_sink(Sink(relay.number, reopen_nonblocking(relay.fd, os.O_WRONLY), post))
                 fd = reopen_nonblocking(relay.fd, os.O_RDONLY)
-                relay.source = HomeTerminalSource(relay.number, fd, post, self._job.is_in_foreground, relay.numbers)
+                relay.source = HomeTerminalSource(
+                    relay.number, fd, post, self._job.is_in_foreground, relay.numbers, self._is_worker
+                )
         yield
+
+    def _is_worker(self) -> bool:
+        return self.home.lock_use is not None
 
     def resume(self) -> None:
         relay = self.home.relays.terminal
