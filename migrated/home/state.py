@@ -24,6 +24,7 @@ from migrated.core.processor_history import ProcessorHistory
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
 from migrated.core.recovery.outlook import LossOutlook
+from migrated.core.recovery.task_log import QueueTransfer
 from migrated.core.recovery.terms import NO_RECOVERY, RecoveryTerms
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
@@ -300,6 +301,12 @@ class HomeState:
 
     def void_point(self, why: Reason) -> None:
         self.points.void(why)
+
+    def before_result(self) -> None:
+        self.points.before_result()
+
+    def log_transfer(self, transfer: QueueTransfer) -> None:
+        self.points.log_transfer(transfer)
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         self.events.put_nowait(job)

@@ -414,6 +414,38 @@ def test_the_workers_of_a_pool_are_recovered_in_a_task_and_between_tasks(
         assert pool.wait() == 0
 
 
+@pytest.mark.parametrize("kind", ["pool", slow("executor"), slow("joblib")])
+def test_the_workers_of_a_pool_repeat_their_short_tasks(lab: FaultLab, kind: str) -> None:
+    with _pool_with_workers_away(lab, kind, *AS_IF_WIDE, results="equal") as (pool, workers):
+        _until_tasks_are_logged(lab, workers)
+        crash_guests(lab.host)
+        os.write(pool.terminal, b"enough\n")
+        assert b"True done" in _read_until(pool.terminal, b"done")
+        assert pool.wait() == 0
+
+
+def test_a_worker_stops_if_a_repeated_task_gives_another_result(lab: FaultLab) -> None:
+    with _pool_with_workers_away(lab, "pool", *AS_IF_WIDE, results="random") as (pool, workers):
+        _until_tasks_are_logged(lab, workers)
+        crash_guests(lab.host)
+        assert b"whole pool is stuck" in _read_until(pool.terminal, b"kill -9 -%d" % pool.pid)
+        os.write(pool.terminal, b"enough\n")
+
+        def has_gone_on() -> bool:
+            lab.home.run(["pkill", "-CONT", "--runstates=T", f"--parent={pool.pid}"], user="om", check=False)
+            return pool.poll() is not None
+
+        lab.home.wait_for(has_gone_on, "the end of the pool")
+        assert b"True done" in _read_until(pool.terminal, b"done")
+
+
+def _until_tasks_are_logged(lab: FaultLab, workers: list[int]) -> None:
+    def have_old_points() -> bool:
+        return all((outlook(lab.home, pid)["repeat_s"] or 0) > 0.3 for pid in workers)
+
+    lab.home.wait_for(have_old_points, "their points")
+
+
 def test_a_recovered_worker_shares_its_unchanged_pages_with_its_parent(lab: FaultLab) -> None:
     lab.home.path_of("/tmp/forked_data.py").write_bytes((PROGRAMS / "forked_data.py").read_bytes())
     with start(lab.home, PYTHON, "/tmp/forked_data.py", user="om") as parent:
@@ -438,9 +470,13 @@ def test_the_user_of_a_stuck_pool_is_told_how_to_end_it(rare: FaultLab) -> None:
 
 
 @contextlib.contextmanager
-def _pool_with_workers_away(lab: FaultLab, kind: str, *prefix: str) -> Iterator[tuple[NodeProcess, list[int]]]:
-    lab.home.path_of("/tmp/long_task.py").write_bytes((PROGRAMS / "long_task.py").read_bytes())
-    argv = [*prefix, PYTHON, "/tmp/long_task.py", kind]
+def _pool_with_workers_away(
+    lab: FaultLab, kind: str, *prefix: str, results: str = ""
+) -> Iterator[tuple[NodeProcess, list[int]]]:
+    """With `results`, the tasks are short."""
+    for name in ("long_task.py", "short_tasks.py"):
+        lab.home.path_of(f"/tmp/{name}").write_bytes((PROGRAMS / name).read_bytes())
+    argv = [*prefix, PYTHON, "/tmp/short_tasks.py" if results else "/tmp/long_task.py", kind, results]
     with lab.home.popen(argv, user="om", stdin=TERMINAL, stdout=TERMINAL, stderr=TERMINAL) as pool:
         workers = [int(pid) for pid in re.findall(rb"\d+", _read_until(pool.terminal, b"."))]
         for pid in workers:

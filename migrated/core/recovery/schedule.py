@@ -43,6 +43,11 @@ class PointSchedule:
             return now_s - self._quiet_since_s >= self._cost_s
         return is_wanted or now_s - point_s >= self._terms.interval_s
 
+    @property
+    def cost_s(self) -> float:
+        """How long a point is expected to take."""
+        return self._cost_s
+
     def is_allowed(self, at_s: float) -> bool:
         """Whether a point could be due at this time."""
         return at_s >= self._allowed_s

@@ -18,6 +18,7 @@ from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.held_output import HeldOutput
 from migrated.core.recovery.outlook import LossOutlook
 from migrated.core.recovery.schedule import PointSchedule, expected_cost_s
+from migrated.core.recovery.task_log import QueueTransfer, TaskLog
 from migrated.core.recovery.terms import RecoveryTerms, chosen_terms
 from migrated.core.recovery.treatment import Treatment
 from migrated.core.recovery.validity import PointValidity
@@ -64,6 +65,7 @@ class PointLedger:
         self.wanted = asyncio.Event()
         self.young_until_s = -math.inf
         """Until this time the job is cheaper to repeat than to wait for."""
+        self.tasks = TaskLog()
         self._relays = relays
         self._validity = PointValidity[RecoveryPoint](None if terms.is_on else WhyLost.RECOVERY_OFF())
         self._held = HeldOutput[_Held]()
@@ -79,6 +81,7 @@ class PointLedger:
     ) -> None:
         """The body is about to run at the other end of `link`.  For a `first` point, the undo log must have begun."""
         self.leave(WhyLost.NO_POINT_YET())
+        self.tasks = TaskLog()
         self._stay = _Stay(link, undo, job, PointSchedule(self.terms, now(), expected_cost_s(rss_bytes)))
         link.on_post = partial(self._sent, link)
         if first is not None:
@@ -156,9 +159,24 @@ class PointLedger:
     def is_due(self) -> bool:
         """Whether to take a point now."""
         point, schedule = self.point, self.schedule
+        if schedule is None:
+            return False
         is_wanted = point is not None and (self._held.wants_point(now()) or point.is_filling_up or self.is_inexact)
-        taken_s = None if point is None else self.taken_s
-        return schedule is not None and schedule.is_due(now(), taken_s, is_wanted=is_wanted)
+        is_wanted |= self.tasks.wants_point(now(), schedule.cost_s)
+        return schedule.is_due(now(), None if point is None else self.taken_s, is_wanted=is_wanted)
+
+    def before_result(self) -> None:
+        """A worker is about to deliver a result.  Its reader may rely on the files and output of the task."""
+        if self._stay is not None and (self._held or self._stay.undo.has_changes(self._stay.job)):
+            self.void(WhyLost.VOID_OUTPUT())
+
+    def log_transfer(self, transfer: QueueTransfer) -> None:
+        """A worker has just taken a task or delivered a result."""
+        is_logged = self.tasks.add(transfer, now())
+        if self.point is None:
+            self.tasks.begin()
+        if not transfer.mailbox or (self.point is not None and not is_logged):
+            self.void(WhyLost.VOID_OUTPUT() if transfer.is_result else WhyLost.VOID_INPUT())
 
     def void(self, why: Reason) -> None:
         """Call this before an effect that cannot be taken back.  Passes the held output on."""
@@ -211,6 +229,7 @@ class PointLedger:
             old.close()
             self._stay.schedule.note_end(now(), now() - self.taken_s)
         self._validity.begin(point, now())
+        self.tasks.begin()
         self._release()
 
     # A recovery.

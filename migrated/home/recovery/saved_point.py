@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import mmap
 import signal
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
+from migrated.core.errors import InPlaceRestoreFailed
 from migrated.core.page_runs import without
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recovery.ending_signals import Disposition, may_end
+from migrated.core.recovery.task_log import MAILBOX, MAILBOX_MARK
 from migrated.core.recovery.treatment import Treatment
+from migrated.core.x86 import WORD, Call
 from migrated.home.descendants import is_ours
 from migrated.home.migrate_back import planned_return
 from migrated.home.recovery.obstacles import NoPoint, as_return, check_restore
@@ -26,6 +30,7 @@ from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.clock import now
 from migrated.linux.syscalls import user_siginfo
 from migrated.ptrace.process_state import BodyState, decode_state
+from migrated.ptrace.tracee import Tracee
 from migrated.relay.messages import Data
 from migrated.resources.interface.return_side import Return
 from migrated.wire.messages import REMOTE_CHILDREN, Captured, Message, Signal
@@ -123,6 +128,8 @@ class SavedPoint(RecoveryPoint):
             planned.begin({})
             await self._home.at("home-restoring")
             await self._write_pages(planned.restore, self.tree.pages)
+            if self._home.points.tasks:
+                self._give_tasks(planned.restore.held[self._home.pid])
             self.close()  # the journal may need its room
             await planned.commit()
         return back.needs_shim
@@ -135,6 +142,16 @@ class SavedPoint(RecoveryPoint):
                 for start, part in memory.differing(pid, address, memoryview(data)):
                     restore.write_pages(pid, start, bytes(part))
                 await asyncio.sleep(0)
+
+    def _give_tasks(self, main: Tracee) -> None:
+        tasks, terms = self._home.points.tasks, self._home.points.terms
+        mark, previous = MAILBOX.unpack(main.read(tasks.mailbox, MAILBOX.size))
+        if mark != MAILBOX_MARK:
+            raise InPlaceRestoreFailed(main.tid, "it cannot repeat its tasks")
+        log = tasks.encode(previous, main.tid, may_differ=terms.may_be_inexact)
+        kind = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
+        main.write(address := main.call(Call.MMAP, 0, len(log), *kind, WORD, 0), log)
+        main.write(tasks.mailbox, MAILBOX.pack(mark, address))
 
     def _thawed(self) -> Return:
         """The tree as if it had paused at the point: the logged input is unread, and the logged signals are pending.

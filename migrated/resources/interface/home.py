@@ -10,6 +10,7 @@ from typing import Protocol
 
 from migrated.core.lock_use import LockUse
 from migrated.core.recall import Cause
+from migrated.core.recovery.task_log import QueueTransfer
 from migrated.deputy.channel import ForwardedSignal
 from migrated.deputy.create import Deputy
 from migrated.linux.credentials import Credentials
@@ -168,6 +169,12 @@ class Home(Protocol):
 
     def void_point(self, why: Reason) -> None:
         """Give up the tree's recovery point."""
+
+    def before_result(self) -> None:
+        """Give up the recovery point unless the task whose result is about to be delivered could be repeated."""
+
+    def log_transfer(self, transfer: QueueTransfer) -> None:
+        """Keep what a recovery needs to repeat a transfer that has just been made, or give up the point."""
 
     def defer(self, job: Callable[[], Awaitable[None]]) -> None:
         """Run `job` in sequence with the body's stops and its exit.  If a move interrupts it, it is run again."""

@@ -38,6 +38,7 @@ from migrated.resources.semaphores.messages import (
     PipeData,
     PipeWanted,
     QueueCall,
+    QueueOperation,
     QueueOutcome,
     QueueResult,
     SemaphoreCall,
@@ -136,6 +137,8 @@ class HomeSemaphores(HomeSide):
             case SemaphoreCall(thread=thread):  # the thread asks again, if that copy ever runs again
                 session.link.post(SemaphoreResult(thread, -errno.ESRCH))
             case QueueCall() if is_current and len(self._tasks) < _CALLS_MAX:
+                if message.operation is QueueOperation.PUT:
+                    self.home.before_result()
                 self._spawn(self._serve_queue(message, session), "queue")
             case QueueCall(thread=thread):
                 session.link.post(QueueResult(thread, QueueOutcome.UNSERVED))

@@ -141,7 +141,8 @@ class QueueOutcome(enum.IntEnum):
 class QueueCall(Message, tag="QueueCall"):
     """From the host: under the semaphore `lock`, write `data` to a pipe, or read a message of at most `size_bytes`.
 
-    `counter`: a semaphore to post for the message that is read.  `cpu_s`: as in SemaphoreCall.
+    `counter`: a semaphore to post for the message that is read.  `cpu_s`: as in SemaphoreCall.  `fd`, `mailbox`: as in
+    QueueTransfer.
     """
 
     is_observable = True
@@ -153,11 +154,13 @@ class QueueCall(Message, tag="QueueCall"):
     size_bytes: Annotated[int, msgspec.Meta(le=MESSAGE_BYTES_MAX)]
     data: bytes
     cpu_s: float | None
+    fd: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)] = 0
+    mailbox: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)] = 0
 
     @property
     def is_harmless(self) -> bool:
-        """Home voids the point before it reads."""
-        return self.operation is QueueOperation.GET
+        """Home logs the transfer, or voids the point."""
+        return self.operation is not QueueOperation.TRY_GET
 
 
 class QueueResult(Message, tag="QueueResult"):
@@ -165,12 +168,9 @@ class QueueResult(Message, tag="QueueResult"):
 
     delivery = Delivery.URGENT
     is_observable = True
+    is_harmless = True
     thread: int
     outcome: QueueOutcome
     count: Annotated[int, msgspec.Meta(ge=0)] = 0
     data: bytes = b""
     outdated: list[int] = []
-
-    @property
-    def is_harmless(self) -> bool:
-        return not self.count

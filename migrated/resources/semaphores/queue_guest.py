@@ -82,7 +82,10 @@ class GuestQueues(PendingSyscalls):
             return None
         operation = QueueOperation(call.words[1])
         data = request.message() if operation is QueueOperation.PUT else b""
-        return QueueCall(call.tid, operation, lock, relay, counter, request.size_bytes, data, self._cpu_s())
+        asked = QueueCall(call.tid, operation, lock, relay, counter, request.size_bytes, data, self._cpu_s())
+        if call.tid == self._guest.body:  # several threads would not repeat their calls in the same order
+            asked.fd, asked.mailbox = request.fd, request.mailbox()
+        return asked
 
     async def _ask_home(self, asked: QueueCall, lock_address: int) -> QueueResult:
         for pipe in self._pipes.values():

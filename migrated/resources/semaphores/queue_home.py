@@ -3,6 +3,8 @@
 A message is a length of four bytes, big-endian, and so many bytes.  The thread that has asked can neither handle a
 signal nor move meanwhile, so every wait here is short.  If a message is not complete in time, the thread gets the lock
 and transfers the rest by itself.
+
+A transfer that needs no wait is logged for a recovery.  Any other voids the recovery point.
 """
 
 from __future__ import annotations
@@ -10,10 +12,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from migrated.core.reasons.losing import WhyLost
+from migrated.core.recovery.task_log import QueueTransfer
 from migrated.linux.poll import readable, until_readable, until_writable
 from migrated.relay.reopen import read_nonblocking
 from migrated.resources.interface.home import Home, Session
@@ -23,10 +26,36 @@ from migrated.resources.semaphores.semaphore import Semaphore
 
 _LENGTH_BYTES: Final = 4
 _READ_BYTES: Final = 64 << 10
+_LOGGED_BYTES_MAX: Final = 64 << 10
 _EMPTY_S: Final = 0.02
 """How long a `get` waits here for a message.  After that its thread sleeps on the host."""
 _TRANSFER_S: Final = 1.0
 """How long a `put` waits for its turn, and how long a message may take."""
+
+
+class _Transfer:
+    """What one call means for the recovery point.  No recovery can begin between two steps that have no wait."""
+
+    def __init__(self, call: QueueCall, home: Home, session: Session) -> None:
+        self._call, self._home, self._session = call, home, session
+        self._is_result = call.operation is QueueOperation.PUT
+
+    @property
+    def may_begin(self) -> bool:
+        """False if the body has been given up, and may be recovered."""
+        return not self._session.link.is_closed
+
+    def void_point(self) -> None:
+        """Call this before a wait within a message."""
+        self._home.void_point(WhyLost.VOID_OUTPUT() if self._is_result else WhyLost.VOID_INPUT())
+
+    def end(self, data: bytearray | memoryview, *, is_whole: bool) -> None:
+        """`data` has been read or written."""
+        if is_whole and len(data) <= _LOGGED_BYTES_MAX:
+            call = self._call
+            self._home.log_transfer(QueueTransfer(call.mailbox, self._is_result, call.fd, bytes(data[_LENGTH_BYTES:])))
+        elif data:
+            self.void_point()
 
 
 async def perform(
@@ -42,21 +71,18 @@ async def perform(
     if not is_valid or lock is None or relay is None or relay.descriptor.kind != "pipe" or relay.packets:
         return QueueResult(call.thread, QueueOutcome.UNSERVED)
 
-    def may_read() -> bool:
-        home.void_point(WhyLost.VOID_INPUT())
-        return not session.link.is_closed  # otherwise the body has been given up, and may be recovered
-
+    transfer = _Transfer(call, home, session)
     if call.operation is QueueOperation.PUT:
         # What the task has printed comes before its result.
         if await home.relays.written(_TRANSFER_S) and relay.sink is not None and relay.sink.fd >= 0:
             with open(os.dup(relay.sink.fd), "wb", buffering=0) as pipe:
-                return await _put(call, lock, pipe.fileno())
+                return await _put(call, lock, pipe.fileno(), transfer)
     elif isinstance(source := relay.source, GuardedSource) and not source.ended:
         with open(os.dup(source.fd), "rb", buffering=0) as pipe:
             if is_idle and not readable([pipe.fileno()], 0):
                 result = QueueResult(call.thread, QueueOutcome.EMPTY)
             else:
-                result = await _get(call, lock, pipe.fileno(), may_read)
+                result = await _get(call, lock, pipe.fileno(), transfer)
         if result.outcome is QueueOutcome.DONE and call.counter is not None:
             semaphores[call.counter].post()
         elif result.outcome is QueueOutcome.EMPTY:
@@ -65,7 +91,7 @@ async def perform(
     return QueueResult(call.thread, QueueOutcome.UNSERVED)
 
 
-async def _get(call: QueueCall, lock: Semaphore, fd: int, may_read: Callable[[], bool]) -> QueueResult:
+async def _get(call: QueueCall, lock: Semaphore, fd: int, transfer: _Transfer) -> QueueResult:
     try:
         async with asyncio.timeout(_EMPTY_S if call.operation is QueueOperation.GET else 0):
             await _lock_when_readable(lock, fd)
@@ -74,9 +100,10 @@ async def _get(call: QueueCall, lock: Semaphore, fd: int, may_read: Callable[[],
     data, is_whole = bytearray(), False
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_TRANSFER_S):
-            if may_read() and await _read_up_to(_LENGTH_BYTES, fd, data):
+            if transfer.may_begin and await _read_up_to(_LENGTH_BYTES, fd, data, transfer):
                 size_bytes = _LENGTH_BYTES + int.from_bytes(data, "big")
-                is_whole = size_bytes <= call.size_bytes and await _read_up_to(size_bytes, fd, data)
+                is_whole = size_bytes <= call.size_bytes and await _read_up_to(size_bytes, fd, data, transfer)
+    transfer.end(data, is_whole=is_whole)
     return QueueResult(call.thread, _conclude(lock, len(data), is_whole=is_whole), len(data), bytes(data))
 
 
@@ -91,7 +118,7 @@ async def _lock_when_readable(lock: Semaphore, fd: int) -> None:
         lock.post()
 
 
-async def _read_up_to(size_bytes: int, fd: int, data: bytearray) -> bool:
+async def _read_up_to(size_bytes: int, fd: int, data: bytearray, transfer: _Transfer) -> bool:
     """Extend `data` to this size.  Returns False at end of file."""
     while len(data) < size_bytes:
         try:
@@ -99,11 +126,12 @@ async def _read_up_to(size_bytes: int, fd: int, data: bytearray) -> bool:
                 return False
             data += part
         except BlockingIOError:
+            transfer.void_point()
             await until_readable(fd)
     return True
 
 
-async def _put(call: QueueCall, lock: Semaphore, fd: int) -> QueueResult:
+async def _put(call: QueueCall, lock: Semaphore, fd: int, transfer: _Transfer) -> QueueResult:
     try:
         async with asyncio.timeout(_TRANSFER_S):
             await lock.acquire()
@@ -112,11 +140,13 @@ async def _put(call: QueueCall, lock: Semaphore, fd: int) -> QueueResult:
     data, count = memoryview(call.data), 0
     with contextlib.suppress(TimeoutError, BrokenPipeError):  # the thread's own write then waits, or fails
         async with asyncio.timeout(_TRANSFER_S):
-            while count < len(data):
+            while count < len(data) and (count or transfer.may_begin):
                 try:
                     count += os.write(fd, data[count:])
                 except BlockingIOError:
+                    transfer.void_point()
                     await until_writable(fd)
+    transfer.end(data[:count], is_whole=count == len(data))
     return QueueResult(call.thread, _conclude(lock, count, is_whole=count == len(data)), count)
 
 

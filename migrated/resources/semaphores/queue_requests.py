@@ -1,16 +1,18 @@
 """A thread's request for a whole `get` or `put` of a queue, as it lies in that thread's memory on the host.
 
-moscmd/wide_tools/python/openmosix_queues.py makes the request, by getsid(SEMAPHORE_PID, operation, lock, request).  A
-job keeps that module across upgrades, so the layout never changes.
+moscmd/wide_tools/python/openmosix_queues.py makes the request, by getsid(SEMAPHORE_PID, operation, lock, request,
+mailbox).  A job keeps that module across upgrades, so the layout never changes.
 """
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import struct
 from typing import Final
 
+from migrated.core.recovery.task_log import MAILBOX, MAILBOX_MARK
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.resources.semaphores.messages import MESSAGE_BYTES_MAX, QueueResult
 
@@ -28,14 +30,22 @@ class QueueRequest:
 
     def __init__(self, call: InterceptedCall, memory: int) -> None:
         self._memory, self._address = memory, call.words[3]
-        fd, self.counter, self._buffer, self.size_bytes = _ASKED.unpack(self._read(self._address, _ASKED.size))
+        self._mailbox = call.words[4]
+        self.fd, self.counter, self._buffer, self.size_bytes = _ASKED.unpack(self._read(self._address, _ASKED.size))
         if self.size_bytes > MESSAGE_BYTES_MAX or self._buffer >> 62:
             raise OSError(errno.EINVAL, "the buffer of a queue's request is invalid")
-        self.pipe = os.readlink(f"/proc/{call.tid}/fd/{fd}")
+        self.pipe = os.readlink(f"/proc/{call.tid}/fd/{self.fd}")
 
     def message(self) -> bytes:
         """What the thread wants to put."""
         return self._read(self._buffer, self.size_bytes)
+
+    def mailbox(self) -> int:
+        """The address at which the process looks for a `TaskLog`; 0 if it does not."""
+        with contextlib.suppress(OSError):
+            if MAILBOX.unpack(self._read(self._mailbox, MAILBOX.size))[0] == MAILBOX_MARK:
+                return self._mailbox
+        return 0
 
     def complete(self, result: QueueResult) -> None:
         """Give the thread home's answer."""

@@ -3,6 +3,7 @@
 The library's own methods take a lock, use a pipe and release the lock.  Away from home, each of these steps crosses the
 network while the whole pool waits.  The methods here describe the queue to the guest shim in one system call instead.
 They call the library's methods at home, and whenever the shims do not serve the call.
+A worker that is recovered after the loss of its host first repeats the calls that it has made since its recovery point.
 
 The other half is migrated/resources/semaphores/queue_requests.py; see also docs/dev/resources.md.
 """
@@ -15,6 +16,9 @@ import functools
 import io
 import mmap
 import os
+import signal
+import struct
+from collections import defaultdict, deque
 from multiprocessing.connection import Connection
 from multiprocessing.reduction import ForkingPickler
 from queue import Empty
@@ -37,6 +41,11 @@ _MARK, _MARK_OFFSET, _WAKES_OFFSET = 0x53456D6F, 8, 32
 _LONGEST_SLEEP_S = 3600.0
 _KEPT = "_openmosix_kept"
 """The attribute of a queue that has, by PID, the messages which arrived together with an exception."""
+_DIFFERENT = (
+    "openMosix: process {pid} has repeated a task after the loss of its host, with another result than before."
+    " It is stopped, and its whole pool is stuck. To go on with the delivered results: kill -CONT {pid}."
+    " To end the pool: kill -9 -{group}\n"
+)
 
 _libc = ctypes.CDLL(None)
 _word_at = ctypes.c_uint32.from_address
@@ -46,6 +55,54 @@ class _Request(ctypes.Structure):
     """The guest shim fills in the last two fields.  Unlike a return value, they survive an exception."""
 
     _fields_ = [(name, ctypes.c_uint64) for name in ("fd", "counter", "buffer", "size", "outcome", "count")]
+
+
+class _Repeats:
+    """The messages that a recovered worker has already taken or delivered; see migrated/core/recovery/task_log.py."""
+
+    _HEAD, _ENTRY = struct.Struct("=4Q"), struct.Struct("=3I")
+
+    def __init__(self) -> None:
+        self.mailbox = (ctypes.c_uint64 * 2)(0x6F4D5461736B4C67, 0)
+        self._read_up_to = 0
+        self._may_differ = False
+        self._messages: dict[tuple[int, bool, int], deque[bytes]] = defaultdict(deque)
+
+    def take(self, is_result: bool, connection: Any) -> bytes | None:
+        """The next logged task or result of this queue, if any."""
+        if (latest := self.mailbox[1]) != self._read_up_to:
+            self._read(latest)
+            self._read_up_to = latest
+        if not self._messages or type(connection) is not Connection or connection.closed:
+            return None
+        messages = self._messages.get((os.getpid(), is_result, connection.fileno()))
+        return messages.popleft() if messages else None
+
+    def is_pending(self) -> bool:
+        """Whether `take` may have a message."""
+        return self.mailbox[1] != self._read_up_to or any(self._messages.values())
+
+    def is_delivered(self, payload: memoryview, writer: Any) -> bool:
+        """Whether this result was delivered before the recovery.  Stops the process if that was another result."""
+        delivered = self.take(True, writer)
+        if delivered is not None and delivered != payload and not self._may_differ:
+            with contextlib.suppress(OSError):
+                os.write(2, _DIFFERENT.format(pid=os.getpid(), group=os.getpgrp()).encode())
+            os.kill(os.getpid(), signal.SIGSTOP)
+            self._may_differ = True
+        return delivered is not None
+
+    def _read(self, address: int) -> None:
+        previous, size, pid, self._may_differ = self._HEAD.unpack(ctypes.string_at(address, self._HEAD.size))
+        if previous != self._read_up_to:
+            self._read(previous)
+        entries = io.BytesIO(ctypes.string_at(address + self._HEAD.size, size))
+        while head := entries.read(self._ENTRY.size):
+            is_result, fd, length = self._ENTRY.unpack(head)
+            self._messages[pid, bool(is_result), fd].append(entries.read(length))
+
+
+_repeats = _Repeats()
 
 
 def adapt(module: ModuleType) -> None:
@@ -59,7 +116,7 @@ def adapt(module: ModuleType) -> None:
 def _simple_put(original: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(original)
     def put(self: Any, obj: object) -> None:
-        if not _is_remote(self._wlock, self._writer):
+        if not (_is_remote(self._wlock, self._writer) or (self._wlock is not None and _repeats.is_pending())):
             return original(self, obj)
         # Without a lock, as on Windows, the library only pickles the object and passes it to the writer.
         writer = SimpleNamespace(send_bytes=functools.partial(_send, self))
@@ -97,8 +154,10 @@ def _is_remote(lock: Any, connection: Any) -> bool:
 
 
 def _send(queue: Any, payload: memoryview) -> None:
+    if _repeats.is_delivered(payload, queue._writer):
+        return
     request = _Request(queue._writer.fileno(), size=_LENGTH_BYTES + len(payload))
-    if request.size <= MESSAGE_BYTES_MAX:
+    if request.size <= MESSAGE_BYTES_MAX and _is_remote(queue._wlock, queue._writer):
         message = bytearray(len(payload).to_bytes(_LENGTH_BYTES, "big")) + payload
         try:
             _ask(PUT, queue._wlock, request, message)
@@ -106,7 +165,7 @@ def _send(queue: Any, payload: memoryview) -> None:
                 queue._writer._send(memoryview(message)[request.count :])
         finally:
             _release_if_begun(queue._wlock, request)
-    if request.outcome == UNSERVED:
+    if request.outcome == UNSERVED and not _repeats.is_delivered(payload, queue._writer):  # a recovery since the start
         with queue._wlock:
             queue._writer.send_bytes(payload)
 
@@ -116,6 +175,13 @@ def _receive(queue: Any, counter: Any, deadline: float | None) -> bytes | None:
     if hasattr(queue, _KEPT):
         with contextlib.suppress(LookupError):
             return bytes(getattr(queue, _KEPT)[os.getpid()].pop(0))
+    message = _repeats.take(False, queue._reader)
+    if message is None:
+        message = _receive_from_home(queue, counter, deadline)
+    return _repeats.take(False, queue._reader) if message is None else message  # a recovery since the start
+
+
+def _receive_from_home(queue: Any, counter: Any, deadline: float | None) -> bytes | None:
     while _is_remote(queue._rlock, queue._reader):
         wakes = queue._rlock._semlock.handle + _WAKES_OFFSET
         seen = _word_at(wakes).value
@@ -169,7 +235,8 @@ def _receive_rest(reader: Any, beginning: bytes) -> bytes:
 def _ask(operation: int, lock: Any, request: _Request, buffer: bytearray | mmap.mmap) -> None:
     """At home, and on a host of an earlier release, the call fails and leaves the outcome UNSERVED."""
     request.buffer = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
-    _system_call(_GETSID, SEMAPHORE_PID, operation, lock._semlock.handle, ctypes.addressof(request))
+    addresses = lock._semlock.handle, ctypes.addressof(request), ctypes.addressof(_repeats.mailbox)
+    _system_call(_GETSID, SEMAPHORE_PID, operation, *addresses)
 
 
 def _release_if_begun(lock: Any, request: _Request) -> None:

@@ -167,18 +167,25 @@ def _adapt_local_cluster(module: ModuleType) -> None:
         _wrap(module.LocalCluster, "__init__", start)
 
 
+_QUEUES = "openmosix_queues"
+
+
 def _adapt_queues(module: ModuleType) -> None:
     """The adapter relies on private names of multiprocessing, so it is used only with releases that have them."""
-    from importlib.util import module_from_spec, spec_from_file_location
-
     if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 15):
-        spec: Any = spec_from_file_location("openmosix_queues", f"{os.path.dirname(__file__)}/openmosix_queues.py")
-        adapter = module_from_spec(spec)
         try:
-            spec.loader.exec_module(adapter)
+            adapter = sys.modules.get(_QUEUES) or _load_queues()  # all kinds of queue share one log of tasks
         except ImportError:  # a Python that was built without ctypes
             return
         adapter.adapt(module)
+
+
+def _load_queues() -> ModuleType:
+    from importlib.util import module_from_spec, spec_from_file_location
+
+    spec: Any = spec_from_file_location(_QUEUES, f"{os.path.dirname(__file__)}/{_QUEUES}.py")
+    spec.loader.exec_module(adapter := module_from_spec(spec))
+    return sys.modules.setdefault(_QUEUES, adapter)
 
 
 _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
