@@ -26,6 +26,7 @@ ROUNDS = {
             BatchPlan("append", PLACED),
             BatchPlan("table", PLACED),
             BatchPlan("descriptor", ("placed", "placed")),
+            BatchPlan("pool", MOVED),
         ),
         (
             Step(0.1, "cut"),
@@ -51,6 +52,7 @@ ROUNDS = {
             BatchPlan("pipe", PLACED),
             BatchPlan("list", MOVED),
             BatchPlan("private", PLACED),
+            BatchPlan("pool", MOVED),
         ),
         (Step(0.4, "cp", 0), Step(0.5, "crash"), Step(1.0, "return")),
     ),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
+import shlex
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -19,8 +20,10 @@ from tests.soak.batches.kinds import ITEMS, KINDS, WORKERS, Entry, owner_of
 from tests.soak.batches.oracle import NOT_STARTED, Exit, Look, Seen
 from tests.soak.batches.plans import BatchPlan
 from tests.support.clusters import ask
+from tests.support.fault_lab import PYTHON
+from tests.support.wide_python import AS_IF_WIDE
 
-WORKER = Path(__file__).with_name("worker.pl")
+WORKER, POOL = Path(__file__).with_name("worker.pl"), Path(__file__).with_name("pool.py")
 _KILLED = 128 + signal.SIGKILL, 128 + signal.SIGTERM
 _RUNS_MAX = 9
 """So that rows have one length, and a reader cannot get parts of two."""
@@ -52,7 +55,8 @@ class RunningBatch:
         """Keeps a look from overlapping a rerun, and the batch from seeming done between an exit and its rerun."""
         self._top.mkdir(parents=True)
         os.chown(self._top, ORDINARY_UID, -1)
-        (self._top / WORKER.name).write_bytes(WORKER.read_bytes())
+        for program in (WORKER, POOL):
+            (self._top / program.name).write_bytes(program.read_bytes())
         write_files(self._top / "files", self.kind.first_files, ORDINARY_UID)
         self._shell = home.popen(["bash"], user=ORDINARY_USER, directory=self._directory, stdin=PIPE, stdout=PIPE)
         self._type("umask 022; set -o pipefail; exec 4>&1 > /dev/null")
@@ -69,11 +73,15 @@ class RunningBatch:
 
     def _start(self, worker: str, way: str, pause_s: float) -> None:
         with self._lock:
-            self.runs.append(WorkerRun(worker, way))
+            is_pool = self.kind.name == "pool"
+            self.runs.append(WorkerRun(worker, "moved" if is_pool and way == "placed" else way))
             index, number = len(self.runs) - 1, sum(run.worker == worker for run in self.runs)
             program = f"perl ../{WORKER.name} {self.kind.name} {worker} {number} {ITEMS} {pause_s and f'{pause_s:.2f}'}"
             prefix = f"mosrun -F -{self._host}" if way == "placed" else ""
             job = f"(echo pid {index} $BASHPID >&4; exec {prefix} {program} 2>&4 3>&- 4>&-)"
+            if is_pool:
+                program = f"{PYTHON} ../{POOL.name} {index} {worker} {number} {ITEMS} {pause_s}"
+                job = f"(exec {shlex.join(AS_IF_WIDE)} {program} 2>&4 3>&- 4>&-)"
             self._type(f"{{ {job} {self.kind.redirection.format(worker)}; echo exit {index} $? >&4; }} < /dev/null &")
 
     def _type(self, command: str) -> None:

@@ -51,6 +51,7 @@ KINDS = {
         BatchKind("append", ">> out.csv", shared="out.csv", watched="out.csv"),
         BatchKind("descriptor", ">&3", shared="out.csv", watched="out.csv"),
         BatchKind("pipe", "| cat >> out.csv", shared="out.csv", watched="out.csv"),
+        BatchKind("pool", ">> out.csv", shared="out.csv", watched="out.csv"),
         BatchKind("table", "> {}.out"),
         BatchKind("list", before={"out": _DIRECTORY}, shared="done.txt", watched="done.txt"),
         BatchKind("folder", before={"out": _DIRECTORY}, watched="out/a/a-01"),
