@@ -1,9 +1,10 @@
 """What a second node does for Python's process pools, beside a running dask.
 
-    python bench/pools.py [CASE...] [--kinds KIND...] [--ways WAY...] [--rounds N] [--short] [--gigabit]
+    python bench/pools.py [CASE...] [--kinds KIND...] [--ways WAY...] [--rounds N] [--short] [--gigabit] [--write]
 
-A CASE is the beginning of the names in --list.  In the cases `balanced/`, the daemons have default settings and decide
-by themselves; the time includes the pool's start and its moves.  In the others, workers are moved by hand beforehand.
+A CASE is the beginning of the names in --list.  In the cases `balanced/` and `steady/`, the daemons have default
+settings and decide by themselves; the time includes the pool's start and its moves.  In the others, workers are moved
+by hand beforehand.
 
 Each case runs at home, and then in each way: `plain`, under `mosrun --wide`, and on dask with half of its workers on
 each node.  Home has one core, and the hosts share another.  Every run has new daemons, which know nothing of the
@@ -19,13 +20,14 @@ import os
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench import pools_job, rig
+from bench.page import write_table
 from bench.spread_jobs import PYTHON
 from omlab.cluster import Cluster
 from omlab.node import Node
@@ -50,12 +52,16 @@ class Tasks(NamedTuple):
 
 
 class Case(NamedTuple):
-    """`moved`: the workers that are moved by hand; None leaves that to the balancer."""
+    """`moved`: the workers that are moved by hand; None leaves that to the balancer.
+
+    `shown`: the field of `Measured` that the manual gives instead of the speed-up.
+    """
 
     phases: list[Tasks]
     moved: int | None = None
     workers: int = 4
     hosts: int = 1
+    shown: str = ""
 
 
 class Measured(NamedTuple):
@@ -80,17 +86,17 @@ CASES = {
     "away/10ms-1kB": Case([lasting(6, 0.01, KB)], moved=2),
     "away/100ms-1kB": Case([lasting(8, 0.1, KB)], moved=2),
     "away/100ms-1MB": Case([lasting(8, 0.1, MB)], moved=2),
-    "rate": Case([Tasks(2000, 0.001, KB, "sleep")], moved=6, workers=8),
+    "rate": Case([Tasks(2000, 0.001, KB, "sleep")], moved=6, workers=8, shown="tasks_per_s"),
     "cost/1kB": Case([Tasks(400, 0, KB)], moved=2, workers=2),
     "cost/1MB": Case([Tasks(80, 0, MB)], moved=2, workers=2),
-    "4x16": Case([Tasks(3200, 0.2, KB, "sleep")], moved=48, workers=64, hosts=3),
+    "4x16": Case([Tasks(3200, 0.2, KB, "sleep")], moved=48, workers=64, hosts=3, shown="busy"),
     "balanced/whole": Case([Tasks(32, 0.3125, KB)]),
     "balanced/change-1ms": Case([lasting(6, 0.25, KB), lasting(14, 0.001, KB)]),
     "balanced/change-10MB": Case([lasting(6, 0.25, KB), lasting(14, 0.01, 10 * MB)]),
     **{
-        f"balanced/{size}-{task_ms:g}ms": Case([lasting(20, task_ms / 1000, size_bytes)])
+        f"steady/{size}-{task_ms:g}ms": Case([lasting(20, task_ms / 1000, size_bytes)])
         for size, size_bytes in (("100B", 100), ("1MB", MB), ("10MB", 10 * MB))
-        for task_ms in (0.1, 1, 10, 30, 100, 1000)
+        for task_ms in (0.1, 10, 100, 1000)
     },
 }
 RunTasks = Callable[[Tasks], list[tuple[int, int]]]
@@ -174,21 +180,31 @@ def measure(case: Case, kind: str, way: str, options: argparse.Namespace) -> Mea
         return Measured(seconds, count / seconds, sum(are_away) / count, busy, returns, *per_task)
 
 
-def _report(name: str, kind: str, options: argparse.Namespace) -> None:
-    case = CASES[name]
+def _report(name: str, kind: str, options: argparse.Namespace) -> list[str]:
+    """Print a row for each way.  Returns the row of the manual's table."""
+    case, cells = CASES[name], dict.fromkeys(options.ways, "")
     if options.short:
         case = case._replace(phases=[one._replace(number=round(one.number * _SHORT)) for one in case.phases])
     ways = ["home", *(way for way in options.ways if way != "dask" or kind == options.kinds[0])]
     rounds = [{way: measure(case, kind, way, options) for way in ways} for _ in range(options.rounds)]
     for way in ways:
         speed_ups = [one["home"].seconds / one[way].seconds for one in rounds]
-        medians = map(statistics.median, zip(*(one[way] for one in rounds), strict=True))
+        medians = Measured(*map(statistics.median, zip(*(one[way] for one in rounds), strict=True)))
         figures = (f"{value:.2f}" for value in (statistics.median(speed_ups), min(speed_ups), *medians))
         _print_row(name, kind, way, *figures)
+        if way in cells and case.shown:
+            cells[way] = f"{getattr(medians, case.shown):.0f} {case.shown.replace('_', ' ')}"
+        elif way in cells:
+            cells[way] = f"{statistics.median(speed_ups):.2f}"
+    return [f"`{name}`", kind, *cells.values()]
+
+
+def _row(cells: Iterable[str]) -> str:
+    return f"| {' | '.join(cells)} |"
 
 
 def _print_row(*cells: str) -> None:
-    print("|", " | ".join(cells), "|", flush=True)
+    print(_row(cells), flush=True)
 
 
 def main() -> None:
@@ -201,6 +217,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, choices=range(1, 100), default=1, metavar="N", help="(1)")
     parser.add_argument("--short", action="store_true", help="a quarter of the tasks")
     parser.add_argument("--python", default=PYTHON, help=f"the interpreter, with joblib and dask ({PYTHON})")
+    parser.add_argument("--write", action="store_true", help="renew this command's table in docs/benchmarks.md")
     rig.add_cluster_options(parser)
     options = parser.parse_args()
     if options.list:
@@ -213,9 +230,13 @@ def main() -> None:
     columns = ["case", "kind", "way", "speed-up", "worst", *(name.replace("_", " ") for name in Measured._fields)]
     _print_row(*columns)
     _print_row(*["---"] * len(columns))
-    for name in (name for name in CASES if name.startswith(tuple(options.cases))):
-        for kind in options.kinds:
-            _report(name, kind, options)
+    names = [name for name in CASES if name.startswith(tuple(options.cases))]
+    rows = [_report(name, kind, options) for name in names for kind in options.kinds]
+    if options.write:
+        head = ["case", "library", *options.ways]
+        write_table(
+            " ".join(["python bench/pools.py", *sys.argv[1:]]), "\n".join(map(_row, [head, ["---"] * len(head), *rows]))
+        )
 
 
 if __name__ == "__main__":
