@@ -111,6 +111,17 @@ def adapt(module: ModuleType) -> None:
     if module.__name__ == "multiprocessing.queues":
         module.SimpleQueue.get = _simple_get(module.SimpleQueue.get)
         module.Queue.get = _counted_get(module.Queue.get)
+        _keep_heap()
+
+
+def _keep_heap() -> None:
+    """Have glibc keep the memory of one message for the next, as it does in any program that has freed a large block.
+
+    Otherwise the layout of the heap decides whether each message of a megabyte takes fresh pages, which halves the
+    speed of a pool, and loading this module changes that layout.  Source: M_MMAP_THRESHOLD in mallopt(3).
+    """
+    with contextlib.suppress(MemoryError):
+        bytes(MESSAGE_BYTES_MAX)  # its pages are never touched
 
 
 def _simple_put(original: Callable[..., None]) -> Callable[..., None]:
