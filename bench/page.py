@@ -14,3 +14,12 @@ def write_table(command: str, table: str) -> None:
     if _END not in rest:
         raise ValueError(f"{PAGE} has no table of {command}")
     PAGE.write_text(f"{before}{begin}\n\n{table.strip()}\n\n{rest[rest.index(_END) :]}")
+
+
+def update_rows(command: str, table: str, key_cells: int) -> None:
+    """Like `write_table`, but keep the rows that `table` lacks.  The first `key_cells` cells identify a row."""
+    old = PAGE.read_text().partition(f"<!-- table: {command} -->")[2].partition(_END)[0].strip()
+    lines = [*old.splitlines(), *table.splitlines()]
+    if old and not old.startswith(f"{table.splitlines()[0]}\n"):
+        raise ValueError(f"the table of {command} in {PAGE} has other columns")
+    write_table(command, "\n".join({tuple(line.split("|")[: 1 + key_cells]): line for line in lines}.values()))

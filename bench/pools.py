@@ -27,7 +27,7 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench import pools_job, rig
-from bench.page import write_table
+from bench.page import update_rows
 from bench.spread_jobs import PYTHON
 from omlab.cluster import Cluster
 from omlab.node import Node
@@ -196,7 +196,7 @@ def _report(name: str, kind: str, options: argparse.Namespace) -> list[str]:
             cells[way] = f"{getattr(medians, case.shown):.0f} {case.shown.replace('_', ' ')}"
         elif way in cells:
             cells[way] = f"{statistics.median(speed_ups):.2f}"
-    return [f"`{name}`", kind, *cells.values()]
+    return [f"`{name}`", kind, str(options.rounds), *cells.values()]
 
 
 def _row(cells: Iterable[str]) -> str:
@@ -217,7 +217,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, choices=range(1, 100), default=1, metavar="N", help="(1)")
     parser.add_argument("--short", action="store_true", help="a quarter of the tasks")
     parser.add_argument("--python", default=PYTHON, help=f"the interpreter, with joblib and dask ({PYTHON})")
-    parser.add_argument("--write", action="store_true", help="renew this command's table in docs/benchmarks.md")
+    parser.add_argument("--write", action="store_true", help="renew these rows in docs/benchmarks.md")
     rig.add_cluster_options(parser)
     options = parser.parse_args()
     if options.list:
@@ -233,10 +233,9 @@ def main() -> None:
     names = [name for name in CASES if name.startswith(tuple(options.cases))]
     rows = [_report(name, kind, options) for name in names for kind in options.kinds]
     if options.write:
-        head = ["case", "library", *options.ways]
-        write_table(
-            " ".join(["python bench/pools.py", *sys.argv[1:]]), "\n".join(map(_row, [head, ["---"] * len(head), *rows]))
-        )
+        head = ["case", "library", "rounds", *options.ways]
+        command = f"python bench/pools.py {'--gigabit ' * options.gigabit}--ways {' '.join(options.ways)} --write"
+        update_rows(command, "\n".join(map(_row, [head, ["---"] * len(head), *rows])), key_cells=2)
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ _HEAD: Final = struct.Struct("=4Q")
 _ENTRY: Final = struct.Struct("=3I")
 """Whether it is a result, the queue's descriptor, and the length of the message that follows."""
 _BYTES_MAX: Final = 16 << 20
+_LONG_TASK_S: Final = 1.0
 
 
 class QueueTransfer(NamedTuple):
@@ -60,7 +61,7 @@ class TaskLog:
     def wants_point(self, now_s: float, cost_s: float) -> bool:
         """A repeated task may give another result.  So a long task gets a point of its own, and a log stays short."""
         is_long = now_s - self._first_s >= UNPROTECTED_S or len(self._entries) > _BYTES_MAX // 2
-        return bool(self) and (is_long or now_s - self._last_s >= cost_s)
+        return bool(self) and (is_long or now_s - self._last_s >= max(cost_s, _LONG_TASK_S))
 
     def encode(self, previous: int, pid: int, *, may_differ: bool) -> bytes:
         """The log as the worker reads it."""

@@ -78,10 +78,6 @@ class _Repeats:
         messages = self._messages.get((os.getpid(), is_result, connection.fileno()))
         return messages.popleft() if messages else None
 
-    def is_pending(self) -> bool:
-        """Whether `take` may have a message."""
-        return self.mailbox[1] != self._read_up_to or any(self._messages.values())
-
     def is_delivered(self, payload: memoryview, writer: Any) -> bool:
         """Whether this result was delivered before the recovery.  Stops the process if that was another result."""
         delivered = self.take(True, writer)
@@ -127,7 +123,7 @@ def _keep_heap() -> None:
 def _simple_put(original: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(original)
     def put(self: Any, obj: object) -> None:
-        if not (_is_remote(self._wlock, self._writer) or (self._wlock is not None and _repeats.is_pending())):
+        if _is_undisturbed(self._wlock) or not _is_ordinary(self._wlock, self._writer):
             return original(self, obj)
         # Without a lock, as on Windows, the library only pickles the object and passes it to the writer.
         writer = SimpleNamespace(send_bytes=functools.partial(_send, self))
@@ -139,7 +135,7 @@ def _simple_put(original: Callable[..., None]) -> Callable[..., None]:
 def _simple_get(original: Callable[..., object]) -> Callable[..., object]:
     @functools.wraps(original)
     def get(self: Any) -> object:
-        message = _receive(self, None, None)
+        message = None if _is_undisturbed(self._rlock) and not hasattr(self, _KEPT) else _receive(self, None, None)
         return original(self) if message is None else ForkingPickler.loads(message)
 
     return get
@@ -148,6 +144,8 @@ def _simple_get(original: Callable[..., object]) -> Callable[..., object]:
 def _counted_get(original: Callable[..., object]) -> Callable[..., object]:
     @functools.wraps(original)
     def get(self: Any, block: bool = True, timeout: float | None = None) -> object:
+        if _is_undisturbed(self._rlock) and not hasattr(self, _KEPT):
+            return original(self, block, timeout)
         wait_s = timeout if block else 0.0
         deadline = None if wait_s is None else monotonic() + wait_s
         message = None if self._closed else _receive(self, self._sem, deadline)
@@ -158,10 +156,21 @@ def _counted_get(original: Callable[..., object]) -> Callable[..., object]:
     return get
 
 
+def _is_undisturbed(lock: Any) -> bool:
+    """Whether the lock is on this node, and the process has never been recovered.  This runs for every message."""
+    try:
+        return _word_at(lock._semlock.handle + _MARK_OFFSET).value != _MARK and not _repeats.mailbox[1]
+    except AttributeError:  # another kind of lock, or none
+        return True
+
+
+def _is_ordinary(lock: Any, connection: Any) -> bool:
+    return type(connection) is Connection and hasattr(lock, "_semlock") and not connection.closed
+
+
 def _is_remote(lock: Any, connection: Any) -> bool:
     """Whether this is an ordinary queue whose lock is on another node.  That can change at any moment."""
-    is_ordinary = type(connection) is Connection and hasattr(lock, "_semlock")
-    return is_ordinary and _word_at(lock._semlock.handle + _MARK_OFFSET).value == _MARK and not connection.closed
+    return _is_ordinary(lock, connection) and _word_at(lock._semlock.handle + _MARK_OFFSET).value == _MARK
 
 
 def _send(queue: Any, payload: memoryview) -> None:
