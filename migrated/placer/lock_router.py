@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from migrated.core.file_locks import LockOperation, LockReply, LockRequest
+from migrated.mfs.server.lock_channel import LockChannel, or_failure
 from migrated.resources.interface.placer_side import DeputyLockers
-from migrated.resources.locks.deputy_locks import LockChannel, or_failure
 
 
 class LockRouter:

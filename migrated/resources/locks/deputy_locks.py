@@ -5,13 +5,10 @@ migrated.mfs.server.locks describes the protocol.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import os
-import socket
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -24,8 +21,6 @@ from migrated.core.file_locks import (
     LockOperation,
     LockReply,
     LockRequest,
-    pack,
-    unpack_lock_request,
 )
 from migrated.core.recall import Cause
 from migrated.deputy.file_locks import change_lock, conflicting_lock, read_file_locks
@@ -36,48 +31,6 @@ from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.locks.lock_descriptors import LockDescriptors
 from migrated.wire.recall_messages import RecallWanted
-
-_REQUEST_BYTES: Final = 4096
-
-
-class LockChannel:
-    """The socket to a file server, which needs `server_end`.  Calls `process` for each request.  Call `close`."""
-
-    def __init__(self, process: Callable[[LockRequest], None]) -> None:
-        self._process = process
-        self._socket, self.server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        asyncio.get_running_loop().add_reader(self._socket.fileno(), self._read)
-
-    @property
-    def is_closed(self) -> bool:
-        return self._socket.fileno() < 0
-
-    def reply(self, answer: LockReply, descriptors: Sequence[int] = ()) -> None:
-        """Send the answer to a request."""
-        with contextlib.suppress(OSError):  # the file server has ended
-            socket.send_fds(self._socket, [pack(answer)], descriptors, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-
-    def close(self) -> None:
-        """Close both ends."""
-        asyncio.get_running_loop().remove_reader(self._socket.fileno())
-        self._socket.close()
-        self.server_end.close()
-
-    def _read(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            while data := self._socket.recv(_REQUEST_BYTES, socket.MSG_DONTWAIT):
-                self._process(unpack_lock_request(data))
-            asyncio.get_running_loop().remove_reader(self._socket.fileno())
-
-
-def or_failure(answer: Callable[[LockRequest], LockReply], request: LockRequest) -> LockReply:
-    """The result of `answer`, or the reply that reports its error."""
-    try:
-        return answer(request)
-    except ProcessGone:
-        return LockReply(request.number, left=False)  # its locks ended with it
-    except OSError as error:
-        return LockReply(request.number, error.errno or errno.ENOLCK)
 
 
 class DeputyLocks:

@@ -24,9 +24,10 @@ from migrated.core.file_locks import FLOCK, POSIX, FileLock, LockOperation, Lock
 from migrated.deputy.taken_locks import TakenLock, close_taken_locks, copy_taken_locks
 from migrated.images.open_files import DumpedFile
 from migrated.mfs.protocol.lock_shared_page import SharedLockPage
+from migrated.mfs.server.lock_channel import LockChannel, or_failure
 from migrated.mfs.server.locks import Locks
 from migrated.resources.interface.home import Home, Session
-from migrated.resources.locks.deputy_locks import DeputyLocks, LockChannel, locks_on, or_failure
+from migrated.resources.locks.deputy_locks import DeputyLocks, locks_on
 from migrated.resources.locks.lock_descriptors import LockDescriptors
 
 _POLL_S = 0.01
