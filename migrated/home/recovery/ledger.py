@@ -172,11 +172,14 @@ class PointLedger:
 
     def log_transfer(self, transfer: QueueTransfer) -> None:
         """A worker has just taken a task or delivered a result."""
+        why = WhyLost.VOID_OUTPUT if transfer.is_result else WhyLost.VOID_INPUT
+        if self._pending is not None and self._pending.is_captured:
+            self._pending.why_spoiled = why()
         is_logged = self.tasks.add(transfer, now())
         if self.point is None:
             self.tasks.begin()
         if not transfer.mailbox or (self.point is not None and not is_logged):
-            self.void(WhyLost.VOID_OUTPUT() if transfer.is_result else WhyLost.VOID_INPUT())
+            self.void(why())
 
     def void(self, why: Reason) -> None:
         """Call this before an effect that cannot be taken back.  Passes the held output on."""
