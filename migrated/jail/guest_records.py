@@ -18,6 +18,7 @@ from migrated.core.lease import GRACE_S, LEASE_S
 from migrated.linux import guest_cgroup
 from migrated.linux.records import UnreadableRecord, read_record
 from migrated.probe.status import ProcessVanished, descendants, read_facts
+from omprotocol.atomic_file import replace_file
 from omprotocol.certificates import Identity
 
 GUEST_FILE_VERSION = 1
@@ -146,9 +147,7 @@ def write_guest(directory: Path, spec: GuestSpec, shim_pid: int, host_pid: int) 
         hints=spec.hints,
         home_id=spec.home_id,
     )
-    draft = directory / ".guest.json"
-    draft.write_bytes(msgspec.json.encode(entry))
-    draft.rename(directory / "guest.json")
+    replace_file(directory / "guest.json", msgspec.json.encode(entry), 0o600, sync=False)
 
 
 class GuestSpec(msgspec.Struct):

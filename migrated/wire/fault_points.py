@@ -12,6 +12,8 @@ import os
 import time
 from pathlib import Path
 
+from omprotocol.atomic_file import replace_file
+
 HOLD_LIMIT_S = 90.0
 _DIRECTORY = "fault-points"
 _POLL_S = 0.01
@@ -42,7 +44,5 @@ def _reach(run_dir: str | Path, step: str) -> Path | None:
     if not os.path.exists(path):
         return None
     hold_file = Path(path)
-    draft = hold_file.with_suffix(f".{os.getpid()}")
-    draft.write_text(str(os.getpid()))
-    draft.rename(hold_file.with_suffix(".reached"))
+    replace_file(hold_file.with_suffix(".reached"), str(os.getpid()).encode(), sync=False)
     return hold_file

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import msgspec
 
+from omprotocol.atomic_file import replace_file
+
 _log = logging.getLogger(__name__)
 _DIRECTORY = "losses"
 
@@ -30,8 +32,7 @@ def report_loss(run_dir: Path, loss: LossRecord) -> None:
     directory, name = run_dir / _DIRECTORY, secrets.token_hex(8)
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
-        (directory / f".{name}").write_bytes(msgspec.json.encode(loss))
-        (directory / f".{name}").rename(directory / name)
+        replace_file(directory / name, msgspec.json.encode(loss), 0o600, sync=False)
     except OSError as error:
         _log.warning("loss.not_counted", extra={"node": loss.node, "why": str(error)})
 

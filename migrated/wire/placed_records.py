@@ -22,6 +22,7 @@ import msgspec
 from migrated.catch.description import JobOwner
 from migrated.linux.records import UnreadableRecord, read_record
 from migrated.probe.status import ProcessVanished, stat_fields
+from omprotocol.atomic_file import replace_file
 
 PLACERS: Final = "placers"
 STANDING: Final = "standing"
@@ -79,8 +80,7 @@ class _JobList:
         record = ShimRecord(
             owner, home, os.getpid(), start_ticks, _VERSION, home_id, bool(other_accounts), other_accounts
         )
-        (draft := directory / f".{_RECORD}").write_bytes(msgspec.json.encode(record))
-        draft.rename(directory / _RECORD)
+        replace_file(directory / _RECORD, msgspec.json.encode(record), 0o600, sync=False)
 
     def _add(self, pid: int, *numbers: int) -> None:
         self._remove(pid)

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from migrated.mfs.protocol.empty_xattrs import NO_XATTRS
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, notification
+from omprotocol.atomic_file import replace_file
 
 CONTENT: Final = NO_XATTRS << 9
 """Code of the message that states or withdraws the digest of a file. The proxy consumes it."""
@@ -77,9 +78,7 @@ def is_system_file(status: os.stat_result) -> bool:
 
 def record_trees(run_dir: Path, trees: Collection[str]) -> None:
     """Record the directories besides /usr in which this node looks for equal files. Raises OSError."""
-    draft = (run_dir / _TREES_FILE).with_suffix(".new")
-    draft.write_text(json.dumps(list(trees)))
-    draft.rename(run_dir / _TREES_FILE)
+    replace_file(run_dir / _TREES_FILE, json.dumps(list(trees)).encode(), sync=False)
 
 
 def recorded_trees(run_dir: Path) -> list[str]:
