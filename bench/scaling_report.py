@@ -70,15 +70,16 @@ def save(results: list[Scaled], path: Path) -> None:
 
 
 def load(paths: Iterable[str]) -> list[Scaled]:
-    """Read saved results; a later file replaces an earlier one's of the same build.  Raises OSError or ValueError."""
-    found: dict[tuple[str, int], Scaled] = {}
+    """Read saved results, and join the rounds of equal set-ups.  Raises OSError or ValueError."""
+    found: dict[tuple[str, int, int], Scaled] = {}
     for path in paths:
         try:
-            found |= {
-                (one.project, one.nodes): one for one in msgspec.json.decode(Path(path).read_bytes(), type=list[Scaled])
-            }
+            results = msgspec.json.decode(Path(path).read_bytes(), type=list[Scaled])
         except msgspec.MsgspecError as error:
             raise ValueError(f"{path} was not written by --save: {error}") from None
+        for one in results:
+            if (first := found.setdefault((one.project, one.nodes, one.quota_percent), one)) is not one:
+                first.pairs.extend(one.pairs)
     return [found[key] for key in sorted(found)]
 
 

@@ -23,7 +23,8 @@ def saved(path: Path, nodes: int, *pairs: BuildPair) -> str:
 def test_each_build_has_a_row_with_the_spread_of_its_rounds(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     first = [BuildPair(FIRST, "distcc", OURS, Timed(seconds, "same"), 1) for seconds in (18.0, 30.0, 24.0)]
     repeated = BuildPair(REPEATED, "distcc", OURS, OURS, 0)
-    parts = [saved(tmp_path / "a", 8, *first), saved(tmp_path / "b", 2, repeated, *first)]
+    parts = [saved(tmp_path / "a", 8, *first), saved(tmp_path / "b", 2, repeated, first[0])]
+    parts.append(saved(tmp_path / "c", 2, *first[1:]))
     assert main([*parts, "--plot", str(tmp_path / "plot.svg")]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[2] == "| c | 2 of 45 % | first | distcc | 3 | 1.20 (0.90 to 1.50) | 1.80 | 1.50 | 50 % | 1, 1, 1 |"
