@@ -8,9 +8,9 @@ A record is a length (4 bytes) followed by a payload encrypted with AES-128-OCB,
 The payload holds the contents of some address ranges ("runs"), a table of these runs (address, length), their count and
 the PID.  A record without runs ends a round or, with the highest PID, the stream, which is incomplete without it.
 
-An *offer* is a record with the highest bit of its PID set.  In place of the contents it has their authentication tag,
-and the PID of a sibling on the receiving node.  The receiver answers at once, with one encrypted byte, whether that
-sibling has the same contents at these addresses.  If not, an ordinary record follows.
+A *page offer* is a record with the highest bit of its PID set.  In place of the contents it has their authentication
+tag, and the PID of a sibling on the receiving node.  The receiver answers at once, with one encrypted byte, whether
+that sibling has the same contents at these addresses.  If not, an ordinary record follows.
 
 OCB (RFC 7253) took 0.7 of the time of GCM on an AMD Zen 2, which has no VAES.  The contents come first so that they are
 page-aligned: at a small offset the kernel takes twice as long to copy them.
