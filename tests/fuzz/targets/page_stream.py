@@ -24,10 +24,15 @@ class _CheckingSink:
         assert size_of(runs) == len(data)
 
 
+def _read_sibling(_pid: int, runs: Sequence[Run], into: memoryview) -> bool:
+    assert size_of(runs) == len(into)
+    return True
+
+
 def _is_complete(stream: bytes) -> bool:
     connection = _Connection(ByteStream(stream), _KEY, 1)
     try:
-        while connection.receive_round(_CheckingSink()):
+        while connection.receive_round(_CheckingSink(), _read_sibling):
             pass
     except StreamBroken:
         return False
