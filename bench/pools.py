@@ -96,7 +96,7 @@ CASES = {
     **{
         f"steady/{size}-{task_ms:g}ms": Case([lasting(20, task_ms / 1000, size_bytes)])
         for size, size_bytes in (("100B", 100), ("1MB", MB), ("10MB", 10 * MB))
-        for task_ms in (0.1, 10, 100, 1000)
+        for task_ms in (0.1, 1, 10, 30, 100, 1000)
     },
 }
 RunTasks = Callable[[Tasks], list[tuple[int, int]]]
