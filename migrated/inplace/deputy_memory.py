@@ -121,7 +121,7 @@ class DeputyMemory:
         """The parts of `data`, with their addresses, except for inherited pages that are equal.  Raises OSError."""
         equal: list[Run] = []
         for start, length in within([(address, len(data))], self._inherited.get(pid, [])):
-            self._opened[pid].read_shared(start, present := bytearray(length))
+            self._opened[pid].read([(start, length)], memoryview(present := bytearray(length)))
             equal += _equal_pages(start, present, data[start - address : start - address + length])
         for start, length in without([(address, len(data))], union(equal)):
             yield start, data[start - address : start - address + length]
@@ -140,7 +140,7 @@ class DeputyMemory:
         self._allowed[pid] = runs
         if (earlier := self._opened.pop(pid, None)) is not None:
             earlier.close()  # the deputy may have called execve(2) since
-        self._opened[pid] = ProcessMemory(pid, may_exec=not is_held)
+        self._opened[pid] = ProcessMemory(pid, keeps_sharing=True, may_exec=not is_held)
 
 
 def _equal_pages(start: int, present: bytearray, wanted: memoryview) -> list[Run]:

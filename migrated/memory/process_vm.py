@@ -47,10 +47,6 @@ class ProcessMemory:
         """Copy the address ranges `runs` of the process into the buffer `into`, one after another."""
         self._copy(runs, into, None if self._keeps_sharing else libc.process_vm_readv, os.preadv)
 
-    def read_shared(self, address: int, into: bytearray) -> None:
-        """Like `read` for one range, as with `keeps_sharing`."""
-        self._copy([(address, len(into))], memoryview(into), None, os.preadv)
-
     def write(self, runs: Sequence[Run], data: memoryview) -> None:
         """Write `data` to the runs.  It must be a writable buffer, because ctypes takes its address."""
         self._copy(runs, data, None if self._may_exec else libc.process_vm_writev, os.pwritev)

@@ -10,7 +10,6 @@ import signal
 import subprocess
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
@@ -69,11 +68,6 @@ def holder(home):
 def where(home, process):
     (row,) = json.loads(home.run(["mps", "--json", "-p", str(process.pid)]).stdout)["data"]
     return row["node"]
-
-
-def anonymous_mb(pids):
-    rollups = [Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in pids]
-    return sum(int(text.split("Pss_Anon:")[1].split()[0]) for text in rollups) >> 10
 
 
 def guest_record(node):
@@ -237,7 +231,7 @@ def test_ctrl_c_before_the_commit_calls_the_move_off(home, holder):
     move(home, process, 2)
     for to in (3, "home"):
         assert interrupt(to, "home-round") == f"migrate: Interrupted. Process {process.pid} runs on node 2.\n"
-    assert anonymous_mb([process.host_pid]) < 4
+    assert own_mb(home, process.pid) < 4
     assert move(home, process, "home")["in_place"]
     assert ask(process, "check") == "ok"
 

@@ -5,7 +5,6 @@ migrated.mfs.server.locks describes the protocol.
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 from collections.abc import Iterable, Iterator
@@ -25,8 +24,8 @@ from migrated.core.file_locks import (
 from migrated.core.recall import Cause
 from migrated.deputy.file_locks import change_lock, conflicting_lock, read_file_locks
 from migrated.deputy.remote_calls import close_descriptors
-from migrated.linux.cached_stat import stat_cached
 from migrated.linux.clock import now
+from migrated.probe.other_holders import identity
 from migrated.ptrace.fd_state import is_same_open_file
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.locks.lock_descriptors import LockDescriptors
@@ -78,10 +77,7 @@ class DeputyLocks:
 
 
 def _is_file(pid: int, fd: int, request: LockRequest) -> bool:
-    with contextlib.suppress(OSError):
-        status = stat_cached(f"/proc/{pid}/fd/{fd}")
-        return (status.st_dev, status.st_ino) == (request.device, request.inode)
-    return False
+    return identity(f"/proc/{pid}/fd/{fd}") == (request.device, request.inode)
 
 
 def locks_on(pid: int, request: LockRequest) -> Iterator[FileLock]:
