@@ -40,6 +40,7 @@ _JOB, _ERRORS = f"{ORDINARY_HOME}/pools_job.py", "/tmp/pools.log"
 _QUEUE_S, _QUEUE_BYTES_PER_S = 0.00015, 125 * MB
 """Roughly what a task costs at home besides its work."""
 _SHORT = 0.25
+_NICE_OF_SHIMS = "-19"
 
 
 class Tasks(NamedTuple):
@@ -55,6 +56,7 @@ class Case(NamedTuple):
     """`moved`: the workers that are moved by hand; None leaves that to the balancer.
 
     `shown`: the field of `Measured` that the manual gives instead of the speed-up.
+    `is_wide`: each node stands for one with many processors.
     """
 
     phases: list[Tasks]
@@ -62,6 +64,7 @@ class Case(NamedTuple):
     workers: int = 4
     hosts: int = 1
     shown: str = ""
+    is_wide: bool = False
 
 
 class Measured(NamedTuple):
@@ -89,7 +92,7 @@ CASES = {
     "rate": Case([Tasks(2000, 0.001, KB, "sleep")], moved=6, workers=8, shown="tasks_per_s"),
     "cost/1kB": Case([Tasks(400, 0, KB)], moved=2, workers=2),
     "cost/1MB": Case([Tasks(80, 0, MB)], moved=2, workers=2),
-    "4x16": Case([Tasks(3200, 0.2, KB, "sleep")], moved=48, workers=64, hosts=3, shown="busy"),
+    "4x16": Case([Tasks(1600, 0.2, KB, "sleep")], moved=48, workers=64, hosts=3, shown="busy", is_wide=True),
     "balanced/whole": Case([Tasks(32, 0.3125, KB)]),
     "balanced/change-1ms": Case([lasting(6, 0.25, KB), lasting(14, 0.001, KB)]),
     "balanced/change-10MB": Case([lasting(6, 0.25, KB), lasting(14, 0.01, 10 * MB)]),
@@ -138,6 +141,9 @@ def _prepare_workers(cluster: Cluster, run: RunTasks, case: Case, moved: int) ->
         pids |= {pid for pid, _ in run(warm_up)}
     for node in cluster.nodes.values() if moved else ():
         node.run(["mosctl", "stay"])  # no earlier, or --wide would have no effect
+    if case.is_wide:
+        # On real nodes of many processors, a worker does not wait until all shims are idle.
+        cluster.nodes[1].run(["renice", "--priority", _NICE_OF_SHIMS, "--user", ORDINARY_USER])
     for index, pid in enumerate(sorted(pids)[:moved]):
         rig.shell(cluster.nodes[1], f"migrate {pid} {2 + index % case.hosts}")
     run(warm_up)

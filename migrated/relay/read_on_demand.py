@@ -30,6 +30,7 @@ from migrated.relay.socket_ends import SocketSource
 from migrated.wire.messages import Message
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.0005, 0.05
+_RARE_PAUSE_S = 1.0
 _POLL_S, _UNREAD_S, _QUEUED_S = 0.25, 3.0, 60.0
 """Data that was in a pipe before the move, or that a reader left, is probably a work queue and may stay longer."""
 RECALL_PAUSE_S = 0.25
@@ -159,7 +160,8 @@ class AnnouncedInput(NamedTuple):
     """Input that home has announced and the body has not asked for yet.
 
     `file`: device and inode of the body's end.  `is_filled`: whether earlier input is still unread.  `is_over`: whether
-    the relay is closed.  `answer`: builds the request for a number of bytes.
+    the relay is closed.  `answer`: builds the request for a number of bytes.  `is_bypassed`: whether the body gets
+    this input in another way at present, so that it is unlikely to read it.
     """
 
     file: tuple[int, int]
@@ -167,6 +169,7 @@ class AnnouncedInput(NamedTuple):
     is_over: Callable[[], bool]
     answer: Callable[[int], Message]
     is_terminal: bool = False
+    is_bypassed: Callable[[], bool] = lambda: False
 
     def wanted_bytes(self, pids: Iterable[int]) -> int:
         """The largest read for which one of these processes is blocked, or 0."""
@@ -202,8 +205,9 @@ class SharedInput:
             while self._waiting and not self._is_announced.is_set():
                 self._ask(pids, post)
                 if self._waiting:
+                    is_unlikely = all(one.is_bypassed() for one in self._waiting.values())
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(pause_s):
+                        async with asyncio.timeout(_RARE_PAUSE_S if is_unlikely else pause_s):
                             await self._is_announced.wait()
                     pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 

@@ -31,7 +31,7 @@ class AwayWatch:
     """
 
     def __init__(
-        self, migration: MigrationControl, serving_s: Callable[[int], Awaitable[float | None]] | None = None
+        self, migration: MigrationControl, serving_s: Callable[[ProcessAway], Awaitable[float | None]] | None = None
     ) -> None:
         self._serving_s = serving_s
         self._read_at: dict[int, float] = {}
@@ -87,7 +87,7 @@ class AwayWatch:
         async with slots:
             usage = await self._migration.usage(entry.pid)
             read_at = time.monotonic()
-            serving_s = await self._serving_s(entry.pid) if self._serving_s is not None else 0.0
+            serving_s = await self._serving_s(entry) if self._serving_s is not None else 0.0
         if usage is not None:
             self._read_at[entry.pid] = read_at
             self._known[entry.pid] = AwaySample(

@@ -129,7 +129,7 @@ class Balancing:
         advice = Advice(self.core, administration.service, migration, self._feed, self._report_exits)
         self._orders = Orders(node, migration, self._facts, advice, self._feed)
         self._orders.tick_soon = self._tick_wanted.set
-        self._away = AwayWatch(migration, self._orders.shim_time.cpu_s)
+        self._away = AwayWatch(migration, self._orders.shim_time.cpu_s_of)
         self._guest_workers = GuestWorkers(self.core, node, migration, advice)
         self._memory = MemoryWatch(self.core, self._capacity, self._try_tick)
         self.reservations = Reservations(self.core, self._capacity, node, migration)

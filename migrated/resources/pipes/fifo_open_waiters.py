@@ -99,8 +99,9 @@ def held_fifos(pids: Iterable[int], most: int | None = None) -> dict[int, HeldFi
             device = stat_cached(f"/proc/{pid}/root").st_dev
             for fd in map(int, os.listdir(f"/proc/{pid}/fd")[:most]):
                 with contextlib.suppress(OSError):  # closed just now
-                    status = stat_cached(link := f"/proc/{pid}/fd/{fd}")
-                    if not stat.S_ISFIFO(status.st_mode) or os.readlink(link).startswith("pipe:"):
+                    if not os.readlink(link := f"/proc/{pid}/fd/{fd}").startswith("/"):  # cheaper than a stat
+                        continue
+                    if not stat.S_ISFIFO((status := stat_cached(link)).st_mode):
                         continue
                     if (flags := open_flags(pid, fd)) & os.O_PATH:
                         continue

@@ -76,6 +76,8 @@ class GuardedPipe:
         self._pids = pids
         self._post = post
         self._plain = relay.awaited(relay.sink)
+        self.is_read_by_home = False
+        """Whether home has performed the body's last `get`."""
         self._is_copy = False
         self._poller = self._held_polls = 0
         self._idle = asyncio.Event()
@@ -90,7 +92,9 @@ class GuardedPipe:
     @property
     def announced(self) -> AnnouncedInput:
         """How to watch for a thread that waits for the data that home has announced."""
-        return self._plain._replace(is_filled=self._is_served, answer=self._for_blocked_thread)
+        return self._plain._replace(
+            is_filled=self._is_served, answer=self._for_blocked_thread, is_bypassed=lambda: self.is_read_by_home
+        )
 
     async def show_contents(self, thread: int) -> None:
         """For the poll of `thread`: make the body's end readable if, and only if, the pipe at home is."""
@@ -138,5 +142,5 @@ class GuardedPipe:
     def _request(self, count: int, *, is_awaited: bool = False) -> PipeWanted:
         self.withdraw_copy()
         self._idle.clear()
-        self._is_copy = not count
+        self._is_copy, self.is_read_by_home = not count, False
         return PipeWanted(self._relay.spec.relay, count, is_awaited)

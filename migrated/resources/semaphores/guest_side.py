@@ -132,6 +132,8 @@ class GuestSemaphores(GuestSide, PendingSyscalls):
             self._sleepers[number].pop(sleeper, None)
         answer_with(listener, call, result)
         if operation is not Operation.POST and not result:
+            for pipe in self._pipes.values():
+                pipe.is_read_by_home = False
             self.guest.relays.shared_input.expect_reader()
 
     async def _poll(self, call: InterceptedCall, pipes: list[GuardedPipe], listener: int) -> None:

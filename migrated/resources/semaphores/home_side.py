@@ -47,7 +47,7 @@ from migrated.resources.semaphores.messages import (
     SemaphoresAtHome,
 )
 from migrated.resources.semaphores.placeholders import with_placeholders
-from migrated.resources.semaphores.queue_home import perform
+from migrated.resources.semaphores.queue_home import announce_message, perform
 from migrated.resources.semaphores.semaphore import Semaphore
 from migrated.resources.semaphores.substitutes import map_at, substitutes_of
 from migrated.wire.messages import BodyEnded, Message, Prepare
@@ -73,6 +73,7 @@ class HomeSemaphores(HomeSide):
         self._session: Session | None = None
         self._stalled_since: dict[int, float] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._announcing: set[GuardedSource] = set()
         self._is_idle = False
         self._meter = LockMeter()
 
@@ -164,6 +165,17 @@ class HomeSemaphores(HomeSide):
             self._meter.note_taken(call.lock)
         if result.outcome is QueueOutcome.DONE:
             self._meter.note_released(call.lock)
+        elif result.outcome is QueueOutcome.EMPTY:
+            await self._announce_message(call)
+
+    async def _announce_message(self, call: QueueCall) -> None:
+        source = relay.source if (relay := self.home.relays.find(call.relay)) else None
+        if isinstance(source, GuardedSource) and source not in self._announcing:
+            self._announcing.add(source)
+            try:
+                await announce_message(source, self.semaphores[call.lock])
+            finally:
+                self._announcing.discard(source)
 
     def _pause(self) -> None:
         for semaphore in self.semaphores.values():

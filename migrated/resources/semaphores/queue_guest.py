@@ -98,4 +98,9 @@ class GuestQueues(PendingSyscalls):
         result: QueueResult = await arrived
         if result.outcome is not QueueOutcome.EMPTY or asked.operation is not QueueOperation.GET:
             self._sleepers[asked.relay].pop(asked.thread, None)
+        if asked.operation is not QueueOperation.PUT and asked.relay in self._pipes:
+            is_served = result.outcome in (QueueOutcome.DONE, QueueOutcome.EMPTY)
+            self._pipes[asked.relay].is_read_by_home = is_served
+            if not is_served:
+                self._guest.relays.shared_input.expect_reader()
         return result

@@ -85,10 +85,20 @@ async def perform(
                 result = await _get(call, lock, pipe.fileno(), transfer)
         if result.outcome is QueueOutcome.DONE and call.counter is not None:
             semaphores[call.counter].post()
-        elif result.outcome is QueueOutcome.EMPTY:
-            source.announce_input()
         return result
     return QueueResult(call.thread, QueueOutcome.UNSERVED)
+
+
+async def announce_message(source: GuardedSource, lock: Semaphore) -> None:
+    """After a `get` without a message: tell the host when its thread should ask again.
+
+    If the pipe has data, another process holds the lock.  Asking again at once would keep both shims busy, and many
+    such shims would take the CPU from that process.
+    """
+    if source.fd >= 0 and readable([source.fd], 0):
+        await lock.acquire()
+        lock.post()
+    source.announce_input()
 
 
 async def _get(call: QueueCall, lock: Semaphore, fd: int, transfer: _Transfer) -> QueueResult:

@@ -20,9 +20,12 @@ from migrated.probe.status import children
 from migrated.ptrace.seize import release_all, seize_all
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.semaphores import semaphore
+from migrated.resources.semaphores.guarded_pipes import GuardedSource
 from migrated.resources.semaphores.hooks import NO_LIBRARY, hook_process
 from migrated.resources.semaphores.leave_library import IN_HANDLER
 from migrated.resources.semaphores.mappings import semaphores_of
+from migrated.resources.semaphores.messages import PipeFilled
+from migrated.resources.semaphores.queue_home import announce_message
 from migrated.resources.semaphores.semaphore import Semaphore
 from migrated.resources.semaphores.substitutes import map_at, map_substitutes
 from migrated.survey.check import survey
@@ -215,6 +218,23 @@ async def test_a_waiter_that_gives_up_passes_its_turn_on(program: Path, file: Pa
             one.post()
             one.pause()
             assert process.wait(DEADLINE_S) == 0
+
+
+async def test_a_get_that_found_the_lock_taken_is_repeated_only_after_its_release(empty: Path) -> None:
+    """Otherwise the shims of many workers take all CPU time from the holder of the lock, and the pool stands still."""
+    reader, writer = os.pipe()
+    announced = asyncio.Queue()
+    with open(writer, "wb", 0) as tasks, contextlib.closing(GuardedSource(1, reader, announced.put_nowait)) as source:
+        tasks.write(b"a task")
+        async with opened(empty) as (lock, _):
+            assert await announced.get() == PipeFilled(1)
+            announcing = asyncio.create_task(announce_message(source, lock))
+            await asyncio.to_thread(until, lambda: value_and_waiters(empty) == (0, 1))
+            assert announced.empty()
+            lock.post()
+            await announcing
+            assert await announced.get() == PipeFilled(1)
+            assert value_and_waiters(empty) == (1, 0)
 
 
 async def test_other_memory_is_not_taken_for_a_semaphore(file: Path) -> None:
