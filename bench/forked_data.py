@@ -4,6 +4,7 @@
 
 The workers go to two hosts, four at a time, and then come home.  Each checks its data in both places.  Memory is the
 proportional set size of a node's processes, the shims included.  Needs root, and memory for a copy for each worker.
+If KSM runs on this machine, the move counts until the pages are merged, and gets a row of its own.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from bench import rig
-from bench.page import write_table
+from bench.page import update_rows
 from bench.spread_jobs import PYTHON
+from migrated.linux.kernel_features import is_merging_pages
 from omlab.node import Node
 from omlab.node_root import ORDINARY_USER
 from omlab.process import PIPE
@@ -52,6 +54,14 @@ def _sent_mb(node: Node) -> float:
     return sum(int(line.split()[9]) for line in lines if "eth1:" in line) / 1e6
 
 
+def _wait_for_merging() -> None:
+    """KSM merges a page in the second scan that finds it unchanged.  The scan in progress may have missed it."""
+    scans = Path("/sys/kernel/mm/ksm/full_scans")
+    wanted = int(scans.read_text()) + 3
+    while int(scans.read_text()) < wanted:
+        time.sleep(1)
+
+
 def measure(workers: int, megabytes: int) -> str:
     """The table.  Memory is counted from before the pool's start."""
     with rig.nodes_on(["0,1"] * 3) as cluster, rig.daemons(cluster, '[balancing]\npolicy = "none"\n'):
@@ -66,10 +76,13 @@ def measure(workers: int, megabytes: int) -> str:
             assert job.stdin is not None
             assert job.stdout is not None
             pids: list[str] = []
-            for name, places in (("at home", []), ("moved", ["2", "3"]), ("back", ["home"])):
+            moved = "moved, with KSM" if is_merging_pages() else "moved"
+            for name, places in (("at home", []), (moved, ["2", "3"]), ("back", ["home"])):
                 began, sent_mb = time.monotonic(), _sent_mb(home)
                 commands = (f"migrate {pid} {places[index % len(places)]}" for index, pid in enumerate(pids))
                 list(moves.map(lambda command: rig.shell(home, command), commands))
+                if name == moved and is_merging_pages():
+                    _wait_for_merging()
                 seconds, sent_mb = time.monotonic() - began, _sent_mb(home) - sent_mb
                 job.stdin.write(b"check\n")
                 if not (pids := job.stdout.readline().decode().split()):
@@ -90,7 +103,7 @@ def main() -> None:
     rig.require(parser, [])
     print(table := measure(options.workers, options.megabytes))
     if options.write:
-        write_table("python -m bench.forked_data --write", table)
+        update_rows("python -m bench.forked_data --write", table, key_cells=1)
 
 
 if __name__ == "__main__":

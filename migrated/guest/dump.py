@@ -96,7 +96,7 @@ class GuestDump:
             guest.tracing.detach_frozen(guest.pids())
             await freeze_jail(jail, self._calls)
         answer = Dumped(keys={}, unread={}, offsets={})
-        departure = Departure(guest.pids(), answer)
+        departure = Departure(guest.pids(), answer, images_dir=str(self._images))
         await guest.detach(departure)
         departure.host_pids = jail.host_pids()
         answer.keys = guest.relays.keys(departure.host_pids)

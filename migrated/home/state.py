@@ -20,6 +20,7 @@ from migrated.core.commit_states import State, recovery
 from migrated.core.compatibility import Profile
 from migrated.core.lease import GRACE_S, LEASE_S, HomeLease
 from migrated.core.lock_use import LockUse
+from migrated.core.page_runs import Run
 from migrated.core.processor_history import ProcessorHistory
 from migrated.core.reasons.losing import WhyLost
 from migrated.core.recall import Cause
@@ -227,6 +228,10 @@ class HomeState:
     @property
     def run_dir(self) -> Path:
         return Path(self.spec.run_dir)
+
+    @property
+    def inherited_pages(self) -> list[Run]:
+        return self.originals.inherited
 
     @property
     def carries_cpu_time(self) -> bool:

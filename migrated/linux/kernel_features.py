@@ -246,3 +246,10 @@ _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
     Feature.TIMER_RESTORE_IDS: _timer_restore_ids,
     Feature.SOCKET_PASSRIGHTS: _socket_passrights,
 }
+
+
+def is_merging_pages() -> bool:
+    """Whether the administrator has started the kernel's same-page merging, KSM.  That can change at any time."""
+    with contextlib.suppress(FileNotFoundError), open("/sys/kernel/mm/ksm/run") as switch:
+        return switch.read().strip() == "1"
+    return False

@@ -27,6 +27,7 @@ from migrated.resources.inet.kind import INET
 from migrated.resources.inotify.kind import INOTIFY
 from migrated.resources.locks.kind import LOCKS
 from migrated.resources.mappings.kind import MAPPINGS
+from migrated.resources.merging.kind import MERGING
 from migrated.resources.mpi.kind import MPI
 from migrated.resources.names.kind import NAMES
 from migrated.resources.pipes.kind import PIPES
@@ -56,6 +57,7 @@ RESOURCES: Final = (
     INET,
     SYSTEM_V,
     CPU_TIME,
+    MERGING,
     MPI,
 )
 NOT_FOR_COMPILERS: Final = (IDENTITY, LOCKS, MAPPINGS)

@@ -35,6 +35,7 @@ _SLOWEST_SPEED = STANDARD_SPEED / 10
 """An estimate of what the default time-outs allow for.  An emulated processor is slower."""
 _SLOWER_FILES = "jobs that are away use files more slowly"
 _NO_ROLLBACK = "a job that has changed files is not recovered if its host is lost"
+_NO_MERGING = "KSM is off, so guests share no forked data"
 _NOTIFY_LIMITS = {
     "inotify/max_user_instances": (128, "a job may be refused, or stay on its host, for want of an instance"),
     "inotify/max_user_watches": (8192, _SLOWER_FILES),
@@ -137,6 +138,8 @@ def _features() -> list[Finding]:
             "home; boot one built with CONFIG_FANOTIFY_ACCESS_PERMISSIONS"
         )
     fallbacks = [follows for feature, follows in _FALLBACKS.items() if not kernel_features.has(feature)]
+    if not kernel_features.is_merging_pages():
+        fallbacks.append(_NO_MERGING)
     return _limited("features", limits, "; ".join(["programs can be placed", *fallbacks]))
 
 

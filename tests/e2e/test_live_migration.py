@@ -159,6 +159,26 @@ def test_forked_data_is_sent_once_and_stays_shared_at_home(home):
         assert own_mb(home, parent.pid, *pids) < 1.5 * before_mb
 
 
+@pytest.mark.skipif(not os.path.exists("/sys/kernel/mm/ksm/run"), reason="needs a kernel with KSM")
+def test_forked_data_may_be_merged_only_on_a_host_that_runs_ksm(cluster):
+    """Only the nodes' view of the switch is changed, and not the machine's kernel."""
+    home, switch = cluster.nodes[1], "/sys/kernel/mm/ksm/run"
+
+    def marks_after_move(to):
+        home.run(["migrate", pid, str(to)], user="om")
+        node = cluster.nodes[1 if to == "home" else to]
+        assert ask(parent, "0 digest()") == digest
+        return node.run(["sh", "-c", "grep -h '^VmFlags:.* mg' /proc/[0-9]*/smaps"], check=False).stdout.count("\n")
+
+    with contextlib.ExitStack() as stack:
+        for node, value in ((cluster.nodes[2], 1), (cluster.nodes[3], 0)):
+            node.run(["sh", "-c", f"echo {value} >/tmp/ksm; mount --bind /tmp/ksm {switch}"])
+            stack.callback(node.run, ["umount", "--lazy", switch])
+        parent = stack.enter_context(start(home, PYTHON, "/tmp/forked_data.py", user="om"))
+        pid, digest = ask(parent, "0 os.getpid()"), ask(parent, "0 digest()")
+        assert [bool(marks_after_move(to)) for to in (2, 3, 2, "home")] == [True, False, True, False]
+
+
 def test_a_child_that_was_forked_away_gets_none_of_the_pages_that_the_deputy_has_kept(home):
     with start(home, PYTHON, "/tmp/forked_data.py", user="om") as parent:
         home.run(["migrate", ask(parent, "0 os.getpid()"), "2"])

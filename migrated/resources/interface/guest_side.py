@@ -139,6 +139,8 @@ class Departure:
     answer: Captured | Dumped
     host_pids: dict[int, int] = field(default_factory=dict)
     """While `saving` a dump: PID in the jail -> PID on this machine."""
+    images_dir: str | None = None
+    """For a move by CRIU: the directory that has the images when `saving` ends."""
     states: dict[int, BodyState] | None = None
     room_bytes: int = 8 << 20
     """What the kinds may still put into the answer."""

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Protocol
 
 from migrated.core.lock_use import LockUse
+from migrated.core.page_runs import Run
 from migrated.core.recall import Cause
 from migrated.core.recovery.task_log import QueueTransfer
 from migrated.deputy.channel import ForwardedSignal
@@ -114,6 +115,10 @@ class Home(Protocol):
     @property
     def deputies(self) -> dict[int, Deputy]:
         """The deputies by PID, the root's first; empty until the first move is complete."""
+
+    @property
+    def inherited_pages(self) -> list[Run]:
+        """The pages that the root shared with its parent when it left home, if they are many."""
 
     @property
     def session(self) -> Session | None:

@@ -1,0 +1,1 @@
+"""Pages that the workers of one parent share on a host."""
