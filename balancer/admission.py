@@ -239,8 +239,11 @@ def placers_for(cpus: float) -> int:
 
 
 def jobs_for(cpus: float) -> float:
-    """How many compilers keep a node busy while some of them wait for files."""
-    return 2 * max(1.0, cpus) + 1
+    """How many compilers keep a node busy while some of them wait for files.
+
+    More would slow the longest compilation of a build, which then ends last.
+    """
+    return 2 * max(1.0, cpus)
 
 
 def _key(ticket: StartTicket) -> Hashable:

@@ -27,7 +27,7 @@ def test_a_larger_j_only_makes_the_queue_longer(nodes: int) -> None:
 def test_hosts_that_home_cannot_serve_get_no_link() -> None:
     assert build(24, 200).seconds <= 0.7 * build(8, 200).seconds
     assert build(64, 200).seconds <= LAST_JOBS * build(24, 200).seconds
-    assert len(build(64, 200).linked) < 24
+    assert len(build(64, 200).linked) <= 24
 
 
 def test_the_model_shows_the_collapse_without_a_queue() -> None:

@@ -58,16 +58,16 @@ def test_compilers_beyond_the_cluster_start_in_order_as_others_end() -> None:
     home = Home(1)
     tickets = home.add(20, build="make")
     first = home.admit()
-    assert (first, nodes_of(first)) == (tickets[:5], [HOME, HOME, 2, 2, 2])
-    home.admission.withdraw(tickets[5])
+    assert (first, nodes_of(first)) == (tickets[:3], [HOME, 2, 2])
+    home.admission.withdraw(tickets[3])
     home.admission.end(tickets[0], 1.0)
-    assert home.admit(1.0) == [tickets[6]]
+    assert home.admit(1.0) == [tickets[4]]
 
 
 def order_of_starts(sizes: list[int], width: int) -> list[int]:
     """The positions in `sizes` of a build that keeps `width` jobs waiting, in a full cluster."""
     home = Home(1)
-    away = home.add(5, build="make")[0]
+    away = home.add(3, build="make")[0]
     home.admit()
     tickets: list[StartTicket] = []
     order: list[int] = []
@@ -106,7 +106,7 @@ def test_other_programs_are_not_queued() -> None:
 
 
 def test_a_build_does_not_wait_for_the_queue_of_another() -> None:
-    home = Home(1)
+    home = Home(2)
     large = home.add(20, build="large")
     home.admit()
     small = home.add(2, build="small")
@@ -117,9 +117,9 @@ def test_a_build_does_not_wait_for_the_queue_of_another() -> None:
 
 
 def test_compilers_that_sleep_let_the_queue_go_on_and_busy_ones_do_not() -> None:
-    for load, expected in ((0.0, [2, 2, 2]), (3.0, [HOME])):
+    for load, expected in ((0.0, [2, 2]), (2.0, [HOME])):
         home = Home(1)
-        home.add(5, build="make")
+        home.add(3, build="make")
         home.admit()
         home.add(len(expected), build="make")
         assert home.admit(COUNTED_S) == []
@@ -131,6 +131,7 @@ def test_compilers_that_sleep_let_the_queue_go_on_and_busy_ones_do_not() -> None
 def test_the_starts_under_way_are_limited() -> None:
     for hosts, limit in ((20, STARTS_MAX), (2, 2 * STARTS_PER_HOST_MAX)):
         home = Home(hosts)
+        home.admission.offer(NodeSize(1, 1, 1), [NodeSize(node, 2, 1) for node in home.hosts], 0.0)
         home.add(50, build="make")
         starting = [ticket for ticket in home.admit(commits=False) if ticket.node != HOME]
         assert len(starting) == limit
