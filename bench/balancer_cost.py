@@ -23,7 +23,7 @@ from balancer.events import MembersChanged, ProcessSample, Tick, VectorReceived
 from balancer.node import BalancerCore
 from balancer.settings import Settings
 from balancer.vector import LoadEntry, decode, encode, stamp
-from omdiscd.balancing.sampler import Sampler
+from omdiscd.balancing.sampling.sampler import Sampler
 
 BUSY = 4
 SWEEPS = 16

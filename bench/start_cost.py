@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from balancer.lifetimes import Executable
+from balancer.starts.lifetimes import Executable
 from bench import rig, start_cost_job
 from bench.move_cost import NodeMeter
 from bench.own_work import ended_programs, start_accounting

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from moscmd.checkpoint_program import save
+from moscmd.checkpoints.program import save
 from moscmd.command import EXIT_INTERRUPTED, CommandParser, print_json, printable, run
 from moscmd.node_argument import FORMS, node_number
 from moscmd.node_argument import MAX_NODE as MAX_NODE

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from moscmd.command import CommandParser, run
-from moscmd.mosctl_request import problems_of_nodes
+from moscmd.mosctl.request import problems_of_nodes
 from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
@@ -138,12 +138,12 @@ def _mosrun(arguments: Sequence[str]) -> int:
         parser().parse_args(arguments)
         return EXIT_OWN_FAULT
     if arguments and arguments[0] in ("--restart", "--inspect", "--list"):
-        from moscmd.mosrun_checkpoints import list_jobs, use_checkpoint  # not at the top: that delays every job
+        from moscmd.checkpoints.options import list_jobs, use_checkpoint  # not at the top: that delays every job
 
         return list_jobs(arguments) if arguments[0] == "--list" else use_checkpoint(arguments)
     options = parse_wishes(list(arguments))
     if options.checkpoint is not None:
-        from moscmd.mosrun_checkpoints import save_own_program
+        from moscmd.checkpoints.options import save_own_program
 
         save_own_program(options.program, options.checkpoint, options.every_s, as_json=options.as_json)
     if options.is_mpi:

@@ -22,8 +22,8 @@ from typing import Any, NoReturn
 
 from moscmd.command import CommandParser, printable, run, say_json
 from moscmd.lost_hosts import notes_on_kept_files, telling_of_waits
-from moscmd.mosctl_nproc import usable_processors
-from moscmd.mosctl_request import ask_problems
+from moscmd.mosctl.nproc import usable_processors
+from moscmd.mosctl.request import ask_problems
 from moscmd.mosrun import EXIT_CANNOT_EXECUTE, EXIT_NOT_FOUND
 from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, name_refusals, summary_of, wanted_to_leave
 from moscmd.wide import WIDE_VARIABLE

@@ -16,8 +16,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from moscmd.mosctl_nproc import UsableProcessors, usable_processors
-from moscmd.mosctl_request import QUERY_S
+from moscmd.mosctl.nproc import UsableProcessors, usable_processors
+from moscmd.mosctl.request import QUERY_S
 from moscmd.no_io_uring import add_to_preloads, install_library
 from moscmd.placement_watch import warn
 from omprotocol.control import request

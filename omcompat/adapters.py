@@ -30,7 +30,7 @@ from migrated.linux.procfs import read_path_argument
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.mfs.modes import ServerMode
 from migrated.mfs.protocol.fuse_constants import ROOT_ID
-from migrated.mfs.server.invalidation import Invalidator
+from migrated.mfs.server.caching.invalidation import Invalidator
 from migrated.mfs.server.standing.leases import Leases
 from migrated.survey import retry
 from migrated.wire.request_socket import lines_from_shim

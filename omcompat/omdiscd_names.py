@@ -3,7 +3,11 @@
 MODULES: dict[str, str] = {
     "admin.plugin": "services.administration",
     "after_stop": "lifecycle.after_stop",
+    "balancing.exits": "balancing.sampling.exits",
+    "balancing.sampler": "balancing.sampling.sampler",
     "balancing.settings": "configuration.sections",
+    "balancing.shim_time": "balancing.sampling.shim_time",
+    "balancing.traffic": "balancing.sampling.traffic",
     "boot_map": "configuration.boot_map",
     "cluster_files": "services.cluster_files",
     "cluster_verbs": "services.cluster_verbs",

@@ -16,7 +16,7 @@ sys.path[:0] = [str(ROOT), str(ROOT / "packaging")]
 from parsers import COMMANDS, options_of, parser_of  # noqa: E402
 
 from moscmd.migrate import AFTER_SAVE  # noqa: E402
-from moscmd.mosctl import ALIASES, SUBCOMMANDS  # noqa: E402
+from moscmd.mosctl.command import ALIASES, SUBCOMMANDS  # noqa: E402
 
 TARGET = ROOT / "packaging/completions"
 NODES = '$(ls "${OPENMOSIX_HPC:-/run/openmosix/hpc}/nodes" 2>/dev/null)'

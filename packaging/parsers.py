@@ -12,7 +12,7 @@ from typing import Any
 # Command: module with main() (or module:function), and arguments that get it as far as parsing.
 COMMANDS: dict[str, tuple[str, list[str]]] = {
     "migrate": ("moscmd.migrate", ["1", "2"]),
-    "mosctl": ("moscmd.mosctl", ["status"]),
+    "mosctl": ("moscmd.mosctl.command", ["status"]),
     "mosmon": ("moscmd.mosmon", []),
     "mosrun": ("moscmd.mosrun", ["--help"]),
     "mostime": ("moscmd.mostime", ["true"]),

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from balancer.draw import Draw
 from balancer.node import BalancerCore
 from balancer.simulate.machine import Job, Machine
-from balancer.slots import NodeSize, Slots
+from balancer.starts.slots import NodeSize, Slots
 
 
 class ExecStarts:

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from balancer.lifetimes import LAUNCHER
 from balancer.simulate.plot import bar_chart
+from balancer.starts.lifetimes import LAUNCHER
 from omdiscd.following.advice import NOT_LEARNED
 from omprotocol.reason import HOME_HAD_ROOM
 

@@ -26,8 +26,8 @@ from migrated.linux.resumable_stream import ResumableStream
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.mount_point import recorded_mount_point
 from migrated.mfs.protocol.content_digests import DigestTable
+from migrated.mfs.server.caching.lookup_prefetch import JAIL_PATHS
 from migrated.mfs.server.export import Export
-from migrated.mfs.server.lookup_prefetch import JAIL_PATHS
 from migrated.mfs.server.open_fd_access import Grants, uses_of
 from migrated.mfs.server.server import serve
 from migrated.mfs.server.standing.mapped_files import MappedForWriting, SearchingOrder

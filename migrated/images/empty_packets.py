@@ -18,8 +18,8 @@ from migrated.images.external_unix import ids_by_inode
 from migrated.images.image import empty_image, frame, records
 from migrated.images.messages import SkPacketEntry
 from migrated.probe.fds import socket_links
-from migrated.probe.socket_peek import peek_queue
-from migrated.probe.socket_state import copy_socket
+from migrated.probe.sockets.peek import peek_queue
+from migrated.probe.sockets.state import copy_socket
 
 EmptyPackets = dict[int, list[bytes]]
 """The whole receive queue of each socket that holds an empty packet, by inode."""

@@ -18,7 +18,7 @@ from migrated.images.image import edit_core, images_of
 from migrated.images.messages import Entry
 from migrated.images.processes import core_path, queued_signals, signal_number, tasks
 from migrated.linux.procfs import innermost_id
-from migrated.probe.finished_connects import CONNECT
+from migrated.probe.sockets.finished_connects import CONNECT
 from migrated.probe.status import descendants
 from migrated.probe.timed_waits import RESTARTED, Wait
 

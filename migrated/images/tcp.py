@@ -14,8 +14,8 @@ from pathlib import Path
 from migrated.core.ip_packets import CLOSED_PEER_PORTS
 from migrated.images.image import FILES, edit, edit_files, empty_image, encode, frame, images_of, read, records
 from migrated.images.messages import Entry, Shutdown, TcpStreamEntry
-from migrated.probe.inet_diag import inet_sockets, open_diag
-from migrated.probe.socket_state import CLOSED
+from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
+from migrated.probe.sockets.state import CLOSED
 
 FIRST_SEQUENCE = 1 << 20
 WINDOW_SCALE = 10

@@ -20,8 +20,8 @@ from migrated.core.deleted_suffix import DELETED
 from migrated.core.devices import without_device
 from migrated.core.reasons.staying import Why
 from migrated.linux.cached_stat import size_and_mtime, stat_cached
-from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.paths import read_own_links
+from migrated.probe.sockets.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.status import read_facts
 from omprotocol.errors import MosixError
 

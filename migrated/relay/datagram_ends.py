@@ -13,7 +13,7 @@ import os
 import socket
 from collections.abc import Callable
 
-from migrated.probe.unix_diag import OPEN_FILE
+from migrated.probe.sockets.unix_diag import OPEN_FILE
 from migrated.relay.descriptor_channel import Ancillary
 from migrated.relay.ends import Post
 from migrated.relay.read_on_demand import SharedSocketSource

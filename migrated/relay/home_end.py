@@ -14,8 +14,8 @@ from migrated.linux.queues import unread_bytes
 from migrated.probe.fds import Descriptor
 from migrated.probe.pipe_peers import OtherEnds
 from migrated.probe.relatives import only_waits_for
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.tree import PIPES
-from migrated.probe.unix_diag import unix_sockets
 from migrated.relay.datagram_ends import name_if_addressed
 from migrated.relay.ends import Post, Sink, Source, has_no_reader, hung_up, reading_end
 from migrated.relay.packet_ends import PacketSource

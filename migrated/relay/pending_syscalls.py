@@ -11,7 +11,7 @@ from typing import Any
 
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status
-from migrated.probe.socket_state import copy_socket
+from migrated.probe.sockets.state import copy_socket
 
 
 class PendingSyscalls:

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from migrated.linux.queues import unread_bytes
 from migrated.probe.blocked_reads import wanted_bytes
-from migrated.probe.socket_state import polled
+from migrated.probe.sockets.state import polled
 from migrated.relay.ends import Post, Source, hung_up
 from migrated.relay.messages import InputAnswer, InputAvailable, InputWanted
 from migrated.relay.reopen import read_nonblocking

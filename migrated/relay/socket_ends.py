@@ -21,8 +21,8 @@ import termios
 from collections.abc import Callable
 
 from migrated.linux import kernel_features
-from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
-from migrated.probe.socket_state import polled
+from migrated.probe.sockets.peek import PACKET_BYTES, PEEK_OFFSET
+from migrated.probe.sockets.state import polled
 from migrated.relay.descriptor_channel import (
     RIGHTS_BYTES,
     Ancillary,

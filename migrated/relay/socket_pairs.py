@@ -15,9 +15,9 @@ from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside
 from migrated.linux.syscalls import copy_descriptor, set_file_user
 from migrated.probe.fds import Descriptor, read_descriptors
-from migrated.probe.inet_diag import open_diag
+from migrated.probe.sockets.inet_diag import open_diag
+from migrated.probe.sockets.unix_diag import UnixSocket, unix_sockets
 from migrated.probe.status import ProcessVanished
-from migrated.probe.unix_diag import UnixSocket, unix_sockets
 from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.socket_ends import refuse_descriptors
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from migrated.core.reasons.staying import Why
-from migrated.probe.fds_in_flight import IN_FLIGHT, in_flight_reason
-from migrated.probe.socket_state import ABOUT_TO_LISTEN, CONNECT_IN_PROGRESS
+from migrated.probe.sockets.fds_in_flight import IN_FLIGHT, in_flight_reason
+from migrated.probe.sockets.state import ABOUT_TO_LISTEN, CONNECT_IN_PROGRESS
 from migrated.probe.status import ProcessVanished, stat_fields
 from migrated.probe.tree import Survey
 from migrated.survey.check import survey

@@ -12,11 +12,11 @@ from migrated.core.refusals import listed
 from migrated.criu.syscall_overrides import restricted_ids
 from migrated.linux.procfs import status_field
 from migrated.probe.fds import descriptor_limit_reason
-from migrated.probe.fds_in_flight import in_flight_reason
-from migrated.probe.finished_connects import is_refused
 from migrated.probe.relatives import exit_signal_reason, thread_reason
 from migrated.probe.reserved_memory import reserved_reason
-from migrated.probe.socket_state import CONNECT_IN_PROGRESS
+from migrated.probe.sockets.fds_in_flight import in_flight_reason
+from migrated.probe.sockets.finished_connects import is_refused
+from migrated.probe.sockets.state import CONNECT_IN_PROGRESS
 from migrated.probe.status import (
     EXIT_CODE,
     ProcessVanished,

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from moscmd.command import print_json, printable
-from moscmd.mosctl_nproc import home_and_hosts
-from moscmd.mosctl_request import QUERY_S
+from moscmd.mosctl.nproc import home_and_hosts
+from moscmd.mosctl.request import QUERY_S
 from moscmd.slurm import files
 from moscmd.slurm.files import SlurmSize
 from omprotocol.atomic_file import replace_file

@@ -17,7 +17,7 @@ import msgspec
 from migrated.probe.status import ProcessVanished, descendants
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.nodes import ASKED_AT_ONCE
-from omdiscd.balancing.sampler import cpu_used_s, resident_bytes
+from omdiscd.balancing.sampling.sampler import cpu_used_s, resident_bytes
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry

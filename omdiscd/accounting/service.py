@@ -15,7 +15,7 @@ from migrated.wire.loss_records import LossRecord, take_losses
 from omdiscd.accounting import store
 from omdiscd.accounting.counters import CounterKey, CounterRow, Counters
 from omdiscd.balancing.guest_groups import guest_cpu_s
-from omdiscd.balancing.sampler import cpu_used_s
+from omdiscd.balancing.sampling.sampler import cpu_used_s
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry

@@ -15,7 +15,7 @@ from migrated.core.hints import NO_HINTS, Hints
 from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing.arrivals import came_home
-from omdiscd.balancing.sampler import cpu_used_s, resident_bytes
+from omdiscd.balancing.sampling.sampler import cpu_used_s, resident_bytes
 from omdiscd.core.admin_process import DEFAULT_RULES, ProcessRules
 from omdiscd.migration.service import Placed
 from omprotocol.errors import MosixError

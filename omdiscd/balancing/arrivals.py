@@ -6,7 +6,7 @@ from balancer.events import GuestArrived
 from balancer.speed import relative_speed
 from migrated.core.hints import Hints
 from omdiscd.admin.interfaces import GuestHere
-from omdiscd.balancing.sampler import cpu_used_s
+from omdiscd.balancing.sampling.sampler import cpu_used_s
 
 
 def guest_arrived(guest: GuestHere) -> GuestArrived:

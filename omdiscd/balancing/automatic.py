@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from migrated.linux import process_title
-from omdiscd.balancing.sampler import Seen
+from omdiscd.balancing.sampling.sampler import Seen
 from omprotocol.known_programs import profile_of
 from omprotocol.process_rows import FIRST_ORDINARY_UID
 

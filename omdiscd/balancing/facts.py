@@ -30,11 +30,11 @@ from omdiscd.balancing.automatic import (
 )
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
-from omdiscd.balancing.local_calls import LocalCalls
-from omdiscd.balancing.pool_tasks import PoolTasks
 from omdiscd.balancing.programs import DesktopClients, control_group
-from omdiscd.balancing.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
-from omdiscd.balancing.slurm_tasks import shares_of, slurm_tasks_of
+from omdiscd.balancing.sampling.local_calls import LocalCalls
+from omdiscd.balancing.sampling.pool_tasks import PoolTasks
+from omdiscd.balancing.sampling.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
+from omdiscd.balancing.sampling.slurm_tasks import shares_of, slurm_tasks_of
 from omdiscd.core.admin_process import ProcessRules
 from omdiscd.io.program_keys import (
     arguments_key,

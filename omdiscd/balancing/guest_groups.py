@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from omdiscd.balancing.cgroups import groups_of, read_file
-from omdiscd.balancing.sampler import cpu_used_s
+from omdiscd.balancing.sampling.sampler import cpu_used_s
 
 GUEST_PREFIX = "openmosix-guest-"
 

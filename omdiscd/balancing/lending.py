@@ -20,7 +20,7 @@ from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
 from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.idle_priority import IdlePriority
-from omdiscd.balancing.sampler import resident_bytes
+from omdiscd.balancing.sampling.sampler import resident_bytes
 from omdiscd.balancing.seats import is_seat_in_use
 from omdiscd.configuration.sections import BalancingForm
 from omprotocol.errors import MosixError

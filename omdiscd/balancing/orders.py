@@ -34,7 +34,7 @@ from migrated.core.hints import NO_HINTS
 from migrated.probe.status import read_facts
 from omdiscd.balancing.advice import Advice
 from omdiscd.balancing.facts import ProcessFactsOfHere
-from omdiscd.balancing.shim_time import ShimTime
+from omdiscd.balancing.sampling.shim_time import ShimTime
 from omdiscd.cluster.node import ThisNode
 from omdiscd.migration.recalls import RecallOrder
 from omdiscd.migration.service import Migration

@@ -38,7 +38,7 @@ from balancer.leases import LeaseAsk
 from balancer.load import local_load
 from balancer.node import BalancerCore
 from balancer.settings import Settings
-from balancer.slots import slowness_of
+from balancer.starts.slots import slowness_of
 from migrated.probe.status import ProcessVanished
 from migrated.survey.check import inherited_reasons
 from omdiscd.admin import process_facts
@@ -50,7 +50,6 @@ from omdiscd.balancing.bursts import BURST, Bursts
 from omdiscd.balancing.capacity import Capacity
 from omdiscd.balancing.cores import own_topology
 from omdiscd.balancing.delivery import CpuDelivery
-from omdiscd.balancing.exits import Exits
 from omdiscd.balancing.explaining import Explaining
 from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.balancing.gossip import LoadGossip
@@ -61,6 +60,7 @@ from omdiscd.balancing.memory_watch import MemoryWatch
 from omdiscd.balancing.orders import Orders
 from omdiscd.balancing.programs import exemption_of_children, selection_of
 from omdiscd.balancing.reservations import Reservations
+from omdiscd.balancing.sampling.exits import Exits
 from omdiscd.balancing.speed import estimate, keep_measuring, kept_speed
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.sections import BalancingForm

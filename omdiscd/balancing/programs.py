@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 from migrated.linux.procfs import read_stat_line
 from migrated.probe.fds import socket_links
-from migrated.probe.inet_diag import inet_sockets, open_diag
-from migrated.probe.unix_diag import unix_sockets
+from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
+from migrated.probe.sockets.unix_diag import unix_sockets
 from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.cgroups import read_file
-from omdiscd.balancing.sampler import Seen
+from omdiscd.balancing.sampling.sampler import Seen
 from omdiscd.io.user_names import uid_of
 
 if TYPE_CHECKING:  # the catcher uses this module, and must stay small

@@ -15,13 +15,13 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
-from balancer.memory_needs import UNKNOWN_BYTES
 from balancer.node import BalancerCore
+from balancer.starts.memory_needs import UNKNOWN_BYTES
 from migrated.memory.free_memory import reserve_bytes
 from migrated.probe.status import ProcessVanished, descendants
 from omdiscd.admin.verbs import whole
 from omdiscd.balancing.capacity import Capacity
-from omdiscd.balancing.sampler import resident_bytes
+from omdiscd.balancing.sampling.sampler import resident_bytes
 from omdiscd.cluster.node import ThisNode
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration

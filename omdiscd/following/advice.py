@@ -10,12 +10,12 @@ import functools
 import re
 from typing import Final
 
-from balancer import slots
 from balancer.candidates import LOCKED
 from balancer.explain import OWN_PROCESSOR
-from balancer.lifetimes import BRIEF_RUNS, LAUNCHER
 from balancer.prospect import ENDS_SOON
 from balancer.returns import WAITED_FOR_PROCESSOR
+from balancer.starts import slots
+from balancer.starts.lifetimes import BRIEF_RUNS, LAUNCHER
 from migrated.core.reasons.placing import NotPlaced
 from migrated.core.recall import RULES, Cause
 from omprotocol.reason import HOME_HAD_ROOM, UNKNOWN, Reason

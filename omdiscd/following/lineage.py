@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
-from balancer.lifetimes import Executable
+from balancer.starts.lifetimes import Executable
 from migrated.probe.status import ProcessVanished, layout_of, stat_fields
 from omdiscd.admin.process_facts import MAX_PARENTS
 from omdiscd.core.command_tally import RunMember

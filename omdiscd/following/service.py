@@ -17,7 +17,7 @@ import msgspec
 
 from balancer.events import ProcessSample
 from balancer.runs import TOO_SHORT
-from balancer.slots import HOME_HAS_ROOM
+from balancer.starts.slots import HOME_HAS_ROOM
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX

@@ -6,9 +6,9 @@ import contextlib
 import os
 from typing import Final
 
-from balancer.lifetimes import BusyJob, Executable
+from balancer.starts.lifetimes import BusyJob, Executable
 from migrated.probe.status import ProcessVanished, parent_of, stat_fields
-from omdiscd.balancing.traffic import Traffic, traffic_of
+from omdiscd.balancing.sampling.traffic import Traffic, traffic_of
 from omdiscd.io.program_keys import arguments_of, options_checksum, script_checksum, script_of
 from omprotocol.known_programs import profile_of
 

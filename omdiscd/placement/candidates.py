@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from balancer.candidates import LOCKED
-from balancer.lifetimes import Executable
-from balancer.slots import NodeSize
+from balancer.starts.lifetimes import Executable
+from balancer.starts.slots import NodeSize
 from migrated.catch.compilations import only_links
 from migrated.catch.describe import owner_of, tracer_reason
 from migrated.catch.description import JobOwner
@@ -18,8 +18,8 @@ from migrated.linux.procfs import read_stat_line, status_field, status_fields
 from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import Selection, exempt_reason
 from omdiscd.balancing.programs import control_group
-from omdiscd.balancing.sampler import Seen
-from omdiscd.balancing.slurm_tasks import SlurmTask
+from omdiscd.balancing.sampling.sampler import Seen
+from omdiscd.balancing.sampling.slurm_tasks import SlurmTask
 from omdiscd.io.program_keys import arguments_of, program_names
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules

@@ -18,10 +18,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from balancer.admission import HOME, Admission, StartTicket
-from balancer.lifetimes import Executable
-from balancer.memory_needs import UNKNOWN_BYTES
-from balancer.slots import NEWLY_CROWDED, OLD_LOADS, Slots, slowness_of
+from balancer.starts.admission import HOME, Admission, StartTicket
+from balancer.starts.lifetimes import Executable
+from balancer.starts.memory_needs import UNKNOWN_BYTES
+from balancer.starts.slots import NEWLY_CROWDED, OLD_LOADS, Slots, slowness_of
 from migrated.catch.compilations import runs_compilation, source_bytes
 from migrated.catch.describe import describe
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
@@ -29,7 +29,7 @@ from migrated.catch.kill_timer import KillTimer
 from migrated.catch.messages import BEAT_S, Caught, FromPlacer
 from migrated.catch.packets import PacketChannel
 from migrated.core.reasons.placing import NotPlaced, StaysHome
-from omdiscd.balancing.slurm_tasks import slurm_task_of
+from omdiscd.balancing.sampling.slurm_tasks import slurm_task_of
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.candidates import (
     ExecCaller,

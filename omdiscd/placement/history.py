@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
-from balancer.lifetimes import Lifetimes
+from balancer.starts.lifetimes import Lifetimes
 from migrated.core.reasons.placing import NotPlaced
 from omdiscd.admin import process_facts
-from omdiscd.balancing.sampler import uptime_s
+from omdiscd.balancing.sampling.sampler import uptime_s
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import StartEvent
 from omprotocol.errors import MosixError

@@ -12,7 +12,7 @@ import select
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from balancer.slots import Slots
+from balancer.starts.slots import Slots
 from migrated.linux.procfs import status_field
 
 COUNTED_MAX: Final = 512

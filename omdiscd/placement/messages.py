@@ -6,8 +6,8 @@ from typing import Literal
 
 import msgspec
 
-from balancer.lifetimes import Executable, PlacedRun
-from balancer.slots import NodeSize
+from balancer.starts.lifetimes import Executable, PlacedRun
+from balancer.starts.slots import NodeSize
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile
 from omdiscd.balancing.automatic import NO_LISTS, Selection

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from balancer.lifetimes import Executable
+from balancer.starts.lifetimes import Executable
 from migrated.linux.records import FIRST_VERSION, UnreadableRecord, read_record
 from omprotocol.atomic_file import replace_file
 from omprotocol.installed_compilers import compilers_on

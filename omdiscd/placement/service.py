@@ -13,13 +13,13 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from balancer.admission import placers_for
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
-from balancer.lifetimes import PROGRAMS_MAX, Executable, Lifetimes
-from balancer.memory_needs import MemoryNeeds, RunSize
-from balancer.slots import NodeSize
 from balancer.speed import relative_speed
+from balancer.starts.admission import placers_for
+from balancer.starts.lifetimes import PROGRAMS_MAX, Executable, Lifetimes
+from balancer.starts.memory_needs import MemoryNeeds, RunSize
+from balancer.starts.slots import NodeSize
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile, markable
 from migrated.catch.messages import BEAT_S

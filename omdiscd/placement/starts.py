@@ -9,9 +9,9 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from balancer.admission import Admission, StartTicket
-from balancer.lifetimes import CRAWLING, Executable, PlacedRun
-from balancer.slots import Slots, slowness_of
+from balancer.starts.admission import Admission, StartTicket
+from balancer.starts.lifetimes import CRAWLING, Executable, PlacedRun
+from balancer.starts.slots import Slots, slowness_of
 from migrated.catch.messages import (
     STARVED_NS,
     Caught,

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from balancer.lifetimes import Executable
+from balancer.starts.lifetimes import Executable
 from omdiscd.placement.programs_file import save_programs
 from omlab.node import DAEMON_LOG, Node
 from omlab.process import NodeProcess

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from migrated.mfs.server.attr_leases import ATTR_LEASE_S, is_settled
+from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S, is_settled
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start

@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from balancer.admission import HOME, Admission, StartTicket
-from balancer.slots import NodeSize, Slots
+from balancer.starts.admission import HOME, Admission, StartTicket
+from balancer.starts.slots import NodeSize, Slots
 
 START_S, END_S, WARM_FILES_S, COLD_FILES_S, LINK_S = 0.008, 0.004, 0.01, 0.1, 0.08
 LINK_WAIT_S, DEADLINE_S, OPENING_MAX = 0.35, 0.95, 4

@@ -4,7 +4,7 @@ import functools
 
 import pytest
 
-from balancer.admission import jobs_for
+from balancer.starts.admission import jobs_for
 from tests.sim.build_model import Build
 
 FILES, JOB_S = 272, 0.4

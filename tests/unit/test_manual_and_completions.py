@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from moscmd.mosctl import ALIASES, SUBCOMMANDS
+from moscmd.mosctl.command import ALIASES, SUBCOMMANDS
 from tests.support.paths import CHECKOUT
 
 sys.path.insert(0, str(CHECKOUT / "packaging"))

@@ -24,11 +24,11 @@ from migrated.core.ip_packets import TCP, UDP, Address
 from migrated.core.refusals import listed
 from migrated.linux.socket_options import RESET_AT_CLOSE, read_options
 from migrated.probe.fds import socket_links
-from migrated.probe.inet_diag import inet_sockets, open_diag
 from migrated.probe.other_holders import descriptors_elsewhere, identity
-from migrated.probe.socket_peek import peek_queue
-from migrated.probe.socket_state import copy_socket, has_peer, polled, sockets_of, was_connected
-from migrated.probe.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
+from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
+from migrated.probe.sockets.peek import peek_queue
+from migrated.probe.sockets.state import copy_socket, has_peer, polled, sockets_of, was_connected
+from migrated.probe.sockets.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.new_listeners import backlog_of
 from migrated.resources.inet.replacement.tcp_queues import is_shut, read_received, read_sent

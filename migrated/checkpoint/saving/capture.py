@@ -35,10 +35,10 @@ from migrated.linux.cpuid import this_processor
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.procfs import innermost_id
 from migrated.probe.maps import read_stat
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.status import EXIT_CODE, boot_id
 from migrated.probe.thread_activity import until_asleep
 from migrated.probe.timed_waits import Wait
-from migrated.probe.unix_diag import unix_sockets
 from migrated.ptrace.amx import USES_AMX, has_amx, is_permitted
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.freezer import Freezer

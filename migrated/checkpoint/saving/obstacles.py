@@ -29,8 +29,8 @@ from migrated.memory.check import flag_reasons
 from migrated.probe.fds import COUNTER, SET, SIGNALS, TIMER, Descriptor
 from migrated.probe.maps import read_layout
 from migrated.probe.paths import read_path
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.tree import Survey
-from migrated.probe.unix_diag import unix_sockets
 from migrated.ptrace.capabilities import credentials_of
 from migrated.ptrace.process_state import BodyState
 from migrated.resources.semaphores.mappings import file_id, mapped_elsewhere, semaphores_of

@@ -19,9 +19,9 @@ from migrated.probe.fds import Descriptor, open_flags, read_descriptors
 from migrated.probe.file_users import FileKey, all_pids, descends_from, mapped_files
 from migrated.probe.other_holders import descriptors_elsewhere, identity
 from migrated.probe.relatives import is_outside
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.probe.status import ProcessStatus, ProcessVanished, descendants, read_facts
 from migrated.probe.tree import PIPES, internal_pipes
-from migrated.probe.unix_diag import unix_sockets
 from migrated.ptrace.fd_state import is_same_open_file
 from omprotocol.printable_text import printable
 

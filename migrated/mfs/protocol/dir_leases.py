@@ -2,7 +2,7 @@
 
 A lease lists all names in a directory, so for a short time the proxy can answer that any other name is missing. It can
 also carry LOOKUP replies, each of which is passed to the kernel at most once. Home amends a lease before it sends
-anything that could reveal a change, including the guest's own (see mfs/server/dir_lease_table.py).
+anything that could reveal a change, including the guest's own (see mfs/server/caching/dir_lease_table.py).
 
 Home counts each carried reply as a lookup, so the proxy sends a FORGET for those it does not use. `now` is in monotonic
 seconds.

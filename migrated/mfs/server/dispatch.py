@@ -54,9 +54,9 @@ from migrated.mfs.protocol.open_leases import is_open_report
 from migrated.mfs.protocol.root_mark import is_roots
 from migrated.mfs.protocol.write_behind import LATE_WRITES, done
 from migrated.mfs.server import ops_attributes, ops_directories, ops_files, ops_locks, ops_names
+from migrated.mfs.server.caching.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.inotify_log import ATTRIB, CLOSE_WRITE, MODIFY
 from migrated.mfs.server.inotify_replay_ops import REPLAY_UID, ReplayOperations
-from migrated.mfs.server.lookup_prefetch import prefetch_directory, prefetch_paths
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession
 from migrated.mfs.server.standing.compiler_operations import CompilerOperations
 from migrated.mfs.server.undo.fence import FENCED, FileFence, job_of

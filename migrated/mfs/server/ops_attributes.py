@@ -25,7 +25,7 @@ from migrated.mfs.protocol.fuse_structs import (
     WireError,
 )
 from migrated.mfs.protocol.fuse_wire import STATX_BTIME, name_at, statx_out
-from migrated.mfs.server.lookup_prefetch import PREFETCH_BUDGET
+from migrated.mfs.server.caching.lookup_prefetch import PREFETCH_BUDGET
 from migrated.mfs.server.session import FuseOperation, ServerSession
 
 _TIMES: Final = SetattrValid.ATIME | SetattrValid.MTIME | SetattrValid.ATIME_NOW | SetattrValid.MTIME_NOW

@@ -18,9 +18,9 @@ from migrated.mfs.protocol.fuse_constants import FSYNC_FDATASYNC, Opcode, OpenRe
 from migrated.mfs.protocol.fuse_structs import FSYNC_IN, OPEN_OUT, READ_IN, RELEASE_IN, Header, ReadIn, WireError
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent, dirent_bytes, dirent_plus
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
-from migrated.mfs.server.lookup_prefetch import prefetch_end
-from migrated.mfs.server.readdir_prefetch import GUESSES_MAX, DirectoryListing, PrefetchedListing
+from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S, AttrLeases, is_settled
+from migrated.mfs.server.caching.lookup_prefetch import prefetch_end
+from migrated.mfs.server.caching.readdir_prefetch import GUESSES_MAX, DirectoryListing, PrefetchedListing
 from migrated.mfs.server.readdirplus import look_up_all
 from migrated.mfs.server.session import DIRECTORY, REGULAR, Entry, FuseOperation, OpenDirectory, ServerSession
 from migrated.probe.file_users import is_installed

@@ -48,7 +48,7 @@ from migrated.mfs.protocol.fuse_structs import (
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, pack_entry, store_pages
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.write_behind import ANSWERED
-from migrated.mfs.server.coherence.data_files import DataFiles
+from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
 from migrated.mfs.server.session import REGULAR, AnsweredLater, FuseOperation, ServerSession, checked_name

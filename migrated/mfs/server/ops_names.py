@@ -16,7 +16,7 @@ from migrated.mfs.protocol.fuse_structs import FORGET_IN, LINK_IN, MKDIR_IN, MKN
 from migrated.mfs.protocol.fuse_wire import decode_dev, forgets, name_at, pack_entry
 from migrated.mfs.protocol.inherited_paths import INHERITED_DIRECTORY
 from migrated.mfs.protocol.second_mounts import SecondMount
-from migrated.mfs.server.lookup_prefetch import prefetch_target
+from migrated.mfs.server.caching.lookup_prefetch import prefetch_target
 from migrated.mfs.server.session import AnsweredLater, FuseOperation, ServerSession, checked_name
 from migrated.mfs.server.socket_files import BOUND_NAME_MAX, DIRECTORY, SOCKET
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import dirent_plus, pack_entry_and_dirent, split_seconds
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.server.attr_leases import ATTR_LEASE_S
-from migrated.mfs.server.readdir_prefetch import DirectoryListing
+from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S
+from migrated.mfs.server.caching.readdir_prefetch import DirectoryListing
 from migrated.mfs.server.session import Entry, ServerSession
 
 _DOTS: Final = (b".", b"..")

@@ -27,22 +27,22 @@ from migrated.mfs.protocol.fuse_structs import Header, WireError
 from migrated.mfs.protocol.fuse_wire import encode_dev, name_at, pack_attr_out, pack_entry, split_seconds
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.open_leases import leased_handle
-from migrated.mfs.server.attr_leases import AttrLeases, Slot
-from migrated.mfs.server.dir_lease_grant import DirLeaseGranter
-from migrated.mfs.server.dir_lease_table import DirLeaseTable, multi_user_table
+from migrated.mfs.server.caching.attr_leases import AttrLeases, Slot
+from migrated.mfs.server.caching.dir_lease_grant import DirLeaseGranter
+from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable, multi_user_table
+from migrated.mfs.server.caching.invalidation import Invalidator
+from migrated.mfs.server.caching.readdir_prefetch import TreeWalk
+from migrated.mfs.server.caching.write_credits import Credits
 from migrated.mfs.server.impersonation import Impersonator, is_searched_by_mode
 from migrated.mfs.server.inode_table import FD_MARGIN, NodeTable
 from migrated.mfs.server.inotify_log import InotifyLog
-from migrated.mfs.server.invalidation import Invalidator
 from migrated.mfs.server.open_file import ServedFile
-from migrated.mfs.server.readdir_prefetch import TreeWalk
 from migrated.mfs.server.shared_descriptions import SharedDescription
 from migrated.mfs.server.socket_files import SOCKET, SocketFiles
 from migrated.mfs.server.standing.inherited_files import ServedInheritance
 from migrated.mfs.server.standing.leases import COMPILER_LEASE_S, LONG_LEASE_S, Leases, StandingLeases
 from migrated.mfs.server.standing.lookup_journal import LookupJournal
 from migrated.mfs.server.standing.opens import StandingOpens
-from migrated.mfs.server.write_credits import Credits
 
 if TYPE_CHECKING:
     from migrated.mfs.server.locks import Locks

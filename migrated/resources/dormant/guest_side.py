@@ -14,7 +14,7 @@ from migrated.core.syscall_rules import INT
 from migrated.core.syscall_table import entry_for
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.probe.maps import read_status
-from migrated.probe.sent_descriptors import read_memory, sent_descriptors
+from migrated.probe.sockets.sent_descriptors import read_memory, sent_descriptors
 from migrated.resources.dormant.messages import DormantNumbers
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide
 

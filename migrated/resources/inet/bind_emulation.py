@@ -19,7 +19,7 @@ from typing import Final
 from migrated.core.ip_packets import TCP, UDP, Address
 from migrated.linux.seccomp_notify import InterceptedCall, answer
 from migrated.probe.maps import read_status
-from migrated.probe.socket_state import copy_socket, is_tcp_or_udp
+from migrated.probe.sockets.state import copy_socket, is_tcp_or_udp
 from migrated.relay.pending_syscalls import PendingSyscalls, socket_of_call
 from migrated.resources.inet.guest_network import GuestNetwork
 from migrated.resources.inet.user_sockets import BIND_ADDRESS_NO_PORT, SHARING

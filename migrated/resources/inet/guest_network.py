@@ -14,9 +14,9 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 
 from migrated.core.ip_packets import TCP, UDP, Address, Packet, is_loopback_6, only_acknowledges, parse, target_of
-from migrated.probe.inet_diag import LISTENS, InetSocket, inet_sockets
-from migrated.probe.pending_connects import has_transient_socket
-from migrated.probe.socket_state import CONNECTING
+from migrated.probe.sockets.inet_diag import LISTENS, InetSocket, inet_sockets
+from migrated.probe.sockets.pending_connects import has_transient_socket
+from migrated.probe.sockets.state import CONNECTING
 from migrated.relay.read_on_demand import AnnouncedInput, file_of_socket
 from migrated.resources.inet.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.resources.inet.messages import (

@@ -15,8 +15,8 @@ from migrated.images.tcp import uses_network
 from migrated.linux.seccomp_notify import BIND, EPOLL_CTL, LISTEN, InterceptedCall
 from migrated.linux.socket_options import read_options
 from migrated.probe.fdinfo import EPOLL_CTL_ADD
-from migrated.probe.pending_connects import has_pending_connections, has_pending_self_connect
-from migrated.probe.socket_state import copy_socket, idle_sockets
+from migrated.probe.sockets.pending_connects import has_pending_connections, has_pending_self_connect
+from migrated.probe.sockets.state import copy_socket, idle_sockets
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.bind_emulation import BindEmulator
 from migrated.resources.inet.guest_network import GuestNetwork

@@ -29,7 +29,7 @@ from migrated.core.ip_packets import (
     unreachable,
 )
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.probe.socket_state import CLOSED, CONNECTING, LISTENING, REFUSED, OpenSocket, tcp_state
+from migrated.probe.sockets.state import CLOSED, CONNECTING, LISTENING, REFUSED, OpenSocket, tcp_state
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.read_on_demand import RECALL_PAUSE_S
 from migrated.resources.inet.accepted import IncomingConnection, IncomingConnections

@@ -14,7 +14,7 @@ from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.fds import socket_links
 from migrated.probe.maps import read_status
 from migrated.probe.other_holders import held_elsewhere
-from migrated.probe.socket_state import OpenSocket, copy_socket, describe
+from migrated.probe.sockets.state import OpenSocket, copy_socket, describe
 from migrated.probe.tree import Survey
 from migrated.relay.ends import Post
 from migrated.resources.inet.messages import SharedConnectionClosed

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from migrated.images.syscall_restart import complete_connects
 from migrated.images.tcp import close_refused, replay_closed_connections
 from migrated.probe.fds import Descriptor
-from migrated.probe.finished_connects import connected_threads
-from migrated.probe.inet_diag import listening_sockets
-from migrated.probe.socket_state import socket_reasons
+from migrated.probe.sockets.finished_connects import connected_threads
+from migrated.probe.sockets.inet_diag import listening_sockets
+from migrated.probe.sockets.state import socket_reasons
 from migrated.resources.inet.guest_side import GuestInet
 from migrated.resources.inet.home_side import HomeInet
 from migrated.resources.inet.placed_side import PlacedInet

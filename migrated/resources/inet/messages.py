@@ -7,7 +7,7 @@ import enum
 import msgspec
 
 from migrated.core.ip_packets import Address
-from migrated.probe.socket_state import OpenSocket
+from migrated.probe.sockets.state import OpenSocket
 from migrated.resources.inet.addresses import Addresses, BoundSocket, UnacceptedConnection
 from migrated.resources.inet.replacement.tcp_queues import ReceiveQueue
 from migrated.resources.inet.socket_states import SocketState

@@ -21,7 +21,7 @@ from migrated.linux import syscalls
 from migrated.linux.ipv6 import has_ipv6
 from migrated.linux.netlink import attributes, dump
 from migrated.linux.netns import inside, open_current
-from migrated.probe.inet_diag import open_diag
+from migrated.probe.sockets.inet_diag import open_diag
 from migrated.resources.inet.addresses import Addresses
 from migrated.resources.inet.loopback import Loopback
 from migrated.resources.inet.multicast import MulticastGroups

@@ -10,7 +10,7 @@ import socket
 from collections.abc import Iterable
 
 from migrated.probe.fds import socket_links
-from migrated.probe.socket_state import REFUSED, copy_socket, describe
+from migrated.probe.sockets.state import REFUSED, copy_socket, describe
 from migrated.resources.inet.namespaces import OWN_KERNEL
 
 _REFUSING_ADDRESS = {socket.AF_INET: (OWN_KERNEL, 0), socket.AF_INET6: ("::1", 0)}

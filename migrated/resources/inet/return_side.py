@@ -14,7 +14,7 @@ from migrated.core.ip_packets import UDP
 from migrated.core.reasons.returning import WhyNotBack
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.linux.socket_options import Option, read_options, set_options
-from migrated.probe.socket_state import CONNECTING, REFUSED
+from migrated.probe.sockets.state import CONNECTING, REFUSED
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.messages import SocketOptions
 from migrated.resources.inet.addresses import UnacceptedConnection

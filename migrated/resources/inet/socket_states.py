@@ -11,7 +11,7 @@ import msgspec
 
 from migrated.linux.socket_options import Option, read_options, set_options
 from migrated.probe.fds import socket_links
-from migrated.probe.socket_state import copy_socket
+from migrated.probe.sockets.state import copy_socket
 from migrated.resources.inet.refused_connects import is_refused, provoke_refusal
 
 

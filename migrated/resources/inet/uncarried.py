@@ -17,7 +17,7 @@ from typing import Final
 from migrated.core.inet_options import IP, IPV6, SETTABLE, SOCKET, TCP, UDP
 from migrated.core.reasons.staying import Why
 from migrated.probe.fds import socket_links
-from migrated.probe.socket_state import copy_socket, has_peer, is_tcp_or_udp, kind_of
+from migrated.probe.sockets.state import copy_socket, has_peer, is_tcp_or_udp, kind_of
 from omprotocol.reason import Reason
 
 _VALUE_BYTES: Final = 256

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from migrated.core.ip_packets import TCP, UDP, Address, datagram
 from migrated.linux.poll import readable
 from migrated.linux.queues import unread_bytes
-from migrated.probe.socket_state import CLOSED, polled, sockets_of, tcp_state, was_connected
+from migrated.probe.sockets.state import CLOSED, polled, sockets_of, tcp_state, was_connected
 from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.tcp_queues import TCP_REPAIR

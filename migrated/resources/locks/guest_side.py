@@ -23,7 +23,7 @@ from migrated.deputy.taken_locks import TakenLock, take_back, take_over
 from migrated.linux.cached_stat import stat_cached
 from migrated.linux.seccomp_notify import InterceptedCall
 from migrated.linux.syscalls import copy_descriptor
-from migrated.probe.fds_in_flight import sockets_with_descriptors
+from migrated.probe.sockets.fds_in_flight import sockets_with_descriptors
 from migrated.ptrace.scratch import scratch_in
 from migrated.ptrace.tracee import Tracee
 from migrated.resources.interface.guest_side import Arrival, Departure, Guest, GuestSide

@@ -11,7 +11,7 @@ from migrated.core.x86 import Call
 from migrated.deputy.cmdline import Names, read_names
 from migrated.jail.standing.syscalls import PR_SET_NAME
 from migrated.linux.seccomp_notify import InterceptedCall, answer
-from migrated.probe.sent_descriptors import read_memory
+from migrated.probe.sockets.sent_descriptors import read_memory
 from migrated.resources.interface.guest_side import Arrival
 from migrated.resources.names.guest_side import GuestNames
 from migrated.resources.names.messages import NamesChanged

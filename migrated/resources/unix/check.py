@@ -5,10 +5,10 @@ from __future__ import annotations
 from migrated.core.reasons.staying import Why
 from migrated.probe.fds import Descriptor
 from migrated.probe.other_holders import held_elsewhere
-from migrated.probe.pending_connects import has_transient_socket
-from migrated.probe.socket_state import unix_reasons
+from migrated.probe.sockets.pending_connects import has_transient_socket
+from migrated.probe.sockets.state import unix_reasons
+from migrated.probe.sockets.unix_diag import UnixSocket
 from migrated.probe.tree import Survey
-from migrated.probe.unix_diag import UnixSocket
 from migrated.resources.interface.check import Check, Tables
 from migrated.resources.unix.classify import (
     internal_sockets,

@@ -14,10 +14,10 @@ import msgspec
 from migrated.core.reasons.staying import Why
 from migrated.linux.queues import unsent_bytes
 from migrated.probe.fds import Descriptor, socket_links
-from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.probe.other_holders import descriptors_elsewhere
-from migrated.probe.socket_state import copy_socket
-from migrated.probe.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
+from migrated.probe.sockets.fds_in_flight import sockets_with_descriptors
+from migrated.probe.sockets.state import copy_socket
+from migrated.probe.sockets.unix_diag import OPEN_FILE, UnixSocket, unix_sockets
 from omprotocol.reason import Reason
 
 

@@ -19,7 +19,7 @@ from typing import Any
 
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.probe.fds import read_descriptors
-from migrated.probe.unix_diag import bind_location
+from migrated.probe.sockets.unix_diag import bind_location
 from migrated.relay.datagram_ends import AddressedSource
 from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.ends import Post

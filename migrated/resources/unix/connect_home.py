@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.poll import readable
 from migrated.mfs.server.socket_files import ANSWER, BOUND, PATH_BYTES, REMOVED, RENAMED, REQUEST
-from migrated.probe.unix_diag import unix_sockets
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.relay.ends import Post
 from migrated.relay.home_table import HomeRelays
 from migrated.relay.messages import Broken, EndOfInput

@@ -19,8 +19,8 @@ from functools import partial
 from pathlib import Path
 
 from migrated.core.reasons.staying import Why
-from migrated.probe.socket_state import find_socket
-from migrated.probe.unix_diag import OPEN_FILE
+from migrated.probe.sockets.state import find_socket
+from migrated.probe.sockets.unix_diag import OPEN_FILE
 from migrated.relay.datagram_ends import AddressedSink, address_of
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay

@@ -18,8 +18,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from migrated.linux.poll import until_readable
-from migrated.probe.socket_state import find_socket
-from migrated.probe.unix_diag import unix_sockets
+from migrated.probe.sockets.state import find_socket
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.relay.datagram_ends import address_of, sendto_address, split_sender
 from migrated.relay.descriptor_channel import close_all, rights
 from migrated.relay.holders import Holders

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from migrated.core.reasons.staying import Why
 from migrated.probe.fds import socket_links
-from migrated.probe.socket_peek import PEEK_OFFSET
-from migrated.probe.socket_state import copy_socket
+from migrated.probe.sockets.peek import PEEK_OFFSET
+from migrated.probe.sockets.state import copy_socket
 from migrated.resources.unix.messages import Peer, SocketDetail
 from migrated.resources.unix.unreachable_names import UnreachableNames, can_bind
 from omprotocol.reason import Reason

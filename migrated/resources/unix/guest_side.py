@@ -15,11 +15,11 @@ from migrated.images.external_unix import SocketSettings, socket_settings
 from migrated.linux.credentials import Credentials
 from migrated.linux.seccomp_notify import BIND, LISTEN, SENDMMSG, SENDMSG, InterceptedCall
 from migrated.probe.fds import read_descriptors, socket_links
-from migrated.probe.fds_in_flight import sockets_with_descriptors
 from migrated.probe.maps import read_status
 from migrated.probe.other_holders import held_elsewhere
-from migrated.probe.sent_descriptors import sent_descriptors
-from migrated.probe.socket_state import copy_socket
+from migrated.probe.sockets.fds_in_flight import sockets_with_descriptors
+from migrated.probe.sockets.sent_descriptors import sent_descriptors
+from migrated.probe.sockets.state import copy_socket
 from migrated.probe.status import foreign_tracer
 from migrated.relay.descriptor_channel import SHARES_PASSED_FILE, DescriptorChannel
 from migrated.relay.guest_end import GuestRelay

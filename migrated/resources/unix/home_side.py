@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager
 
 from migrated.core.reasons.staying import Why
 from migrated.linux.socket_options import Option, read_options
-from migrated.probe.socket_state import copy_socket
-from migrated.probe.unix_diag import bind_location, unix_sockets
+from migrated.probe.sockets.state import copy_socket
+from migrated.probe.sockets.unix_diag import bind_location, unix_sockets
 from migrated.relay.descriptor_channel import DescriptorChannel
 from migrated.relay.home_end import listens, socket_of
 from migrated.relay.messages import Closed, DescriptorsFollow

@@ -10,7 +10,7 @@ import socket
 from functools import partial
 
 from migrated.linux.credentials import Credentials
-from migrated.probe.socket_state import find_socket
+from migrated.probe.sockets.state import find_socket
 from migrated.relay.datagram_ends import (
     AddressedSink,
     AddressedSource,

@@ -26,10 +26,10 @@ from migrated.linux.procfs import fdinfo_field, fdinfo_lines
 from migrated.linux.syscalls import copy_descriptor
 from migrated.probe.fd_kinds import kind_of, reported_kind
 from migrated.probe.fds import COUNTER, SIGNALS, open_flags
-from migrated.probe.fds_in_flight import peeked, sockets_with_descriptors
 from migrated.probe.paths import read_own_links
-from migrated.probe.socket_peek import PACKET_BYTES, PEEK_OFFSET
-from migrated.probe.socket_state import copy_socket, polled
+from migrated.probe.sockets.fds_in_flight import peeked, sockets_with_descriptors
+from migrated.probe.sockets.peek import PACKET_BYTES, PEEK_OFFSET
+from migrated.probe.sockets.state import copy_socket, polled
 from migrated.ptrace.fd_state import PATH_ONLY_FLAGS, details_of, is_same_open_file
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.descriptor_channel import RIGHTS_BYTES, close_all, descriptors_in

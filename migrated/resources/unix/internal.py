@@ -19,9 +19,9 @@ from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.netns import inside, open_current
 from migrated.linux.socket_options import read_options, set_options
-from migrated.probe.socket_peek import peek_queue
-from migrated.probe.socket_state import copy_socket
-from migrated.probe.unix_diag import OPEN_FILE, UnixSocket
+from migrated.probe.sockets.peek import peek_queue
+from migrated.probe.sockets.state import copy_socket
+from migrated.probe.sockets.unix_diag import OPEN_FILE, UnixSocket
 from migrated.ptrace.process_state import OpenFile
 from migrated.relay.descriptor_channel import rights
 from migrated.relay.home_end import socket_of

@@ -25,7 +25,7 @@ from migrated.linux.poll import readable
 from migrated.linux.procfs import fdinfo_field
 from migrated.mfs.server.socket_files import DIRECTORY
 from migrated.probe.fds import Descriptor
-from migrated.probe.unix_diag import OPEN_FILE
+from migrated.probe.sockets.unix_diag import OPEN_FILE
 from migrated.relay.ends import Post
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.home_end import peer_of

@@ -15,7 +15,7 @@ import termios
 
 from migrated.linux.credentials import Credentials, acting_as
 from migrated.linux.queues import disconnect_socket
-from migrated.probe.socket_state import copy_socket
+from migrated.probe.sockets.state import copy_socket
 from migrated.relay.datagram_ends import name_if_addressed
 
 

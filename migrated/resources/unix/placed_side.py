@@ -21,7 +21,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.recall import Cause
 from migrated.linux.credentials import Credentials
 from migrated.linux.seccomp_notify import SENDMMSG, SENDMSG, InterceptedCall, answer
-from migrated.probe.sent_descriptors import names_destination, read_memory, sent_descriptors
+from migrated.probe.sockets.sent_descriptors import names_destination, read_memory, sent_descriptors
 from migrated.relay.emulated_syscalls import AT_FDCWD, open_as_seen_by
 from migrated.relay.guest_end import GuestRelay
 from migrated.relay.pending_syscalls import PendingSyscalls

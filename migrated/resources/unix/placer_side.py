@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterator
 
 from migrated.probe.fds import Descriptor
-from migrated.probe.socket_state import copy_socket
+from migrated.probe.sockets.state import copy_socket
 from migrated.resources.interface.home import Session
 from migrated.resources.interface.home_side import Move
 from migrated.resources.interface.placer_side import PlacerSide, refusal_of

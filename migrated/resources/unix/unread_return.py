@@ -17,7 +17,7 @@ from pathlib import Path
 
 from migrated.linux.credentials import Credentials
 from migrated.linux.socket_options import Option
-from migrated.probe.socket_state import polled
+from migrated.probe.sockets.state import polled
 from migrated.relay.datagram_ends import AddressedSource, SharedAddressedSource, address_of, split_sender
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import HomeRelay, peer_of, socket_of, type_of

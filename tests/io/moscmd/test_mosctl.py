@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from moscmd import mosctl
-from moscmd.mosctl_nproc import UsableProcessors
+from moscmd.mosctl import command as mosctl
+from moscmd.mosctl.nproc import UsableProcessors
 from omdiscd.admin.interfaces import GuestHere, ProcessAway
 from tests.support.command_bench import CommandBench, answer_facts, command_bench
 
@@ -228,7 +228,7 @@ def test_help_begins_with_examples_and_names_every_word(capsys: pytest.CaptureFi
 
 
 def test_imports_stay_light() -> None:
-    code = "import sys, moscmd.mosctl; print(sorted({'asyncio', 'msgspec', 'ssl'} & set(sys.modules)))"
+    code = "import sys, moscmd.mosctl.command; print(sorted({'asyncio', 'msgspec', 'ssl'} & set(sys.modules)))"
     printed = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
     assert printed.stdout == "[]\n"
 

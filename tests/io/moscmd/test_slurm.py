@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from moscmd import mosctl
+from moscmd.mosctl import command as mosctl
 from moscmd.slurm.files import LARGEST, SlurmSize, withheld
 from omdiscd.admin.config_verbs import ConfigVerbs
 from omdiscd.configuration.config import Config

@@ -10,7 +10,7 @@ import zipfile
 
 import pytest
 
-from moscmd.mosctl_nproc import UsableProcessors
+from moscmd.mosctl.nproc import UsableProcessors
 from moscmd.no_io_uring import install_library
 from moscmd.wide import PRELOAD_VARIABLE, TOOLS, WIDE_VARIABLE, _avoid_io_uring, wide_variables
 from tests.real.__main__ import install

@@ -15,7 +15,7 @@ from omdiscd.admin.interfaces import MigrationControl
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing.automatic import Selection
 from omdiscd.balancing.facts import ProcessFactsOfHere
-from omdiscd.balancing.sampler import Sampler
+from omdiscd.balancing.sampling.sampler import Sampler
 
 pytestmark = pytest.mark.root
 ENOUGH_S = 0.7

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from omdiscd.balancing.pool_tasks import PoolTasks
-from omdiscd.balancing.sampler import Sampler
+from omdiscd.balancing.sampling.pool_tasks import PoolTasks
+from omdiscd.balancing.sampling.sampler import Sampler
 
 _POOL = r"""
 import multiprocessing, sys

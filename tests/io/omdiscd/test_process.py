@@ -173,9 +173,9 @@ def test_a_key_is_made_at_the_first_start(one: OneDaemon) -> None:
     one.start()
     assert one.paths.cluster_key.stat().st_mode & 0o777 == 0o400
     assert "made a new cluster key" in one.log.read_text()
-    shown = json.loads(one.run("moscmd.key", "show", "--json").stdout)
+    shown = json.loads(one.run("moscmd.mosctl.key", "show", "--json").stdout)
     assert shown["data"]["fingerprint"] == one.status()["key_fingerprint"]
-    again = one.run("moscmd.key", "init")
+    again = one.run("moscmd.mosctl.key", "init")
     assert again.returncode == 3
     assert "already" in again.stderr
 

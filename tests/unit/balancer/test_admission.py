@@ -5,8 +5,8 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from balancer.admission import COUNTED_S, HOME, STARTS_MAX, STARTS_PER_HOST_MAX, Admission, StartTicket
-from balancer.slots import NodeSize, Slots
+from balancer.starts.admission import COUNTED_S, HOME, STARTS_MAX, STARTS_PER_HOST_MAX, Admission, StartTicket
+from balancer.starts.slots import NodeSize, Slots
 
 LINK_WAIT_S = 0.35
 

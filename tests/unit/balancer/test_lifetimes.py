@@ -2,7 +2,7 @@
 
 import pytest
 
-from balancer.lifetimes import PROGRAMS_MAX, BusyJob, Executable, Lifetimes, PlacedRun
+from balancer.starts.lifetimes import PROGRAMS_MAX, BusyJob, Executable, Lifetimes, PlacedRun
 
 GCC, CC1, POOL = Executable("/gcc"), Executable("/cc1"), Executable("/pool")
 SCRIPT = Executable("/bash", 7)

@@ -1,7 +1,7 @@
 """Placement reserves on a host what a program's runs have needed."""
 
-from balancer.memory_needs import UNKNOWN_BYTES, MemoryNeeds, RunSize
-from balancer.slots import KEPT_FREE_BYTES, NodeSize, Slots
+from balancer.starts.memory_needs import UNKNOWN_BYTES, MemoryNeeds, RunSize
+from balancer.starts.slots import KEPT_FREE_BYTES, NodeSize, Slots
 
 MB = 1 << 20
 

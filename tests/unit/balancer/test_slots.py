@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from balancer.slots import JOBS_PER_CPU_MAX, NodeSize, Slots
+from balancer.starts.slots import JOBS_PER_CPU_MAX, NodeSize, Slots
 
 
 def cluster(hosts: int, cpus: float = 1.0, **sizes: NodeSize) -> Slots:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from moscmd.mosctl_report import add_up, as_text
+from moscmd.mosctl.report import add_up, as_text
 from omdiscd.accounting import store
 from omdiscd.accounting.counters import MAX_ROWS, CounterKey, Counters, Snapshot
 from openmosixview.core.metrics_text import counters_text

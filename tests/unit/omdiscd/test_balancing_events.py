@@ -9,8 +9,8 @@ import subprocess
 import sys
 
 from omdiscd.balancing.budget import SAVED_S, SHARE, Budget
-from omdiscd.balancing.exits import Exits
-from omdiscd.balancing.traffic import Traffic, traffic_of, uncounted_s
+from omdiscd.balancing.sampling.exits import Exits
+from omdiscd.balancing.sampling.traffic import Traffic, traffic_of, uncounted_s
 from omdiscd.io.program_keys import arguments_key, arguments_of, is_worker_without_semaphores, program_key
 from omdiscd.migration.recalls import REST_S, Recalls
 

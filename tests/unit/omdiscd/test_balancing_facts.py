@@ -27,8 +27,8 @@ from omdiscd.balancing.away import MAX_ASKED, AwayWatch
 from omdiscd.balancing.bursts import Bursts
 from omdiscd.balancing.delivery import CpuDelivery
 from omdiscd.balancing.facts import REASONS_FOR_S, REFUSED_FOR_S, ProcessFactsOfHere
-from omdiscd.balancing.sampler import Sampler, Seen, age_s, cpu_used_s, uptime_s
-from omdiscd.balancing.traffic import Traffic, traffic_of
+from omdiscd.balancing.sampling.sampler import Sampler, Seen, age_s, cpu_used_s, uptime_s
+from omdiscd.balancing.sampling.traffic import Traffic, traffic_of
 from omdiscd.core.admin_process import ProcessRules
 
 DEADLINE_S = 60.0

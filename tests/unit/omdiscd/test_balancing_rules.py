@@ -15,7 +15,7 @@ from omdiscd.admin.interfaces import GuestHere
 from omdiscd.balancing import capacity
 from omdiscd.balancing.arrivals import came_home, guest_arrived
 from omdiscd.balancing.automatic import exempt_reason
-from omdiscd.balancing.sampler import Seen
+from omdiscd.balancing.sampling.sampler import Seen
 from omdiscd.balancing.speed import FILE, keep_measuring, kept_speed, measure
 from omprotocol.rhythm import Pace
 

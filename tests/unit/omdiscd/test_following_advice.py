@@ -9,7 +9,7 @@ import pytest
 
 from balancer.candidates import LOCKED
 from balancer.explain import OWN_PROCESSOR
-from balancer.slots import HOME_HAS_ROOM
+from balancer.starts.slots import HOME_HAS_ROOM
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
 from migrated.core.recall import RULES
 from omdiscd.following.advice import _BY_WORDS, NOT_LEARNED, NOTHING, UNEXPLAINED, with_advice

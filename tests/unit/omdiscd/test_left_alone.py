@@ -44,7 +44,7 @@ def test_no_list_lets_a_command_of_openmosix_move() -> None:
         *tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["scripts"],
         *os.listdir(CHECKOUT / "scripts"),
     ]
-    for name in [*commands, "moscmd.mosctl"]:
+    for name in [*commands, "moscmd.mosctl.command"]:
         reason = exempt_reason(replace(JOB, command=name[:15]), "/", {name}, lists=Selection(include_programs=("*",)))
         assert reason == "it is part of openMosix", name
     assert not is_part_of_openmosix(JOB, {"openmosixview-notes.sh"})

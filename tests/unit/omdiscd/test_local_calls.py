@@ -2,7 +2,7 @@
 
 import pytest
 
-from omdiscd.balancing.local_calls import call_number
+from omdiscd.balancing.sampling.local_calls import call_number
 
 REGISTERS = {3: 103, 5: 105, **{number: 100 + number for number in range(8, 16)}}
 

@@ -10,8 +10,8 @@ from balancer.events import AskLease, LeaseAsked, ProcessSample, Tick, VectorRec
 from balancer.facts import Limits
 from balancer.leases import LeaseAsk
 from balancer.memory import MB
-from balancer.slots import NodeSize
-from omdiscd.balancing.slurm_tasks import SlurmTask, shares_of, slurm_task_in
+from balancer.starts.slots import NodeSize
+from omdiscd.balancing.sampling.slurm_tasks import SlurmTask, shares_of, slurm_task_in
 from omdiscd.placement.candidates import large_enough
 from tests.unit.balancer.test_decide import GB, peer, process
 from tests.unit.balancer.test_node import core, entry, loops

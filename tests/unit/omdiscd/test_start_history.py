@@ -1,6 +1,6 @@
 """What `mosctl decisions` says of programs that were meant for another node."""
 
-from balancer.lifetimes import Lifetimes
+from balancer.starts.lifetimes import Lifetimes
 from migrated.core.reasons.placing import NotPlaced
 from omdiscd.placement.history import StartHistory
 from omdiscd.placement.messages import StartEvent

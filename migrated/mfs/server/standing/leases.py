@@ -17,7 +17,7 @@ from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode, Key
-from migrated.mfs.server.attr_leases import MISSING, AttrLeases, NameExpiry, Slot, facts_of, is_settled, slot_of
+from migrated.mfs.server.caching.attr_leases import MISSING, AttrLeases, NameExpiry, Slot, facts_of, is_settled, slot_of
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.reported_names import ReportedNames

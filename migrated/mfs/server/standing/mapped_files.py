@@ -15,7 +15,7 @@ from typing import Final
 
 from migrated.mfs.protocol.inode import Key
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server.attr_leases import SETTLED_NS
+from migrated.mfs.server.caching.attr_leases import SETTLED_NS
 
 FILES_MAX: Final = 16384
 _HEAD: Final = struct.Struct("=qQ")  # when the search began, or 0 while the rest is written; the number of files

@@ -10,8 +10,8 @@ from typing import Final
 from migrated.core.ip_packets import TCP, Address
 from migrated.linux.queues import unread_bytes, unsent_bytes
 from migrated.probe.fds import socket_links
-from migrated.probe.inet_diag import InetSocket
-from migrated.probe.socket_state import CLOSED, OpenSocket, copy_socket, describe, was_connected
+from migrated.probe.sockets.inet_diag import InetSocket
+from migrated.probe.sockets.state import CLOSED, OpenSocket, copy_socket, describe, was_connected
 from migrated.resources.inet.messages import ConnectionEnd, PeerPlace
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.replacement.tcp_queues import is_shut, read_received, read_sent

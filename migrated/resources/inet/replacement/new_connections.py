@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from migrated.linux.credentials import Credentials, acting_as
-from migrated.probe.socket_state import OpenSocket
+from migrated.probe.sockets.state import OpenSocket
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import socket_of
 from migrated.relay.joins import join_while_held

@@ -22,7 +22,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.netns import inside, open_current
 from migrated.linux.poll import until_readable
 from migrated.linux.socket_options import Option, set_options
-from migrated.probe.socket_state import LISTENING, OpenSocket
+from migrated.probe.sockets.state import LISTENING, OpenSocket
 from migrated.relay.holders import Holders
 from migrated.relay.home_end import socket_of
 from migrated.resources.inet.accepted import IncomingConnection

@@ -19,7 +19,7 @@ from typing import Final
 from migrated.core.ip_packets import TCP, Address
 from migrated.linux.netns import inside
 from migrated.linux.queues import disconnect_socket, unsent_bytes
-from migrated.probe.socket_state import describe, polled, sockets_of
+from migrated.probe.sockets.state import describe, polled, sockets_of
 from migrated.resources.inet.addresses import UnacceptedConnection
 from migrated.resources.inet.proxy_namespace import normalize_address
 from migrated.resources.inet.shortcuts import Direction

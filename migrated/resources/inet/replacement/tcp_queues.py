@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from migrated.linux.queues import unread_bytes, unsent_bytes
-from migrated.probe.socket_state import polled, tcp_state
+from migrated.probe.sockets.state import polled, tcp_state
 
 TCP_REPAIR, TCP_REPAIR_QUEUE, TCP_QUEUE_SEQ = 19, 20, 21
 RECEIVE_QUEUE, SEND_QUEUE = 1, 2

@@ -18,7 +18,7 @@ import pytest
 from migrated.daemon.suspensions import Suspensions
 from migrated.deputy.process_lock import ProcessLock, is_free
 from migrated.linux.spawn import Shims
-from omdiscd.balancing.sampler import cpu_used_s
+from omdiscd.balancing.sampling.sampler import cpu_used_s
 from omprotocol.errors import MosixError
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]

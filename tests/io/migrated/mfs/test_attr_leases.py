@@ -19,8 +19,8 @@ from migrated.mfs.modes import ServerConfig
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD
 from migrated.mfs.protocol.fuse_wire import REPLY_HEADER_BYTES, invalidate_attributes, invalidate_name, request
-from migrated.mfs.server import attr_leases
-from migrated.mfs.server.attr_leases import ATTR_LEASE_S, AttrLeases
+from migrated.mfs.server.caching import attr_leases
+from migrated.mfs.server.caching.attr_leases import ATTR_LEASE_S, AttrLeases
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.impersonation import Impersonator
 from migrated.mfs.server.inode_table import NodeTable

@@ -17,7 +17,7 @@ from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ENTRY_HEAD, OPEN_OUT
 from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server import attr_leases, dir_lease_grant
+from migrated.mfs.server.caching import attr_leases, dir_lease_grant
 from tests.support.mfs_ends import Ends
 from tests.support.mfs_lab import AWAY, HOME, USER, eventually, in_lab, mounted
 

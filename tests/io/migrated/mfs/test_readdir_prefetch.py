@@ -11,7 +11,7 @@ from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.fuse_constants import Opcode
 from migrated.mfs.protocol.fuse_structs import ATTR, DIRENT_HEAD, ENTRY_HEAD, REPLY_HEADER, Attr
 from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, dirent_bytes, request
-from migrated.mfs.server import attr_leases
+from migrated.mfs.server.caching import attr_leases
 from migrated.mfs.server.dispatch import ServedConnection
 from migrated.mfs.server.ops_directories import prefetch_listing
 from migrated.mfs.server.session import ServerSession

@@ -16,7 +16,7 @@ from migrated.linux.credentials import Credentials
 from migrated.linux.libc import libc
 from migrated.linux.limits import notify_account
 from migrated.mfs.modes import ServerConfig, ServerMode
-from migrated.mfs.server import invalidation
+from migrated.mfs.server.caching import invalidation
 from migrated.mfs.server.export import Export
 from migrated.mfs.server.session import ServerSession
 from migrated.mfs.server.undo.use_watch import UseWatch

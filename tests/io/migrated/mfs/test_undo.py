@@ -21,7 +21,7 @@ from migrated.linux import fs_syscalls
 from migrated.mfs.client.job_numbers import JobNumbers
 from migrated.mfs.modes import ServerConfig, ServerMode
 from migrated.mfs.protocol.inherited_paths import inherited_path
-from migrated.mfs.server.attr_leases import is_settled
+from migrated.mfs.server.caching.attr_leases import is_settled
 from migrated.mfs.server.undo import control
 from migrated.mfs.server.undo.control import Inexact, UndoControl, Undone
 from migrated.mfs.server.undo.set_aside_store import SetAsideStore

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from migrated.linux.credentials import Credentials
-from migrated.probe.unix_diag import unix_sockets
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.ptrace.process_state import OpenFile
 from migrated.resources.pipes.internal import RecreatedPipes, read_pipes
 from migrated.resources.unix.internal import RecreatedSockets, read_sockets

@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 from migrated.probe.fds import read_descriptors
-from migrated.probe.unix_diag import unix_sockets
+from migrated.probe.sockets.unix_diag import unix_sockets
 from migrated.resources.unix.classify import sent_reasons
 
 

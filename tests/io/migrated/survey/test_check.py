@@ -16,8 +16,8 @@ import pytest
 from migrated.core.reasons.staying import Why
 from migrated.linux.netlink import messages
 from migrated.mfs.server.open_fd_access import Grants, uses_of
+from migrated.probe.sockets.unix_diag import UnixSocket, parse_socket, unix_sockets
 from migrated.probe.status import children
-from migrated.probe.unix_diag import UnixSocket, parse_socket, unix_sockets
 from migrated.survey.check import survey
 from migrated.survey.transient_states import may_compare_files
 from tests.support.mfs_lab import eventually

@@ -15,8 +15,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from balancer.lifetimes import Executable
-from balancer.slots import NodeSize
+from balancer.starts.lifetimes import Executable
+from balancer.starts.slots import NodeSize
 from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ExecEvents, markable
 from migrated.probe.status import state_of

@@ -3,7 +3,7 @@
 import os
 import subprocess
 
-from balancer.slots import Slots
+from balancer.starts.slots import Slots
 from omdiscd.placement.home_load import HomeLoad
 
 

@@ -1,6 +1,6 @@
 """What a node knows before it has learned anything."""
 
-from balancer.lifetimes import Executable
+from balancer.starts.lifetimes import Executable
 from omdiscd.placement import programs_file
 
 

@@ -1,0 +1,1 @@
+"""Which programs start on another node, on which node, and when."""

@@ -1,0 +1,1 @@
+"""What lets a host cache: leases, replies that are sent ahead, and invalidations."""

@@ -1,0 +1,352 @@
+"""Invalidates the host kernel's cache when files change at home.
+
+inotify watches the directories that the guest uses. A change produces an invalidation only if the kernel may still have
+the entry cached and the guest did not make the change itself. In a directory that the user may not read, changes show
+when the cache times out. If no watch is left for a directory, the host caches nothing of it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import os
+import time
+from collections import deque
+from collections.abc import Callable, Collection
+from typing import Final
+
+from migrated.linux import fs_syscalls
+from migrated.linux.fs_syscalls import ATTRIB, CREATE, DELETE, DIRECTORY_EVENTS, MODIFY, MOVED
+from migrated.linux.limits.notify_account import inotify_instance
+from migrated.linux.limits.shortage import is_shortage
+from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
+from migrated.mfs.protocol.inode import Inode
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
+from migrated.mfs.server.caching.attr_leases import MISSING, slot_of
+from migrated.mfs.server.caching.data_files import DataFiles
+from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
+from migrated.mfs.server.caching.removed_nodes import RemovedNodes
+from migrated.mfs.server.inotify_log import CLOSE_WRITE
+from migrated.mfs.server.standing.leases import Leases, StandingLeases
+from migrated.mfs.server.standing.mapped_files import SearchingOrder
+from migrated.mfs.server.standing.order import StandingOrder
+from migrated.mfs.server.standing.reported_names import ReportedNames
+
+_log = logging.getLogger(__name__)
+MAX_DIRECTORIES: Final = 1 << 16
+MAX_CHANGED_FILES: Final = 4096
+"""Limit on the files remembered as changed since the last lock, whose cached pages the next lock drops."""
+_RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
+_RENAMED_MAX: Final = 64
+_IGNORED: Final = 0x8000
+
+
+class Invalidator:
+    """The invalidations of one connection. `believed_s` is the cache timeout of entries without an attribute lease.
+
+    The constructor raises OSError if there is no inotify instance.
+    """
+
+    def __init__(self, believed_s: float, promises: Leases) -> None:
+        self.fd = inotify_instance()
+        self._cache_s = believed_s
+        self._attr_leases = promises
+        self._standing = promises if isinstance(promises, StandingLeases) else None
+        self._events = DIRECTORY_EVENTS | (CLOSE_WRITE if self._standing else 0)
+        self._directories: dict[int, int] = {}
+        self._watched: dict[int, int] = {}  # by node id: the watch descriptor, or 0 if adding the watch failed
+        self._lacking: set[int] = set()  # the directories for which no watch was left
+        self._known: set[int] = set()  # the nodes that the kernel has been sent, and has not forgotten
+        self._sent: dict[tuple[int, bytes], int] = {}
+        self._sent_before: dict[tuple[int, bytes], int] = {}
+        self._prefetched: dict[tuple[int, bytes], int] = {}
+        self._prefetched_until = 0.0
+        self._rotated_at = time.monotonic()
+        self._written: set[int] = set()
+        self._changed: set[int] = set()
+        self._invalidations = bytearray()
+        self.order: InvalidationOrder | None = None
+        self.dir_leases: DirLeaseTable | None = None
+        self._renamed: deque[tuple[int, bytes]] = deque(maxlen=_RENAMED_MAX)
+        self.removed = RemovedNodes(promises.nodes)
+        self.data_files: DataFiles | None = None
+        promises.nodes.on_forget = self._forget
+        if self._standing is not None:
+            self._standing.reported = ReportedNames(self.fd, self.enter)
+
+    def close(self) -> None:
+        """Close the inotify descriptor."""
+        os.close(self.fd)
+        if self._standing is not None and self._standing.reported is not None:
+            self._standing.reported.close()
+
+    def keep(self, order: InvalidationOrder) -> None:
+        """From now on, keep the home shim's messages from overtaking invalidations."""
+        self.order = order
+        order.watches(self.fd)
+        if isinstance(order, SearchingOrder):
+            self.data_files = DataFiles(order.mapped, order)
+        if self._standing is not None:
+            self._standing.is_resting = order.is_resting
+            if isinstance(order, StandingOrder):
+                self._standing.mapped = order.mapped
+                self.removed.look_up = order.tell_renamed
+
+    def answer(self, order: InvalidationOrder, after_check: Callable[[], None] = lambda: None) -> None:
+        """Handle the home shim's request to flush invalidations. `after_check` may add some to the leases."""
+        question = order.question()
+        self.poll()
+        if self._standing is not None and order.takes_check():
+            self._standing.check(time.monotonic())
+        after_check()
+        if self._standing is not None:
+            self.poll_leases()
+        if self.data_files is not None and order.takes_announcement():
+            self._add_invalidations(self.data_files.check())
+        self._invalidations += order.answer(question)
+
+    def wait_s(self, now: float) -> float | None:
+        """Seconds until `poll_leases` has work; None if it has none."""
+        waits_s = self._attr_leases.wait_s(now), self.removed.wait_s(now)
+        return min((one for one in waits_s if one is not None), default=None)
+
+    def poll_leases(self) -> None:
+        """Queue the invalidations that the attribute leases have, so that the next flush waits for them too."""
+        now = time.monotonic()
+        self._add_invalidations(self._attr_leases.poll(now))
+        if self.removed.look_up is not None and self.removed.is_due(now):
+            messages, paths = self.removed.poll(now)
+            self._add_invalidations(messages)  # first, so that the shim's message waits for them
+            for path in paths:
+                self.removed.look_up(path)
+
+    def _add_invalidations(self, invalidations: bytes) -> None:
+        if invalidations:
+            self._invalidations += invalidations
+            if self.order is not None:
+                self.order.has_taken(is_news=True)
+
+    def record(self, node: Inode) -> None:
+        """Record that `node` has just been sent to the kernel, and watch its directory."""
+        self._written.discard(node.id)
+        parent = node.parent
+        if parent is None:
+            return
+        if parent.id not in self._watched:
+            self._add(parent)
+        self._sent[parent.id, node.name] = node.id
+        self._known.add(node.id)
+
+    def enter(self, directory: Inode) -> bool:
+        """Watch a directory before its contents are sent to the host. Returns whether it is watched."""
+        if directory.id not in self._watched:
+            self._add(directory)
+        return bool(self._watched.get(directory.id))
+
+    def lacks_watch(self, node: Inode) -> bool:
+        """Whether no watch is left for this directory or for the node's parent, so that the host must not cache it."""
+        if node.parent is not None and node.parent.id not in self._watched:
+            self._add(node.parent)
+        return node.id in self._lacking or (node.parent is not None and node.parent.id in self._lacking)
+
+    def listed(self, told: dict[tuple[int, bytes], int]) -> None:
+        """Record that directory entries were sent to the kernel. Call `enter` for their directory first.
+
+        `told` maps each (directory id, name) to its node id.
+        """
+        self._written.difference_update(told.values())
+        self._sent.update(told)
+        self._known.update(told.values())
+
+    def awaits(self, directory: Inode, name: bytes) -> bool:
+        """Record a failed lookup. Returns whether the name will be invalidated when it appears."""
+        if directory.id not in self._watched:
+            self._add(directory)
+            return False  # the name may have appeared before the watch was added
+        self._rotate()
+        self._sent[directory.id, name] = MISSING
+        return bool(self._watched.get(directory.id))
+
+    def record_prefetched(self, node: Inode, held_s: float) -> None:
+        """Record that `node` was prefetched, so that the proxy may pass it to the kernel within `held_s`."""
+        if node.parent is not None:
+            self._prefetched[node.parent.id, node.name] = node.id
+            self._prefetched_until = time.monotonic() + held_s + self._cache_s
+
+    def writes(self, node_id: int) -> None:
+        """Record that the guest has written to this file.
+
+        After a write the host's kernel discards its cached size and times by itself. So changes to the file's contents
+        need no invalidation until its attributes are sent again.
+        """
+        self._written.add(node_id)
+        self._mark_changed(node_id)
+
+    def skip_own_writes(self, node_id: int) -> None:
+        """Call this before reading the attributes of a file for a reply.
+
+        Otherwise the events of the guest's writes would become an invalidation right after that reply. The kernel may
+        then ignore the reply, and read from pages that are out of date.
+        """
+        if node_id in self._written:
+            self.poll(node_id)
+
+    def poll(self, changed: int = 0, names: Collection[bytes] = ()) -> None:
+        """Turn pending inotify events into invalidations.
+
+        Events for the node `changed` and for `names` are skipped, since the guest has just caused them.
+        """
+        self._rotate()
+        known, is_amended = len(self._invalidations), False
+        stale: set[int] = set()
+        lost: set[tuple[int, bytes]] = set()
+        if self.order is not None:
+            self.order.takes_events()
+        for number, mask, name in fs_syscalls.inotify_events(self.fd):
+            directory = self._directories.get(number)
+            if directory is None or mask & _IGNORED:
+                self._handle_other_event(number, stale)
+            if mask & CLOSE_WRITE:  # on tmpfs, a store to a page that was read first changes no time
+                if directory is not None and self._standing and (node_id := self._node_of(directory, name)):
+                    self._standing.distrust_pages(node_id)
+                continue
+            if self.dir_leases is not None and self.dir_leases.handle_event(number, mask, name):
+                is_amended |= directory != changed or name not in names
+            if directory is None:
+                continue
+            node_id = self._node_of(directory, name)
+            is_own = node_id == changed or name in names
+            if self._standing is not None:
+                self._standing.changed_in(directory, name, is_invalidated=not is_own)
+            if not name:
+                continue
+            if is_own:
+                self._mark_changed(node_id)  # a process at home may have changed it too
+                continue
+            if mask & _RENAMED == _RENAMED:
+                self._renamed.append((directory, name))
+            if mask & MODIFY:
+                self._mark_changed(node_id)
+            if mask & (MOVED | CREATE | DELETE):
+                stale.add(directory)
+                if not mask & CREATE:
+                    lost.add((directory, name))
+                if node_id is not None:
+                    self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
+                    stale.add(node_id)
+            elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
+                stale.add(node_id)
+        self._invalidations += b"".join(map(invalidate_attributes, stale))
+        if lost:
+            self.removed.lost(lost)
+        if self._standing is not None:
+            self._invalidations += self._standing.take()
+            self._tell_renamed(self._standing)
+        if self.order is not None:
+            self.order.has_taken(is_news=is_amended or len(self._invalidations) > known)
+
+    def _handle_other_event(self, number: int, stale: set[int]) -> None:
+        """Handle an overflow of the queue, the end of a directory's watch, or an event of a watched file."""
+        leases = self._standing
+        if number < 0:
+            self.removed.lost(None)
+            self._expire_all(stale)
+            if leases is not None:
+                leases.lost_events()
+        elif (directory := self._directories.pop(number, None)) is not None:
+            del self._watched[directory]
+            if leases is not None:
+                leases.uncover(directory)
+                leases.lost_events()
+        elif leases is not None and leases.reported is not None and (node_id := leases.reported.node_of(number)):
+            leases.uncover(node_id)
+            leases.distrust_pages(node_id)
+            stale.add(node_id)
+
+    def _expire_all(self, stale: set[int]) -> None:
+        """Events are lost, so any cached name may have changed. Standing leases compare theirs instead."""
+        cached = self._prefetched | self._sent_before | self._sent
+        if self._standing is None:
+            nodes = filter(None, map(self._attr_leases.nodes.known, self._known))
+            cached |= {slot_of(node): node.id for node in nodes if node.parent is not None}
+        for (directory, name), node_id in cached.items():
+            self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
+            stale.add(directory)
+            if node_id != MISSING:
+                stale.add(node_id)
+                self._mark_changed(node_id)
+
+    def _forget(self, node_id: int) -> None:
+        """The kernel has forgotten the node, which needs no watch any more."""
+        self._known.discard(node_id)
+        self._lacking.discard(node_id)
+        if self._standing is not None:
+            self._standing.uncover(node_id)
+        if (number := self._watched.pop(node_id, 0)) and self._directories.get(number) == node_id:
+            del self._directories[number]
+            with contextlib.suppress(OSError):  # the directory is gone, and its watch with it
+                fs_syscalls.inotify_rm_watch(self.fd, number)
+
+    def _tell_renamed(self, leases: StandingLeases) -> None:
+        for parent, name in self.take_renamed():
+            if isinstance(self.order, StandingOrder) and (path := leases.renamed_directory(parent, name)):
+                self.order.tell_renamed(path)
+
+    def gained(self, node_id: int) -> bytes:
+        """Return the invalidations to send before the guest learns that it has acquired a lock on this file.
+
+        They drop the host's cached pages of this file, and of other changed files that the lock may protect, so that
+        the guest reads what was written at home.
+        """
+        self.poll()
+        invalidations = self.take() + b"".join(map(invalidate_pages, {*self._changed, node_id}))
+        self._changed.clear()
+        return invalidations
+
+    def take_renamed(self) -> list[tuple[int, bytes]]:
+        """Take the new names of directories renamed at home, as pairs of parent node id and name."""
+        renamed = list(self._renamed)
+        self._renamed.clear()
+        return renamed
+
+    def take(self) -> bytes:
+        """Take the queued invalidations."""
+        invalidations = bytes(self._invalidations)
+        self._invalidations.clear()
+        return invalidations
+
+    def _node_of(self, directory: int, name: bytes) -> int | None:
+        slot = directory, name
+        told = self._sent.get(slot) or self._sent_before.get(slot) or self._prefetched.get(slot)
+        return told or self._attr_leases.node_at(slot)
+
+    def _mark_changed(self, node_id: int | None) -> None:
+        if node_id is not None and len(self._changed) < MAX_CHANGED_FILES:
+            self._changed.add(node_id)
+
+    def _add(self, directory: Inode) -> None:
+        if directory.fd < 0:
+            return
+        self._watched[directory.id] = 0
+        try:
+            if len(self._directories) >= MAX_DIRECTORIES:
+                raise OSError(errno.ENOSPC, f"it watches {MAX_DIRECTORIES} directories")
+            number = fs_syscalls.inotify_add_watch(self.fd, str(directory.fd), self._events)
+        except OSError as error:
+            if is_shortage(error):  # otherwise the user may not read it
+                if not self._lacking:
+                    _log.warning("mfs.no_watch_left", extra={"why": error.strerror, "watches": len(self._directories)})
+                self._lacking.add(directory.id)
+                self._add_invalidations(invalidate_attributes(directory.id))
+            return
+        self._directories[number], self._watched[directory.id] = directory.id, number
+
+    def _rotate(self) -> None:
+        now = time.monotonic()
+        if now - self._rotated_at > self._cache_s:
+            self._sent_before, self._sent = self._sent, {}
+            self._written.clear()
+            self._rotated_at = now
+            if now > self._prefetched_until:
+                self._prefetched.clear()

@@ -1,0 +1,1 @@
+"""The commands' part in checkpoints: the options of `mosrun`, the saver and the restart."""

@@ -1,0 +1,1 @@
+"""The command `mosctl`, with a module for each group of subcommands."""

@@ -1,0 +1,306 @@
+"""The command `mosctl`: shows and changes the settings of a node.
+
+This module has the table of subcommands and the dispatch. The `mosctl_*` modules implement the subcommands.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from moscmd.command import CommandParser, run
+from moscmd.mosctl.extras import config_show, decisions, explain, recover
+from moscmd.mosctl.nproc import nproc
+from moscmd.mosctl.queries import getdecay, gettune, getyard, query, whois
+from moscmd.mosctl.report import report
+from moscmd.mosctl.request import node_number
+from moscmd.mosctl.setters import setdecay, setspeed, setyard
+from moscmd.mosctl.switches import evacuate, start, switch, undrain
+from moscmd.node_argument import FORMS
+from omprotocol.errors import EXIT_FAILED, EXIT_USAGE, MosixError
+
+
+@dataclass(frozen=True)
+class Invocation:
+    """The parsed command line. `words` are the subcommand's arguments; `node` is 0 for this node."""
+
+    words: list[str]
+    node: int
+    as_json: bool
+    with_origin: bool
+    is_inexact: bool = False
+    accepts_accounts: bool = False
+
+
+@dataclass(frozen=True)
+class Subcommand:
+    """One subcommand: its argument synopsis, minimum and maximum argument count, help text and handler."""
+
+    arguments: str
+    least: int
+    most: int
+    summary: str
+    act: Callable[[Invocation], int]
+    aliases: tuple[str, ...] = ()
+
+
+def _switch(name: str, summary: str, *aliases: str) -> Subcommand:
+    return Subcommand("", 0, 0, summary, lambda i: switch(name, i.node, i.as_json), aliases)
+
+
+def _evacuate(name: str, summary: str) -> Subcommand:
+    return Subcommand("", 0, 0, summary, lambda i: evacuate(name, i.node, i.as_json))
+
+
+def _query(name: str, summary: str, *aliases: str) -> Subcommand:
+    def act(given: Invocation) -> int:
+        node = node_number(given.words[0]) if given.words else given.node
+        return query(name, node, given.as_json)
+
+    return Subcommand("[NODE]", 0, 1, summary, act, aliases)
+
+
+SUBCOMMANDS: dict[str, Subcommand] = {
+    "stay": _switch("stay", "no process leaves this node automatically"),
+    "nostay": _switch("nostay", "processes may leave again", "-stay"),
+    "lstay": _switch("lstay", "local processes do not leave automatically, guests still may"),
+    "nolstay": _switch("nolstay", "local processes may leave again", "-lstay"),
+    "block": _switch("block", "accept no guests"),
+    "noblock": _switch("noblock", "accept guests again", "-block"),
+    "quiet": _switch("quiet", "stop reporting this node's load, and stop balancing"),
+    "noquiet": _switch("noquiet", "report the load and balance again", "-quiet"),
+    "nomfs": _switch("nomfs", "serve no files to other nodes over MFS", "-mfs"),
+    "mfs": _switch("mfs", "serve files over MFS again", "-nomfs", "nonomfs"),
+    "expel": _evacuate("expel", "send all guests away and accept no more; returns when done"),
+    "bring": _evacuate("bring", "bring all local processes home and keep them; returns when done"),
+    "drain": _evacuate("drain", "send all guests away and stay empty, also after a restart, until undrain"),
+    "undrain": Subcommand("", 0, 0, "accept guests again after drain", lambda i: undrain(i.node, i.as_json)),
+    "stop": _evacuate("stop", "send guests away, bring local processes home, and move nothing until start"),
+    "start": Subcommand("", 0, 0, "take part again after stop", lambda i: start(i.node, i.as_json)),
+    "getload": _query("getload", "load: 100 is one process on one standard processor"),
+    "getspeed": _query("getspeed", "speed of a processor of the node", "speedof"),
+    "status": _query("status", "up or down, the switches that are on, and why it cannot take guests", "stat"),
+    "isup": _query("isup", "whether the node is up: yes or no"),
+    "getmem": _query("getmem", "available memory in bytes, reclaimable caches included", "memory", "mem"),
+    "getfree": _query(
+        "getfree", "unused memory in bytes", "getrawmem", "getrawfree", "rawfree"
+    ),
+    "getutil": _query(
+        "getutil", "CPU capacity that paging leaves usable, in %", "util", "getutilizability", "utilizability"
+    ),
+    "getyard": Subcommand(
+        "", 0, 0, "the yardstick: the processor speed to which loads refer", lambda i: getyard(i.node, i.as_json)
+    ),
+    "getdecay": Subcommand(
+        "", 0, 0, "how fast the balancer forgets a process's past CPU and I/O use",
+        lambda i: getdecay(i.node, i.as_json), ("decay",),
+    ),
+    "gettune": Subcommand(
+        "", 0, 0, "openMosix's cost parameters, which have no effect here", lambda i: gettune(i.node, i.as_json)
+    ),
+    "whois": Subcommand(
+        "[NODE|ADDRESS|HOST]", 0, 1, "the number of this node or of a host, or the address of a node",
+        lambda i: whois(i.words[0] if i.words else None, i.as_json),
+    ),
+    "nproc": Subcommand(
+        "[build]", 0, 1, "the number of jobs that keeps the cluster busy; with build, more for a queue of compilers",
+        lambda i: _nproc(i),
+    ),
+    "slurm-config": Subcommand(
+        "", 0, 0, "print a slurm.conf that gives the cluster a queue; as root, also write its two scripts",
+        lambda i: _slurm_config(i),
+    ),
+    "slurm-update": Subcommand(
+        "", 0, 0, "tell Slurm the present size of the cluster; slurmd runs this by itself", lambda i: _slurm_update(i)
+    ),
+    "setspeed": Subcommand(
+        "SPEED|auto", 1, 1, "override the measured speed of the node (1-65535); auto undoes it",
+        lambda i: setspeed(i.words[0], i.node, i.as_json),
+    ),
+    "setyard": Subcommand(
+        "PROCESSOR|SPEED|this", 0, 1, "set the unit in which loads are shown",
+        lambda i: setyard(i.words[0] if i.words else None, i.node, i.as_json),
+    ),
+    "setdecay": Subcommand(
+        "INTERVAL SLOW FAST", 3, 3, "every INTERVAL s, keep SLOW or FAST thousandths of a process's statistics",
+        lambda i: setdecay(i.words, i.node, i.as_json),
+    ),
+    "explain": Subcommand(
+        "PID [NODE]", 1, 2, "why a process is where it is, or does not go to NODE",
+        lambda i: explain(i.words, i.as_json),
+    ),
+    "recover": Subcommand(
+        "PID", 1, 1, "bring a process home from its recovery point, without waiting longer for its silent host",
+        lambda i: recover(i.words[0], i.as_json, is_inexact=i.is_inexact),
+    ),
+    "decisions": Subcommand(
+        "", 0, 0, "the balancer's last decisions (--json: with all they were based on, for omsim replay)",
+        lambda i: decisions(i.as_json),
+    ),
+    "report": Subcommand(
+        "", 0, 0, "what the cluster has done: moves, failures, CPU hours away, per user and node",
+        lambda i: report(i.node, i.as_json),
+    ),
+    "config": Subcommand(
+        "show", 1, 1, "the configuration in force (--origin: and where each value comes from)",
+        lambda i: config_show(i.words[0], i.with_origin, i.as_json),
+    ),
+    "doctor": Subcommand(
+        "[NODE]", 0, 1, "check this node, and the way to every other node or to NODE; says what to do",
+        lambda i: _doctor(i),
+    ),
+    "invite": Subcommand(
+        "[DURATION]", 0, 1, "print the command that joins a new machine; it works once, for 15m or DURATION (90s, 2h)",
+        lambda i: _invite(i),
+    ),
+    "join": Subcommand(
+        "TOKEN|-", 1, 3, "make this machine a member of the cluster that gave TOKEN; - reads it from standard input",
+        lambda i: _join(i),
+    ),
+    "accounts": Subcommand(
+        "", 0, 0, "name the accounts that share a uid with one on another node, and offer to accept their jobs",
+        lambda i: _accounts(i),
+    ),
+    "remove": Subcommand(
+        "NODE ...", 1, 256, "shut machines out of the cluster; all others get a new cluster key", lambda i: _remove(i)
+    ),
+    "key": Subcommand("init|show", 1, 1, "make or check the cluster key", lambda i: _key(i)),
+}  # fmt: skip
+ALIASES = {alias: name for name, subcommand in SUBCOMMANDS.items() for alias in subcommand.aliases}
+
+
+class _MosctlParser(CommandParser):
+    """Adds the list of commands to the help."""
+
+    def format_help(self) -> str:
+        rows = []
+        for name, subcommand in SUBCOMMANDS.items():
+            also = f" (also {', '.join(subcommand.aliases)})" if subcommand.aliases else ""
+            words = f"{name} {subcommand.arguments}".strip()
+            rows.append(f"  {words:<28s} {subcommand.summary}{also}\n")
+        return f"{super().format_help()}\ncommands:\n{''.join(rows)}"
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command; returns its exit status."""
+    return run("mosctl", _mosctl, arguments)
+
+
+def parser() -> CommandParser:
+    """Build the argument parser of mosctl. The subcommands are listed in SUBCOMMANDS."""
+    arg_parser = _MosctlParser(
+        "mosctl",
+        "Show and change the settings of openMosix.",
+        """mosctl status            up, and which switches are on
+           mosctl doctor            what is wrong, and what to do about it
+           mosctl invite            the command that joins a new machine
+           mosctl getload 2         the load of node 2
+           make -j$(mosctl nproc)   build on the whole cluster
+           mosctl block             accept no guests here
+           mosctl explain 4711      why that process is where it is
+           mosctl whois             the number of this node""",
+    )
+    arg_parser.usage = "mosctl [--json] [--node NODE] COMMAND [ARGUMENT ...]"
+    arg_parser.add_argument("command", help="one of the commands below")
+    arg_parser.add_argument("arguments", nargs="*", help="its arguments")
+    arg_parser.add_argument("--node", metavar="NODE", help=f"act on another node, given by {FORMS}")
+    arg_parser.add_argument("--origin", action="store_true", help="with config show: where each value comes from")
+    arg_parser.add_argument(
+        "--inexact", action="store_true", help="with recover: even if others have used what it has written"
+    )
+    arg_parser.add_argument(
+        "--accept-other-accounts",
+        action="store_true",
+        help="with join and accounts: accept without asking that accounts with one uid can control each other's jobs",
+    )
+    return arg_parser
+
+
+def _mosctl(arguments: Sequence[str]) -> int:
+    if not arguments:
+        sys.stderr.write(parser().format_help())
+        return EXIT_USAGE
+    options = parser().parse_intermixed_args(_resolve_dashed_aliases(arguments))
+    name = options.command.lower()
+    subcommand = SUBCOMMANDS.get(ALIASES.get(name, name))
+    if subcommand is None:
+        raise MosixError("no-such-option", f"No such option: '{options.command[:40]}' (see mosctl --help)", EXIT_FAILED)
+    words: list[str] = options.arguments
+    if not subcommand.least <= len(words) <= subcommand.most:
+        usage = " ".join(filter(None, ("mosctl", name, subcommand.arguments)))
+        raise MosixError("usage", f"Usage: {usage}", EXIT_USAGE)
+    node = node_number(options.node) if options.node is not None else 0
+    switches = options.json, options.origin, options.inexact, options.accept_other_accounts
+    return subcommand.act(Invocation(words, node, *switches))
+
+
+def _resolve_dashed_aliases(arguments: Sequence[str]) -> list[str]:
+    # In openMosix, "-stay" and the like are subcommands. Replace them before argparse takes them for options.
+    return [ALIASES.get(word.lower(), word) if word.startswith("-") else word for word in arguments]
+
+
+def _nproc(given: Invocation) -> int:
+    _require_this_node(given)
+    if given.words not in ([], ["build"]):
+        raise MosixError("usage", "Usage: mosctl nproc [build]", EXIT_USAGE)
+    return nproc(given.as_json, for_build=bool(given.words))
+
+
+def _slurm_config(given: Invocation) -> int:
+    from moscmd.slurm.commands import slurm_config
+
+    _require_this_node(given)
+    return slurm_config(given.as_json)
+
+
+def _slurm_update(given: Invocation) -> int:
+    from moscmd.slurm.commands import slurm_update
+
+    _require_this_node(given)
+    return slurm_update(given.as_json)
+
+
+def _doctor(given: Invocation) -> int:
+    from moscmd.mosctl.doctor import doctor
+
+    return doctor(node_number(given.words[0]) if given.words else given.node, given.as_json)
+
+
+def _invite(given: Invocation) -> int:
+    from moscmd.mosctl.join import DEFAULT_VALIDITY, invite
+
+    _require_this_node(given)
+    return invite(given.words[0] if given.words else DEFAULT_VALIDITY, given.as_json)
+
+
+def _join(given: Invocation) -> int:
+    from moscmd.mosctl.join import join
+
+    _require_this_node(given)
+    return join(given.words, given.as_json, accepts_accounts=given.accepts_accounts)
+
+
+def _accounts(given: Invocation) -> int:
+    from moscmd.mosctl.accounts import accounts
+
+    _require_this_node(given)
+    return accounts(accepts=given.accepts_accounts, as_json=given.as_json)
+
+
+def _remove(given: Invocation) -> int:
+    from moscmd.mosctl.remove import remove
+
+    _require_this_node(given)
+    return remove(given.words, given.as_json)
+
+
+def _require_this_node(given: Invocation) -> None:
+    if given.node:
+        raise MosixError("usage", "This command acts on the machine where it is run: leave out --node.", EXIT_USAGE)
+
+
+def _key(given: Invocation) -> int:
+    from moscmd.mosctl.key import key_command
+
+    return key_command([*given.words, *(["--json"] if given.as_json else [])])

@@ -1,0 +1,1 @@
+"""Measures what the processes of this node use and do."""

@@ -1,0 +1,185 @@
+"""Finds the busy processes of this machine and their CPU time, by a cheap scan of /proc once a second.
+
+New processes are read at once, idle ones on every fourth scan, long-idle ones on every sixteenth, kernel threads never.
+CPU time covers all threads; run delay comes from schedstat. Read-only, and never waits. Source of the fields:
+proc_pid_stat(5), Documentation/scheduler/sched-stats.rst.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Container
+from dataclasses import dataclass
+
+from migrated.linux.procfs import read_proc
+from migrated.probe.status import read_schedstat
+from omdiscd.balancing.sampling.traffic import Traffic, traffic_of, uncounted_s
+
+_IDLE_EVERY = 4
+_ASLEEP_EVERY = 16
+_ASLEEP_AFTER = 4  # consecutive idle samples
+_KERNEL_PARENT = 2
+_MAX_THREADS_READ = 64
+_TICKS = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_BUSY_SHARE = 0.01
+_IDLE_AFTER_S = 0.2  # between two scans that are closer together, a busy process need not have run
+_NANOSECOND = 1e-9
+_NO_TRAFFIC = Traffic()
+
+
+@dataclass(slots=True)
+class Seen:
+    """The last sample of a process. Times are in seconds; `cpu_s` and `run_delay_s` are lifetime totals."""
+
+    pid: int
+    start_ticks: int
+    parent: int
+    group: int
+    session: int
+    terminal: int
+    uid: int
+    command: str
+    threads: int
+    cpu_s: float
+    run_delay_s: float
+    rss_bytes: int
+    busy: bool
+    looked_at: float
+    idle_looks: int = 0
+    traffic: Traffic = _NO_TRAFFIC
+    uncounted_s: float = 0.0
+    active_at: float = 0.0
+    system_s: float = 0.0
+
+
+class Sampler:
+    """Scans /proc and caches the samples, so that idle processes cost almost nothing."""
+
+    def __init__(self) -> None:
+        self._seen: dict[int, Seen] = {}
+        self._kernel: set[int] = set()
+        self._scan_count = 0
+
+    def sweep(self, now: float, always: Container[int] = ()) -> list[Seen]:
+        """Return the processes that ran or were runnable since their last sample, plus those in `always`, by PID."""
+        self._scan_count += 1
+        pids = {int(name) for name in os.listdir("/proc") if name.isdigit()}
+        pids.discard(os.getpid())  # the daemon itself is always running during a scan
+        self._kernel &= pids
+        for pid in self._seen.keys() - pids:
+            del self._seen[pid]
+        for pid in pids - self._kernel:
+            before = self._seen.get(pid)
+            if before is not None and not before.busy:
+                every = _ASLEEP_EVERY if before.idle_looks >= _ASLEEP_AFTER else _IDLE_EVERY
+                if (pid + self._scan_count) % every:
+                    continue
+            self._sample(pid, before, now)
+        return [self._seen[pid] for pid in sorted(self._seen) if self._seen[pid].busy or pid in always]
+
+    def look_at(self, pid: int, now: float) -> Seen | None:
+        """One process as it is now, busy or not; None if it has ended or is a kernel thread."""
+        self._sample(pid, None, now)
+        return self._seen.get(pid)
+
+    def command_of(self, pid: int) -> str:
+        """The name of a process in its last sample; empty if unknown."""
+        return self._seen[pid].command if pid in self._seen else ""
+
+    def _sample(self, pid: int, before: Seen | None, now: float) -> None:
+        try:
+            line = read_proc(pid, "stat", 2048)
+            opening, closing = line.index(b"("), line.rindex(b")")
+            fields = line[closing + 2 :].split()
+            if pid == _KERNEL_PARENT or int(fields[1]) == _KERNEL_PARENT:
+                self._kernel.add(pid)
+                self._seen.pop(pid, None)
+                return
+            start_ticks = int(fields[19])
+            if before is not None and before.start_ticks != start_ticks:
+                before = None
+            threads = int(fields[17])
+            cpu_s = (int(fields[11]) + int(fields[12])) / _TICKS
+            known = before.cpu_s if before is not None else 0.0
+            changed = before is None or cpu_s > known or fields[0] == b"R"
+            delay_s = _run_delay_s(pid, threads) if changed else (before.run_delay_s if before else 0.0)
+            # Reread the uid: cron, su and sshd start jobs as root and then drop privileges.
+            uid = os.stat(f"/proc/{pid}").st_uid if before is None or changed else before.uid
+        except (OSError, ValueError, IndexError):
+            self._seen.pop(pid, None)
+            return
+        elapsed_s = now - before.looked_at if before is not None else 1.0
+        used_s = cpu_s - known + (delay_s - before.run_delay_s if before is not None else 0.0)
+        busy = fields[0] == b"R" or (before is not None and used_s > _BUSY_SHARE * max(elapsed_s, 0.01))
+        active_at = now if busy else before.active_at if before is not None else 0.0
+        busy = busy or (before is not None and before.busy and now - active_at < _IDLE_AFTER_S)
+        busy = busy and not (fields[0] == b"Z" and threads <= 1)
+        traffic = before.traffic if before is not None else _NO_TRAFFIC
+        traffic = traffic_of(pid, traffic) if busy else traffic
+        rss_bytes, system_s = int(fields[21]) * _PAGE_BYTES, int(fields[12]) / _TICKS
+        self._seen[pid] = Seen(
+            pid=pid,
+            start_ticks=start_ticks,
+            parent=int(fields[1]),
+            group=int(fields[2]),
+            session=int(fields[3]),
+            terminal=int(fields[4]),
+            uid=uid,
+            command=line[opening + 1 : closing].decode(errors="replace"),
+            threads=threads,
+            cpu_s=cpu_s,
+            run_delay_s=delay_s,
+            rss_bytes=rss_bytes,
+            busy=busy,
+            looked_at=now,
+            idle_looks=0 if busy or before is None else before.idle_looks + 1,
+            traffic=traffic,
+            uncounted_s=uncounted_s(system_s, traffic, int(fields[7]), rss_bytes),
+            active_at=active_at,
+            system_s=system_s,
+        )
+
+
+def cpu_used_s(pid: int, with_children: bool = False) -> float:
+    """CPU time of all threads of a process in its life here, optionally with its reaped children; 0 if it is gone."""
+    try:
+        line = read_proc(pid, "stat", 2048)
+        fields = line[line.rindex(b")") + 2 :].split()
+        return sum(map(int, fields[11 : 15 if with_children else 13])) / _TICKS
+    except (OSError, ValueError, IndexError):
+        return 0.0
+
+
+def resident_bytes(pid: int) -> float:
+    """Memory of a process that is in RAM; 0 when it is gone."""
+    try:
+        with open(f"/proc/{pid}/statm", encoding="ascii") as file:
+            return float(int(file.read().split()[1]) * _PAGE_BYTES)
+    except (OSError, ValueError, IndexError):
+        return 0.0
+
+
+def uptime_s() -> float:
+    """Seconds since the machine started, the clock of `start_ticks`."""
+    with open("/proc/uptime", encoding="ascii") as file:
+        return float(file.read().split()[0])
+
+
+def age_s(seen: Seen, uptime: float) -> float:
+    """Seconds since the process started."""
+    return max(0.0, uptime - seen.start_ticks / _TICKS)
+
+
+def _run_delay_s(pid: int, threads: int) -> float:
+    if threads <= 1:
+        return _delay_of(pid)
+    names = os.listdir(f"/proc/{pid}/task")[:_MAX_THREADS_READ]
+    return sum(_delay_of(f"{pid}/task/{name}") for name in names)
+
+
+def _delay_of(task: int | str) -> float:
+    try:
+        return read_schedstat(task)[1] * _NANOSECOND
+    except (OSError, ValueError, IndexError):
+        return 0.0
