@@ -18,7 +18,7 @@ from omdiscd.admin.machine import RunQueueLoad, measured_speed
 from omdiscd.admin.nodes import NodeQueries, no_response, not_configured
 from omdiscd.admin.placement import Placement
 from omdiscd.admin.processes import ProcessSettings
-from omdiscd.admin.store import load_settings, save_settings
+from omdiscd.admin.store import load_settings, save_settings, sync_settings
 from omdiscd.configuration.openmosix_config import OpenmosixConfig, apply_to
 from omdiscd.core import admin
 from omprotocol.errors import EXIT_FAILED, EXIT_NOT_FOUND, MosixError
@@ -61,6 +61,7 @@ class AdminService:
         self.measured_speed = measured_speed() if speed is None else speed
         self._state_dir = state_dir
         self._settings = load_settings(state_dir)
+        self._needs_sync = asyncio.Event()
         self._load: LoadSource = load if load is not None else RunQueueLoad()
         self._clear_listeners: list[Callable[[int], None]] = []
         self._listeners: list[Callable[[admin.AdminSettings], None]] = []
@@ -193,9 +194,18 @@ class AdminService:
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             tasks.create_task(self._sample(), name="admin load")
+            tasks.create_task(self._sync_changes(), name="admin store")
             tasks.create_task(self.processes.run(), name="admin processes")
             if ready is not None:
                 ready.set()
+
+    async def _sync_changes(self) -> None:
+        while await self._needs_sync.wait():
+            self._needs_sync.clear()
+            try:
+                await asyncio.to_thread(sync_settings, self._state_dir)
+            except OSError as error:
+                log.warning("admin.store_not_synced", extra={"path": str(self._state_dir), "error": str(error)})
 
     async def _sample(self) -> None:
         while True:
@@ -226,6 +236,7 @@ class AdminService:
         except OSError as error:
             message = f"{name}: could not be stored below {self._state_dir} ({error.strerror}); nothing changed"
             raise MosixError("not-stored", message, EXIT_FAILED) from None
+        self._needs_sync.set()
         self._settings = change.settings
         log_message = _LOG_MESSAGES.get((name, bool(getattr(change.settings, name, None))))
         log.info(log_message or f"{name} changed")

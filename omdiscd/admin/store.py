@@ -10,7 +10,7 @@ import logging
 from pathlib import Path
 
 from omdiscd.core.admin import AdminSettings, from_plain, to_plain
-from omprotocol.atomic_file import replace_file
+from omprotocol.atomic_file import replace_file, sync_path
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,13 @@ def load_settings(state_dir: Path) -> AdminSettings:
     return from_plain(plain) if isinstance(plain, dict) else AdminSettings()
 
 
-def save_settings(state_dir: Path, settings: AdminSettings) -> None:
-    """Store settings atomically. Blocks for one small write without a sync. Raises OSError."""
+def save_settings(state_dir: Path, settings: AdminSettings, *, sync: bool = False) -> None:
+    """Store settings atomically. Without `sync`, this blocks only for one small write. Raises OSError."""
     text = json.dumps(to_plain(settings), indent=1) + "\n"
-    replace_file(state_dir / FILE_NAME, text.encode(), sync=False)
+    replace_file(state_dir / FILE_NAME, text.encode(), sync=sync)
+
+
+def sync_settings(state_dir: Path) -> None:
+    """Make the stored settings survive a power cut. Waits for the disk. Raises OSError."""
+    sync_path(state_dir / FILE_NAME)
+    sync_path(state_dir)

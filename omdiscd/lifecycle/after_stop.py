@@ -23,5 +23,5 @@ def undo_stop(state_dir: Path) -> None:
         return
     stored = load_settings(state_dir)
     block, lstay = stored.block and b"noblock" not in words, stored.lstay and b"nolstay" not in words
-    save_settings(state_dir, replace(stored, block=block, lstay=lstay))
+    save_settings(state_dir, replace(stored, block=block, lstay=lstay), sync=True)
     path.unlink()

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import queue
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -67,6 +69,15 @@ async def test_settings_are_kept_across_restarts(bench: Bench, tmp_path: Path) -
     assert await bench.ask("admin.decay", interval=5, slow=900, fast=800) == {"already": False}
     again = AdminService(tmp_path, FakeCluster(), FakeMigration(), speed=1).settings
     assert (again.block, again.decayinterval, again.slowdecay, again.fastdecay) == (True, 5, 900, 800)
+
+
+async def test_a_change_is_synced_outside_the_loop(bench: Bench, tmp_path: Path, monkeypatch) -> None:
+    synced = queue.SimpleQueue()
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.put((os.readlink(f"/proc/self/fd/{fd}"), threading.get_ident())))
+    await bench.ask("admin.set", name="block", value=1)
+    paths, threads = zip(*[await asyncio.to_thread(synced.get, timeout=60) for _ in range(2)], strict=True)
+    assert paths == (str(tmp_path / "admin.json"), str(tmp_path))
+    assert threading.get_ident() not in threads
 
 
 async def test_a_corrupt_store_is_not_fatal(tmp_path: Path) -> None:
