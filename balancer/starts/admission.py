@@ -4,7 +4,9 @@ Any program may wait briefly for a link that is being opened.  A compiler also w
 is busy with other starts, as long as its build has a job running on a host.  So a larger `-j` only makes the queue
 longer.  Other programs are not queued, because they may depend on each other.
 
-The compiler with the largest source starts first, so that a build does not end with one long job and idle nodes.
+The compiler with the largest source starts first, so that a build does not end with one long job and idle nodes.  For
+the same reason each compiler has a processor to itself, unless the latest jobs of its build were short.  Then a
+processor gets two compilers, so that it has work while one of them starts or waits for files.
 """
 
 from __future__ import annotations
@@ -30,6 +32,10 @@ CPUS_PER_PLACER, PLACERS_MAX = 4, 8
 """A placer has one thread.  With its file servers and the jobs' parents it can keep about so many processors busy."""
 COUNTED_S: Final = 10.0
 """For how long a placed job counts as load on its host.  After that the gossip knows better: the job may sleep."""
+SHORT_JOB_S: Final = 2.0
+"""The CPU time below which a compiler's start and its waits for files leave a processor noticeably idle."""
+_WEIGHT_OF_A_JOB: Final = 0.25
+_BUILDS_MAX: Final = 64
 
 
 class HostLinks(Protocol):
@@ -111,6 +117,8 @@ class Admission:
         self._away: set[StartTicket] = set()
         self._away_by_node: Counter[int] = Counter()
         self._counted_by_build: Counter[Hashable] = Counter()
+        self._mean_cpu_s: dict[Hashable, float] = {}
+        """By build: a moving average over its jobs that have ended on hosts."""
 
     def is_running(self, build: Hashable | None) -> bool:
         """Whether a build has a job on a host that is too young to be taken for asleep."""
@@ -136,7 +144,6 @@ class Admission:
 
         The build with the fewest jobs on hosts is served first.
         """
-        self._uncount_old(now)
         keys = list(self._queues)
         while keys:
             key = min(keys, key=lambda one: (self._counted_by_build[one], self._queues[one].admitted_at))
@@ -169,7 +176,8 @@ class Admission:
         ordered = ticket.ordered_node
         better = [ordered] if ordered else slots.better_hosts(now, ticket.allowed, ticket.need_bytes)
         linked = links.open_nodes()
-        node = next((one for one in better if one in linked and (not is_patient or self._has_slot(one))), HOME)
+        per_cpu = 2 if self._mean_cpu_s.get(ticket.build, SHORT_JOB_S) < SHORT_JOB_S else 1
+        node = next((one for one in better if one in linked and (not is_patient or self._has_slot(one, per_cpu))), HOME)
         closed = [one for one in (better[: better.index(node)] if node else better) if one not in linked]
         expects_link = False
         if closed and not (node and slots.has_room_on(node)):
@@ -180,16 +188,16 @@ class Admission:
         if node:
             return node
         has_prospect = expects_link or len(closed) < len(better)
-        if is_patient and (has_prospect or slots.home_load >= jobs_for(slots.home.cpus)):
+        if is_patient and (has_prospect or _is_full(slots.home_load, slots.home.cpus, per_cpu)):
             return None
         ticket.had_no_link = bool(better)
         return HOME
 
-    def _has_slot(self, node: int) -> bool:
+    def _has_slot(self, node: int, per_cpu: int) -> bool:
         """The lower count leaves out both the jobs of other homes and those that sleep."""
         jobs = min(self._away_by_node[node], self._slots.load_of(node))
         starts = sum(ticket.node == node for ticket in self._starting)
-        return jobs < jobs_for(self._slots.cpus_of(node)) and starts < STARTS_PER_HOST_MAX
+        return not _is_full(jobs, self._slots.cpus_of(node), per_cpu) and starts < STARTS_PER_HOST_MAX
 
     def begin(self, ticket: StartTicket, now: float) -> None:
         """Count a job on its `node`.  `admit` does that for those that it returns."""
@@ -207,6 +215,14 @@ class Admission:
         self._starting.discard(ticket)
         self._slots.succeeded(ticket.node)
 
+    def note_cpu_time(self, ticket: StartTicket, cpu_s: float) -> None:
+        """Take the CPU time of a job that has ended on its host."""
+        if ticket.build is not None:
+            mean_s = self._mean_cpu_s.pop(ticket.build, cpu_s)
+            self._mean_cpu_s[ticket.build] = mean_s + _WEIGHT_OF_A_JOB * (cpu_s - mean_s)
+            if len(self._mean_cpu_s) > _BUILDS_MAX:
+                del self._mean_cpu_s[next(iter(self._mean_cpu_s))]
+
     def end(self, ticket: StartTicket, now: float) -> None:
         """The job has ended or is at home.  Does nothing if it is not on a host."""
         if ticket in self._away:
@@ -218,13 +234,11 @@ class Admission:
 
     def offer(self, home: NodeSize, hosts: Iterable[NodeSize], now: float) -> None:
         """Take the latest gossip.  See `Slots.offer`."""
-        self._uncount_old(now)
-        self._slots.offer(home, hosts, now)
-
-    def _uncount_old(self, now: float) -> None:
         counted_s = COUNTED_S * slowness_of(self._slots.home.cpus)
         while (oldest := next(iter(self._counted), None)) is not None and now - oldest.began > counted_s:
             self._uncount(oldest, now)
+            self._slots.leave_to_gossip(oldest.node)
+        self._slots.offer(home, hosts, now)
 
     def _uncount(self, ticket: StartTicket, now: float) -> None:
         if ticket in self._counted:
@@ -238,12 +252,9 @@ def placers_for(cpus: float) -> int:
     return max(1, min(PLACERS_MAX, int(cpus // CPUS_PER_PLACER)))
 
 
-def jobs_for(cpus: float) -> float:
-    """How many compilers keep a node busy while some of them wait for files.
-
-    More would slow the longest compilation of a build, which then ends last.
-    """
-    return 2 * max(1.0, cpus)
+def _is_full(load: float, cpus: float, per_cpu: int) -> bool:
+    """The measured load of a busy compiler is a little less than 1."""
+    return load + 0.5 > per_cpu * max(1.0, cpus)
 
 
 def _key(ticket: StartTicket) -> Hashable:

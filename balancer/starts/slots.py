@@ -130,6 +130,10 @@ class Slots:
         self.jobs_away += change
         self._serving = SERVING_SHARE * sum(min(one.jobs, one.size.cpus) for one in self._hosts.values())
 
+    def leave_to_gossip(self, node: int) -> None:
+        """After `count`: the job that is no longer counted has not ended, so the gossiped load is not out of date."""
+        self._hosts[node].peak -= 1
+
     def reserve(self, node: int, change_bytes: int) -> None:
         """After `count`: add the memory that a job needs on a host, or subtract it when the job has left."""
         if (host := self._hosts.get(node)) is not None:

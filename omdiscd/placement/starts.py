@@ -162,6 +162,7 @@ class Starts:
             self.followed.left_host(attempt.pid, message.cpu_s)
             self._forget(attempt)
             if message.cpu_s is not None:
+                self._admission.note_cpu_time(attempt.ticket, message.cpu_s)
                 home_cpu_s = (time.monotonic() - attempt.ticket.began) * attempt.share_at_home
                 self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "ended", "", message.cpu_s, home_cpu_s))
         else:

@@ -26,7 +26,7 @@ class Build:
     def __init__(self, nodes: int, width: int, files: int, job_s: float, *, is_queued: bool = True) -> None:
         draw = random.Random(1)
         self.files = deque(job_s * draw.uniform(0.3, 1.7) for _ in range(files))
-        self.width, self.build = width, "make" if is_queued else None
+        self.job_s, self.width, self.build = job_s, width, "make" if is_queued else None
         self.slots = Slots()
         self.admission = Admission(self.slots)
         self.left_s: dict[StartTicket, float] = {}
@@ -94,6 +94,8 @@ class Build:
 
     def finish(self, ticket: StartTicket) -> None:
         del self.left_s[ticket]
+        if ticket.node != HOME:
+            self.admission.note_cpu_time(ticket, self.job_s)
         self.admission.end(ticket, self.seconds)
         self.slots.home_load, self.has_changed = len(self.running[HOME]), True
 

@@ -4,7 +4,6 @@ import functools
 
 import pytest
 
-from balancer.starts.admission import jobs_for
 from tests.sim.build_model import Build
 
 FILES, JOB_S = 272, 0.4
@@ -20,7 +19,7 @@ def build(nodes: int, width: int) -> Build:
 def test_a_larger_j_only_makes_the_queue_longer(nodes: int) -> None:
     wide = build(nodes, 200)
     assert wide.seconds <= LAST_JOBS * build(nodes, 2 * nodes).seconds
-    assert wide.most_at_home <= jobs_for(1)
+    assert wide.most_at_home <= 2
     assert wide.late_starts == 0
 
 

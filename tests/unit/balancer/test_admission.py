@@ -14,9 +14,12 @@ LINK_WAIT_S = 0.35
 class Home:
     """A node of one processor that is busy with one job, and idle hosts."""
 
-    def __init__(self, hosts: int, *, is_linked: bool = True) -> None:
+    def __init__(self, hosts: int, *, is_linked: bool = True, job_s: float | None = 0.4) -> None:
+        """`job_s`: the CPU time of an earlier job of each build."""
         self.slots = Slots()
         self.admission = Admission(self.slots)
+        for build in ("make", "large", "small") if job_s else ():
+            self.admission.note_cpu_time(StartTicket(build=build), job_s)
         self.hosts = range(2, 2 + hosts)
         self.linked, self.asked = set(self.hosts if is_linked else ()), set()
         self.can_link = True
@@ -62,6 +65,30 @@ def test_compilers_beyond_the_cluster_start_in_order_as_others_end() -> None:
     home.admission.withdraw(tickets[3])
     home.admission.end(tickets[0], 1.0)
     assert home.admit(1.0) == [tickets[4]]
+
+
+def test_a_compiler_has_a_processor_to_itself_until_the_jobs_prove_short() -> None:
+    home = Home(2, job_s=None)
+    home.slots.home_load = 0.97
+    tickets = home.add(20, build="make")
+    assert nodes_of(home.admit()) == [2, 3]
+    for cpu_s in (5.0, 0.1):  # a single short job among long jobs changes nothing
+        home.admission.note_cpu_time(tickets[0], cpu_s)
+        assert home.admit() == []
+    for _ in range(3):
+        home.admission.note_cpu_time(tickets[0], 0.1)
+    assert nodes_of(home.admit()) == [HOME, 2, 3]
+
+
+def test_a_long_compiler_keeps_its_processor_when_the_gossip_takes_over_its_count() -> None:
+    home = Home(2, job_s=5.0)
+    home.add(20, build="make")
+    _long, short = home.admit()
+    home.admission.end(short, 5.0)
+    assert nodes_of(home.admit(5.0)) == [short.node]
+    home.gossip(COUNTED_S - 1, load=1.0)
+    home.gossip(COUNTED_S + 1, load=0.97)
+    assert home.admit(COUNTED_S + 1) == []
 
 
 def order_of_starts(sizes: list[int], width: int) -> list[int]:

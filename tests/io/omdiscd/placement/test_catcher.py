@@ -15,7 +15,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from balancer.starts.admission import jobs_for
 from balancer.starts.lifetimes import Executable
 from balancer.starts.slots import NodeSize
 from migrated.catch.description import JobOwner
@@ -231,7 +230,7 @@ def test_compilers_wait_largest_first_take_signals_and_run_at_home_without_a_cat
     rig.learn(gcc := Path(shutil.copy("/bin/dash", rig.directory / "gcc")))
     rig.link("long")
     placed = []
-    while len(placed) < jobs_for(1):  # the first runs at home if the placer is late in naming its links
+    while not placed:  # the first runs at home if the placer is late in naming its links
         if rig.placer.stdout in select.select([rig.placer.stdout, (job := start()).stdout], [], [])[0]:
             assert int(rig.placer.stdout.readline()) == job.pid
             placed.append(job)
