@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
@@ -16,7 +17,15 @@ from omlab.process import NodeProcess
 from tests.e2e.conftest import FIRST_POINTS_ONLY, PROGRAMS, PYTHON, ask, migrate, start
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster
-from tests.support.first_release import SECOND_RELEASE, THIRD_RELEASE, start_first_release, start_release
+from tests.support.first_release import (
+    FIFTH_RELEASE,
+    SECOND_RELEASE,
+    THIRD_RELEASE,
+    earlier_command,
+    start_first_release,
+    start_release,
+)
+from tests.support.paths import CHECKOUT
 from tests.support.placed_lab import PATIENT, is_placed
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -217,6 +226,46 @@ def test_placed_and_moved_jobs_of_the_third_release_survive_a_rolling_upgrade(ru
             assert home.path_of(f"/tmp/of-{process.pid}").read_text() == "upgraded"
 
 
+@pytest.mark.slow
+@pytest.mark.history
+@pytest.mark.timeout(300)
+def test_a_pool_that_is_away_and_a_checkpoint_of_the_fifth_release_survive_a_rolling_upgrade(nodes: list[Node]) -> None:
+    home, host = nodes
+    as_user = {"user": "om", "directory": "/tmp"}
+    for program in (PROGRAMS / "pool.py", CHECKOUT / "examples/simulate"):
+        shutil.copy(program, home.path_of("/tmp"))
+    mosrun, walk = earlier_command("moscmd.mosrun"), home.path_of("/tmp/walk.csv")
+    home.run(["./simulate", "6"], **as_user)
+    undisturbed = walk.read_text()
+    walk.unlink()
+    for node in nodes:
+        configure(node, '[balancing]\npolicy = "none"\n')
+
+    with start_release(home, FIFTH_RELEASE) as old_home, start_release(host, FIFTH_RELEASE) as old_host:
+        meet(home, host)
+        with home.popen([*mosrun, "--checkpoint", "run.ckpt", "./simulate", "6"], **as_user) as saved:
+            home.wait_for(lambda: walk.exists() and walk.read_text(), "the first row")
+            home.run([*earlier_command("moscmd.migrate"), str(saved.pid), "chkexit", "run.ckpt"], **as_user)
+        assert walk.read_text() != undisturbed
+
+        with contextlib.closing(start(home, *mosrun, "--wide", PYTHON, "/tmp/pool.py", "fork", user="om")) as pool:
+            workers = [int(pid) for pid in ask(pool, "workers").split()]
+            for pid in workers[:2]:
+                request(home, "migrate", pid=pid, to=2)
+            for node, old_daemon in (host, old_host), (home, old_home):
+                stop(old_daemon)
+                node.start_daemon()
+                meet(home, host)
+                assert (ask(pool, "progress"), away(home)) == ("yes", dict.fromkeys(workers[:2], 2))
+            for pid, to in (workers[2], 2), (workers[0], "home"), (workers[0], 2):  # beside a worker with old shims
+                request(home, "migrate", pid=pid, to=to)
+                assert ask(pool, "progress") == "yes"
+            assert ask(pool, "end") == "0 0 0"
+
+    home.run(["mosrun", "--restart", "run.ckpt"], **as_user)
+    assert walk.read_text() == undisturbed
+
+
 def test_a_guest_with_the_uid_of_another_account_needs_a_setting_and_gets_none_of_its_files(nodes: list[Node]) -> None:
     home, host = nodes
     passwd = host.path_of("/etc/passwd")
@@ -288,6 +337,7 @@ def test_another_processor_is_refused_in_both_directions_unless_waived(nodes: li
         assert ask(of_rich, "check") == "ok"
 
 
+@pytest.mark.slow
 def test_another_criu_is_refused(nodes: list[Node]) -> None:
     home, host = nodes
     home.start_daemon(wait=False)

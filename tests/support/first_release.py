@@ -12,13 +12,20 @@ from tests.support.capabilities import CHECKOUT, FIRST_RELEASE
 
 SECOND_RELEASE = "3726d46"
 THIRD_RELEASE = "c3951ee9"
+FIFTH_RELEASE = "e5507c1e"
 _PLACE = "/var/tmp/earlier-release"
-_PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer")
+_PACKAGES = ("omdiscd", "omprotocol", "migrated", "balancer", "moscmd", "omcompat")
 
 
 @functools.cache
 def _archive(commit: str) -> bytes:
-    return subprocess.check_output(["git", "-C", CHECKOUT, "archive", commit, *_PACKAGES])
+    present = subprocess.check_output(["git", "-C", CHECKOUT, "ls-tree", "--name-only", commit, *_PACKAGES], text=True)
+    return subprocess.check_output(["git", "-C", CHECKOUT, "archive", commit, *present.split()])
+
+
+def earlier_command(module: str) -> list[str]:
+    """The command line that runs the `main` of a module, in the release that `start_release` has put on the node."""
+    return [f"{_PLACE}/bin/python", "-I", "-c", f"import sys, {module}; sys.exit({module}.main())"]
 
 
 def start_first_release(node: Node) -> NodeProcess:
@@ -37,9 +44,8 @@ def start_release(node: Node, commit: str) -> NodeProcess:
     (place / "pyvenv.cfg").write_text(f"home = {interpreter.parent}\n")
     (place / "bin").mkdir()
     (place / "bin/python").symlink_to(interpreter)
-    program = "import sys, omdiscd.main; sys.exit(omdiscd.main.main())"
     daemon = node.popen(
-        [f"{_PLACE}/bin/python", "-I", "-c", program, "-n", "-i", "eth1"],
+        [*earlier_command("omdiscd.main"), "-n", "-i", "eth1"],
         environment={"OPENMOSIX_CRIU_DIR": str(CHECKOUT / ".criu")},
         stdout=DAEMON_LOG,
         stderr=DAEMON_LOG,
