@@ -136,6 +136,7 @@ def test_another_users_process_is_not_moved(home: Node) -> None:
         assert ask(process, "check") == "ok"
 
 
+@pytest.mark.slow
 def test_a_killed_daemon_harms_no_process(home: Node, cluster: Cluster) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 2, "om")

@@ -13,6 +13,7 @@ from tests.soak.batches.plans import BatchPlan, RoundPlan, Step, draw_round
 from tests.soak.batches.rounds import Round
 from tests.support.clusters import configure, own_cluster, start_daemons
 from tests.support.placed_lab import PATIENT, wait_until_placing
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 SEED = 3
@@ -73,7 +74,7 @@ def lab(run_label: str) -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.parametrize("name", ROUNDS)
+@pytest.mark.parametrize("name", [*list(ROUNDS)[:-1], slow("drawn from a seed")])
 def test_the_files_are_those_of_an_undisturbed_run(lab: Cluster, name: str) -> None:
     """With so short a lease, a busy machine can bring the jobs home before the fault.  The round is then repeated."""
     home, host = lab.nodes.values()

@@ -19,6 +19,7 @@ from tests.e2e.test_recall import where, why_it_came
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 ANSWERS = 'echo ready; while read line; do eval "$line" 2>&1 | xargs; done'
@@ -74,10 +75,6 @@ def at_home(home, command):
     return home.run(["sh", "-c", f"cd /tmp; {{ {command}; }} 2>&1 | xargs"], user="om").stdout.strip()
 
 
-def slow(*values):
-    return pytest.param(*values, marks=pytest.mark.slow)
-
-
 def with_links(home, other, command):
     """Fills in the PID and the terminal of a HOLDER, and makes the LINKS to them."""
     names = {"pid": other.pid, "terminal": read_line(other)}
@@ -131,13 +128,13 @@ def test_a_placed_job_renames_itself_without_a_recall(home):
     ("way", "command"),
     [
         ("placed", "ls /dev"),
-        ("placed", "true <>/dev/fuse && echo opened"),
-        ("placed", "cut -c1-20 /proc/net/dev_mcast"),
+        slow("placed", "true <>/dev/fuse && echo opened"),
+        slow("placed", "cut -c1-20 /proc/net/dev_mcast"),
         ("placed", "cat /sys/class/net/eth1/address"),
         ("moved", "stat -c '%F %t %T %i' /dev/fuse"),
-        ("moved", "ls /sys/class/net"),
-        ("moved", "cut -c1-20 /proc/self/net/dev_mcast"),
-        ("moved", "cat /proc/1/comm"),
+        slow("moved", "ls /sys/class/net"),
+        slow("moved", "cut -c1-20 /proc/self/net/dev_mcast"),
+        slow("moved", "cat /proc/1/comm"),
         ("placed", "head -c3 /read-only/zero | wc -c"),
     ],
 )
@@ -170,14 +167,14 @@ def test_a_stat_that_the_shim_emulates_finds_a_device_of_home(home):
     ("way", "command"),
     [
         ("placed", "cat /proc/{pid}/comm"),
-        ("placed", "ls /proc | grep -x {pid}"),
+        slow("placed", "ls /proc | grep -x {pid}"),
         ("placed", "stat -c %U {terminal}"),
-        ("moved", "readlink /proc/{pid}/cwd"),
+        slow("moved", "readlink /proc/{pid}/cwd"),
         ("moved", "ls /dev/pts"),
-        ("placed", "env -C /proc cat {pid}/comm"),
-        ("moved", "env -C /dev/pts stat -c %U ./$(basename {terminal})"),
+        slow("placed", "env -C /proc cat {pid}/comm"),
+        slow("moved", "env -C /dev/pts stat -c %U ./$(basename {terminal})"),
         ("moved", "cat /tmp/../proc/{pid}/comm"),
-        ("placed", "cat /tmp/process-{pid}/comm"),
+        slow("placed", "cat /tmp/process-{pid}/comm"),
         slow("moved", "stat -L -c %U /tmp/terminal-{pid}"),
         slow("placed", "env -C / cat proc/{pid}/comm"),
         slow("moved", "env -C /proc/{pid} cat comm"),
@@ -505,10 +502,10 @@ def test_a_program_without_hooks_stays_at_home_with_a_handler_that_interrupts(ho
     ("way", "name", "command"),
     [
         ("placed", "no-library-pie", "open /proc/{pid}/comm"),
-        ("placed", "no-library", "open ../proc"),
-        ("placed", "no-library", "open /proc/self/net/tcp"),
+        slow("placed", "no-library", "open ../proc"),
+        slow("placed", "no-library", "open /proc/self/net/tcp"),
         ("moved", "no-library", "stat {terminal}"),
-        ("moved", "no-library-pie", "open /read-only/zero"),
+        slow("moved", "no-library-pie", "open /read-only/zero"),
         slow("moved", "no-library-pie", "open process-{pid}/comm"),
         slow("placed", "no-library", "open /proc/thread-self/net/tcp"),
     ],

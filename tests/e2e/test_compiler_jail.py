@@ -20,6 +20,7 @@ from omlab.process import PIPE, NodeProcess
 from tests.e2e.test_placed_recovery import end_standing_jail
 from tests.support.clusters import configure, own_cluster, wait_for_map
 from tests.support.placed_lab import PLACING, PlacedLab, processes_named, wait_until_placing
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 USER = "om"
@@ -111,7 +112,7 @@ def until_explained(lab: PlacedLab, job: NodeProcess, words: str) -> None:
     lab.home.wait_for(lambda: words in " ".join(lab.ask("explain", pid=job.pid)["text"]), repr(words))
 
 
-@pytest.mark.parametrize("compiler", ["gcc", "g++ -include vector -include map"])
+@pytest.mark.parametrize("compiler", ["gcc", slow("g++ -include vector -include map")])
 def test_a_warm_job_makes_few_requests_and_no_intercepted_call(lab: PlacedLab, project: Project, compiler: str) -> None:
     """The jobs count as warm once home has found that nothing maps the new sources, which takes a few seconds."""
     trace = lab.host.path_of(probes.TRACE)
@@ -141,7 +142,7 @@ def test_a_fifo_recalls_the_compiler_with_its_temporary_file(lab: PlacedLab, pro
     lab.home.wait_for(lambda: "about to use a FIFO" in lab.home.log()[logged:], "the recall")
 
 
-@pytest.mark.parametrize("program", ["gcc -c -xc empty", "sh -c ./bin/as"])
+@pytest.mark.parametrize("program", ["gcc -c -xc empty", slow("sh -c ./bin/as")])
 def test_jobs_in_two_mounts_of_a_directory_keep_their_parents(lab: PlacedLab, project: Project, program: str) -> None:
     """The first job runs in one/lib.  Then one starts in two/lib, and one goes there."""
     project.sh("mkdir one/lib two/lib one/lib/bin; touch one/lib/empty; echo one > one/name; echo two > two/name")

@@ -65,18 +65,20 @@ SLOW_ROWS = [
 IN_PLACE = [
     ("trees/executed_state", "away, home"),
     ("paths/tmpfile_linked", "away, on, home"),
-    ("paths/odd_names", "away, home"),
     ("files/flags_changed", "away, home"),
-    ("queues/fifos_kept", "away, home"),
     ("fifos/server", "away, home"),
     ("rights/memory_wishes", "away, home"),
+    ("limits/guard_regions", "away, home"),
+    ("vdso/differs", "away, on, home"),
+]
+SLOW_IN_PLACE = [
+    ("paths/odd_names", "away, home"),
+    ("queues/fifos_kept", "away, home"),
     ("rights/mapped_how", "away, home"),
     ("namesakes/rotated", "away, on, home"),
     ("paths/deleted_opened_twice", "away, home"),
     ("paths/opened_again", "away, home"),
-    ("limits/guard_regions", "away, home"),
     ("vdso/threads_inside", "away, on, home"),
-    ("vdso/differs", "away, on, home"),
     ("vdso/differs_after_exec", "away, home, away, home"),
 ]
 ON_THE_OLDEST_KERNEL = [
@@ -92,10 +94,8 @@ def rows(whole_run_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -
     built: Path = tmp_path_factory.mktemp("conformance")
     build(built)
     install(whole_run_cluster.nodes[1], built)
-    return {
-        row.title: row
-        for row in chosen(all_rows(built), [title for title, _ in ROWS + SLOW_ROWS + IN_PLACE + ON_THE_OLDEST_KERNEL])
-    }
+    titles = [title for title, _ in ROWS + SLOW_ROWS + IN_PLACE + SLOW_IN_PLACE + ON_THE_OLDEST_KERNEL]
+    return {row.title: row for row in chosen(all_rows(built), titles)}
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,11 @@ def test_the_row_passes(cluster: Cluster, rows: dict[str, Row], title: str, way:
     assert (verdict.result, verdict.text) == ("pass", "")
 
 
-@pytest.mark.parametrize(("title", "way"), IN_PLACE, ids=[title for title, _ in IN_PLACE])
+@pytest.mark.parametrize(
+    ("title", "way"),
+    [*IN_PLACE, *(slow(*row) for row in SLOW_IN_PLACE)],
+    ids=[title for title, _ in IN_PLACE + SLOW_IN_PLACE],
+)
 def test_the_process_is_restored_in_place(cluster: Cluster, rows: dict[str, Row], title: str, way: str) -> None:
     assert Run(cluster, rows[title], way).verdict() == Verdict("pass", behind=False)
 

@@ -231,7 +231,7 @@ def answer_on(client: socket.socket) -> dict:
         return next(line for line in map(json.loads, lines) if "ok" in line)
 
 
-@pytest.mark.parametrize("step", ["home-finished", "home-over"])
+@pytest.mark.parametrize("step", ["home-finished", slow("home-over")])
 def test_a_move_requested_while_migrating_back_starts_from_home(lab: FaultLab, step: str) -> None:
     with Program(lab, "met") as program, socket.socket(socket.AF_UNIX) as second:
         assert program.move().result().returncode == 0

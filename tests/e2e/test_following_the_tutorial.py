@@ -13,6 +13,8 @@ from tests.support.console_blocks import MARK, blocks
 from tests.support.paths import CHECKOUT
 
 DOCUMENT = CHECKOUT / "docs/tutorial.md"
+ALL_TASKS = "tasks(3_000_000)"
+"""The notebook's tasks take a CPU minute.  The test keeps four, among them the task that finds the result."""
 INVITATION = re.compile(r"mosctl join \S+/\w+")
 
 
@@ -22,6 +24,8 @@ def lab(run_label):
     with own_cluster(2, f"{run_label}-tutorial", **options) as made:
         home = made.nodes[1]
         shutil.copytree(CHECKOUT / "examples", home.path_of(f"{ORDINARY_HOME}/openmosix/examples"))
+        notebook = home.path_of(f"{ORDINARY_HOME}/openmosix/examples/analysis.ipynb")
+        notebook.write_text(notebook.read_text().replace(ALL_TASKS, f"{ALL_TASKS}[44:48]"))
         home.run(["chown", "-R", ORDINARY_USER, ORDINARY_HOME])
         start_daemons(*made.nodes.values())
         yield made

@@ -17,6 +17,7 @@ from omlab.process import PIPE
 from tests.e2e.conftest import PROGRAMS, ask, start
 from tests.support.fault_lab import held
 from tests.support.forked_data import own_mb
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -105,6 +106,7 @@ def test_precopied_pages_are_sent_again_if_the_deputy_must_execute_another_file(
         assert ask(process, "check") == ask(process, "heap 8") == "ok"
 
 
+@pytest.mark.slow
 def test_pages_that_a_tree_shares_travel_once_and_stay_shared(home, holder):
     process = holder("random 48", "fork", "fork")
     for to in TOUR:
@@ -113,7 +115,7 @@ def test_pages_that_a_tree_shares_travel_once_and_stay_shared(home, holder):
         assert int(ask(process, "proportional")) < 48 / 3 + 10
 
 
-@pytest.mark.parametrize("step", ["home-round", "home-precopied"])
+@pytest.mark.parametrize("step", [slow("home-round"), "home-precopied"])
 def test_memory_that_is_rewritten_during_the_rounds_is_sent_again_once(home, holder, step):
     process = holder("random 48")
     for to in TOUR if step == "home-precopied" else TOUR[:1]:
@@ -256,7 +258,7 @@ def test_ctrl_c_before_the_commit_calls_the_move_off(home, holder):
     assert ask(process, "check") == "ok"
 
 
-@pytest.mark.parametrize("origin", [1, 2])
+@pytest.mark.parametrize("origin", [1, slow(2)])
 def test_a_refused_connection_for_the_memory_ends_the_move_at_once(cluster, home, holder, origin):
     process, sender = holder("random 1"), cluster.nodes[origin]
     refuse = f"ip daddr {cluster.nodes[3].address} tcp flags syn reject with tcp reset"

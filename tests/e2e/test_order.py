@@ -6,6 +6,7 @@ import pytest
 
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -14,12 +15,12 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
     ("deed", "channel"),
     [
         ("flock", "socket"),
-        ("flock", "signal"),
-        ("lockf for reading", "socket"),
+        slow("flock", "signal"),
+        slow("lockf for reading", "socket"),
         ("close inherited", "file"),
         ("write program", "socket"),
         ("listen", "file"),
-        ("bind", "signal"),
+        slow("bind", "signal"),
     ],
 )
 def test_home_is_told_only_after_the_deed(home: Node, deed: str, channel: str) -> None:

@@ -16,6 +16,7 @@ from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.clusters import ask as verb
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 WORK_S = 0.1
@@ -78,7 +79,7 @@ def test_new_daemons_list_a_placed_process_and_move_it(two_nodes: Cluster) -> No
 
 
 @pytest.mark.parametrize(
-    ("node", "command"), [(0, ["mosctl", "bring"]), (1, ["mosctl", "expel"]), (1, ["omdiscd", "--evacuate"])]
+    ("node", "command"), [(0, ["mosctl", "bring"]), slow(1, ["mosctl", "expel"]), (1, ["omdiscd", "--evacuate"])]
 )
 def test_emptying_a_node_covers_placed_processes(two_nodes: Cluster, node: int, command: list[str]) -> None:
     home, _ = pair = tuple(two_nodes.nodes.values())

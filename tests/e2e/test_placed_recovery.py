@@ -275,6 +275,7 @@ def test_without_a_valid_point_it_is_killed_and_nothing_is_undone(lab: PlacedLab
             assert job.files() == {"log": "1\n"}
 
 
+@pytest.mark.slow
 def test_a_long_job_gets_a_new_point_where_it_is(run_label: str) -> None:
     script = f"echo 1 >> log; echo 1 >> /mfs/here/tmp/elsewhere; {SLEEP}; echo 2 >> log"
     with (

@@ -33,7 +33,7 @@ def where(home: Node, pid: int | str) -> int:
         slow("spawn", [(0, 2), (0, 0)]),
         slow("forkserver", [(0, 2)]),
         ("futures", [(0, 2)]),
-        ("queues", [(0, 2), (1, 2), (0, 3), (1, 0)]),
+        slow("queues", [(0, 2), (1, 2), (0, 3), (1, 0)]),
     ],
 )
 def test_busy_workers_move_and_no_message_is_damaged(home: Node, kind: str, moves: list[tuple[int, int]]) -> None:

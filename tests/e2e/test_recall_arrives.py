@@ -27,11 +27,11 @@ from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 STATES = {
-    "beside_orphans": ["moved", "placed"],
-    "in_orphan": ["placed"],
+    "beside_orphans": ["placed"],
+    "in_orphan": [],
     "root_ends": ["placed"],
     "root_is_killed": ["moved"],
-    "late_session": ["placed"],
+    "late_session": [],
     "main_thread_ends": ["moved", "placed"],
     "unread_connections": ["moved"],
     "packets": [],
@@ -41,28 +41,28 @@ STATES = {
     "own_fifos": [],
     "fifo_in_vfork": [],
     "passed_events": [],
-    "workers": ["moved"],
-    "locked_twice": ["moved"],
+    "workers": [],
+    "locked_twice": [],
     "shared_locks": [],
     "many_locks": [],
     "locked_and_deleted": [],
     "locked_through_mapping": [],
-    "many_descriptors": ["moved"],
+    "many_descriptors": [],
     "system_v": ["moved"],
-    "new_terminal": ["moved", "placed"],
+    "new_terminal": ["moved"],
     "protection_key": [],
     "traced_child": ["moved"],
     "thread_apart": [],
     "lasting_orphan": [],
-    "interfaces": ["moved"],
-    "removed_on_overlay": ["moved"],
-    "long_paths": ["moved"],
+    "interfaces": [],
+    "removed_on_overlay": [],
+    "long_paths": [],
     "beyond_path_max": ["placed"],
     "barred_above": [],
     "closed_directory": ["placed"],
-    "deleted_in_vfork": ["placed"],
-    "execute_only": ["moved"],
-    "subreaper": ["moved"],
+    "deleted_in_vfork": [],
+    "execute_only": [],
+    "subreaper": [],
     "moved_vdso": [],
     "unmapped_vdso": [],
     "vdso_after_exec": [],
@@ -75,7 +75,7 @@ STATES = {
 CASES = [(state, way) if way in STATES[state] else slow(state, way) for state in STATES for way in ("moved", "placed")]
 CASES += [("locks_renumbered", "moved"), slow("locked_as_local_guest", "moved"), slow("adopted", "moved")]
 CASES += [("clone3_namespace", "moved"), slow("shared_otherwise", "moved")]
-CASES += [("moved_system_v", "moved"), ("only_in_flight", "moved")]
+CASES += [slow("moved_system_v", "moved"), ("only_in_flight", "moved")]
 CASES += [slow(state, "moved") for state in ("large_memfd", "output_in_flight", "epoll_in_flight")]
 CASES += [slow(state, "moved") for state in ("record_lock_as_local_guest", "lock_among_twins", "both_kinds_of_lock")]
 CASES += [slow("terminal_by_open", "moved"), slow("terminal_of_root", "moved")]

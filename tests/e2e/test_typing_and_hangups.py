@@ -10,6 +10,7 @@ import pytest
 
 from omlab.node import Node
 from tests.support.shell_screen import PROMPT, Screen
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -100,7 +101,7 @@ def test_a_job_moved_in_the_background_gets_foreground_modes_and_size(home: Node
     screen.expect("1 in 17 171")
 
 
-@pytest.mark.parametrize("command", ["kill %1", "kill -9 %1", "kill -HUP $$"])
+@pytest.mark.parametrize("command", ["kill %1", slow("kill -9 %1"), "kill -HUP $$"])
 def test_job_control_reaches_a_child_forked_away(home: Node, screen: Screen, command: str) -> None:
     pid = script_away(screen, 'sed -u "s/^/heard /"; true')
     home.run(["bash", "-c", f"kill -USR1 {pid}"])
@@ -118,7 +119,7 @@ def wait_for_end(home: Node, pid: int) -> None:
     home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{pid}").exists(), "the end of all of the job")
 
 
-@pytest.mark.parametrize("ending", ["</dev/null 2>&1 | cat", "| cat"])
+@pytest.mark.parametrize("ending", [slow("</dev/null 2>&1 | cat"), "| cat"])
 @pytest.mark.parametrize("then", ["wait", "exit"])
 def test_ctrl_c_reaches_a_child_forked_away(home: Node, screen: Screen, ending: str, then: str) -> None:
     pid = script_away(screen, f'env --default-signal sh -c "echo born $?; exec sleep 600" & {then}', ending)

@@ -24,7 +24,7 @@ def test_without_balancing_a_node_is_a_queue_with_processor_sharing(rho: float) 
     assert outcome(simulation, "none", 1, warm_s=50.0).slowdown == pytest.approx(1 / (1 - rho), rel=0.05)
 
 
-@pytest.mark.parametrize(("rho", "fluid"), [(0.5, 1.266), (0.7, 1.614)])
+@pytest.mark.parametrize(("rho", "fluid"), [(0.5, 1.266), slow(0.7, 1.614)])
 def test_two_choices_come_near_the_fluid_limit(rho: float, fluid: float) -> None:
     """Mitzenmacher: mean time in the system, in service times, for exponential sizes and many nodes."""
     nodes, horizon_s, warm_s = 50, 130.0, 30.0

@@ -17,6 +17,7 @@ from omdiscd.wire.seal import Sealer, key_id
 from omprotocol import control
 from omprotocol.errors import MosixError
 from tests.support.daemons import DEADLINE_S, GOSSIP_PORT, KEY, OneDaemon
+from tests.support.tiers import slow
 
 
 @pytest.fixture
@@ -153,7 +154,7 @@ def test_another_cluster_key_makes_another_cluster(one: OneDaemon, two: OneDaemo
 
 @pytest.mark.parametrize(
     ("mode", "text", "word"),
-    [(0o440, None, "chmod 0400"), (0o604, None, "chmod 0400"), (0o400, "short\n", "32 bytes")],
+    [(0o440, None, "chmod 0400"), slow(0o604, None, "chmod 0400"), (0o400, "short\n", "32 bytes")],
 )
 def test_a_lax_or_broken_key_file_is_refused(one: OneDaemon, mode: int, text: str | None, word: str) -> None:
     one.write_key(KEY)
@@ -184,9 +185,9 @@ def test_a_key_is_made_at_the_first_start(one: OneDaemon) -> None:
     ("line", "words"),
     [
         ("[network]\nmulticast_ttl = 300\n", ["network.multicast_ttl", "<= 255"]),
-        ("[network]\nintefaces = []\n", ["network", "intefaces"]),
+        slow("[network]\nintefaces = []\n", ["network", "intefaces"]),
         ("[membership]\nperiod_s = 'fast'\n", ["line 2", "membership.period_s", "a number"]),
-        ("what?\n", ["openmosix.toml"]),
+        slow("what?\n", ["openmosix.toml"]),
     ],
 )
 def test_a_wrong_configuration_is_named(one: OneDaemon, line: str, words: list[str]) -> None:
@@ -252,7 +253,8 @@ def test_in_the_background_the_command_returns_when_the_daemon_serves(one: OneDa
 
 
 @pytest.mark.parametrize(
-    ("kind", "port", "word"), [(socket.SOCK_STREAM, 24660, "TCP port 24660"), (socket.SOCK_DGRAM, 25428, "UDP port")]
+    ("kind", "port", "word"),
+    [(socket.SOCK_STREAM, 24660, "TCP port 24660"), slow(socket.SOCK_DGRAM, 25428, "UDP port")],
 )
 def test_a_port_in_use_is_named(one: OneDaemon, kind: int, port: int, word: str) -> None:
     with socket.socket(socket.AF_INET, kind) as other:

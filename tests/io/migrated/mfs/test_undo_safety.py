@@ -220,7 +220,7 @@ def survives(fault: Fault) -> str:
     return outcome
 
 
-@pytest.mark.parametrize("kind", ["dies", "full"])
+@pytest.mark.parametrize("kind", ["dies", slow("full")])
 def test_each_name_has_its_old_or_its_new_contents_at_every_step(tmp_path: Path, kind: str) -> None:
     def work() -> None:
         fs_syscalls.mount("none", str(HOME), "tmpfs", 0, "mode=777")  # syncing a disk would take most of the time
