@@ -49,13 +49,13 @@ class SleepInhibitor:
 
     async def release(self) -> None:
         """Give up the lock, if it is held."""
-        process, self._process = self._process, None
         if self._channel is not None:
             self._channel.close()
-        if process is not None:
+        if self._process is not None:
             with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
+                self._process.kill()
+            await self._process.wait()  # if this is cancelled, the next call waits
+            self._process = None
 
 
 async def _read_until_held(channel: socket.socket) -> None:

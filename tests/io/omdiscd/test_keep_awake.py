@@ -175,3 +175,14 @@ async def test_a_cancellation_while_the_lock_is_taken_releases_it(desktop: Deskt
     assert taking in (await asyncio.wait([taking], timeout=30))[0]
     await inhibitor.release()
     await until(lambda: not desktop.is_locked())
+
+
+async def test_a_release_that_is_cancelled_is_completed_by_the_next(desktop: Desktop) -> None:
+    inhibitor = SleepInhibitor()
+    await inhibitor.hold()
+    holder = inhibitor._process
+    releasing = asyncio.create_task(inhibitor.release())
+    await asyncio.sleep(0)
+    releasing.cancel()
+    await inhibitor.release()
+    assert holder.returncode is not None
