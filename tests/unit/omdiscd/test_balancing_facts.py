@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import itertools
 import os
 import shutil
 import signal
@@ -290,14 +291,18 @@ def test_a_lock_is_obeyed(bench: SimpleNamespace) -> None:
     assert sample.locked
 
 
-def test_reasons_are_asked_for_only_now_and_then(bench: SimpleNamespace) -> None:
+@pytest.mark.parametrize(("survey_s", "valid_s"), [(0.0, REASONS_FOR_S), (0.1, 20.0)])
+def test_reasons_are_asked_for_only_now_and_then(
+    bench: SimpleNamespace, monkeypatch: pytest.MonkeyPatch, survey_s: float, valid_s: float
+) -> None:
+    monkeypatch.setattr(time, "thread_time", itertools.count(0.0, survey_s).__next__)
     bench.migration.reasons = ("it has a socket",)
-    for now in (0.0, 1.0, REASONS_FOR_S - 0.1):
+    for now in (0.0, 1.0, valid_s - 0.1):
         (sample,) = bench.facts.sample(now, 1, ())
         assert sample.vetoes == ("it has a socket",)
     assert bench.migration.asked_reasons == [50]
     bench.migration.reasons = ()
-    (sample,) = bench.facts.sample(REASONS_FOR_S + 0.1, 1, ())
+    (sample,) = bench.facts.sample(valid_s + 0.1, 1, ())
     assert sample.vetoes == ()
 
 
