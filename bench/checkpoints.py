@@ -1,6 +1,6 @@
 """What a checkpoint costs, beside `criu dump` and `criu restore` of the same job.
 
-    python -m bench.checkpoints [--rounds N] [--sizes MIB,...] [--directory DIRECTORY] [--alone]
+    python -m bench.checkpoints [--rounds N] [--sizes MIB,...] [--directory DIRECTORY] [--alone] [--write]
 
 The job fills its memory with random bytes, and then keeps 4 MiB of it hot.  The times are those of the whole commands,
 until the job has ended, or runs again.  A checkpoint is durable then, and CRIU's images are not, so they are also timed
@@ -23,6 +23,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 
+from bench.page import markdown_table, publish
 from bench.spread_jobs import PYTHON
 from migrated.criu.locate import find_criu
 from omlab.cluster import Cluster
@@ -137,7 +138,7 @@ def _save_and_force(place: _Place) -> _Figures:
     return {"periodic": periodic_s, "stop": stop_s}
 
 
-def _print(size_mib: int, medians: _Figures) -> None:
+def _rows(size_mib: int, medians: _Figures) -> Iterator[list[str]]:
     for what, ours, theirs in (
         ("save", "save", "criu save"),
         ("save, and CRIU's with a sync", "save", "criu durable"),
@@ -145,11 +146,13 @@ def _print(size_mib: int, medians: _Figures) -> None:
         ("size", "size", "criu size"),
         ("save of a job that runs on", "periodic", ""),
         ("its stop", "stop", ""),
-        ("memory", "memory", ""),
+        ("memory of the largest helper", "memory", ""),
     ):
-        beside = f"{_shown(theirs, medians)} | {medians[ours] / medians[theirs]:.2f}" if theirs in medians else "|"
-        if theirs in medians or theirs != "criu durable":
-            print(f"| {size_mib} MiB | {what} | {_shown(ours, medians)} | {beside} |", flush=True)
+        cells = [f"{size_mib} MiB", what, _shown(ours, medians)]
+        if theirs in medians:
+            yield [*cells, _shown(theirs, medians), f"{medians[ours] / medians[theirs]:.2f}"]
+        elif theirs != "criu durable":
+            yield [*cells, "", ""]
 
 
 def _shown(name: str, medians: _Figures) -> str:
@@ -165,12 +168,13 @@ def main() -> None:
         "--directory", default="/opt", help="for the files; not below /tmp, /var or /home (default: /opt)"
     )
     parser.add_argument("--alone", action="store_true", help="without CRIU, to see how the cost grows with the size")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
     if options.rounds < 1 or min(options.sizes) < 4:
         parser.error("--rounds must be at least 1, and --sizes at least 4")
     if os.geteuid() != 0:
         parser.error("this needs root")
-    print("| memory | | checkpoint | CRIU | ratio |\n|---|---|---|---|---|")
+    rows: list[list[str]] = []
     with tempfile.TemporaryDirectory(dir=options.directory) as top, Cluster(1) as cluster:
         os.chmod(top, 0o755)
         node, ways = cluster.nodes[1], [*([] if options.alone else [_with_criu]), _with_checkpoint, _running_on]
@@ -182,7 +186,8 @@ def main() -> None:
                     with _running(node, top, size_mib, user) as place:
                         for name, value in way(place).items():
                             figures[name].append(value)
-            _print(size_mib, {name: statistics.median(values) for name, values in figures.items()})
+            rows += _rows(size_mib, {name: statistics.median(values) for name, values in figures.items()})
+    publish(parser.prog, markdown_table(("memory", "", "checkpoint", "CRIU", "ratio"), rows), writes=options.write)
 
 
 if __name__ == "__main__":

@@ -1,12 +1,13 @@
 """Benchmark of idle daemons, with all services enabled, in a cluster of N virtual nodes.
 
-    python bench/daemon_overhead.py [N] [SECONDS]
+    python bench/daemon_overhead.py [N] [SECONDS] [--write]
 
 Reports per node the CPU time of the daemon and its helpers, the bytes sent and the private memory. Needs root.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import sys
@@ -16,6 +17,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.daemon_idle import memory_kb, processor_s
+from bench.page import markdown_table, write_table
 from omlab.cluster import Cluster
 from omlab.node import Node
 
@@ -52,10 +54,27 @@ def wait_for_map(node: Node, count: int) -> None:
     node.wait_for(known, f"{count} nodes in the map", 300.0)
 
 
+def _table(found: dict[str, float]) -> str:
+    cells = {
+        "nodes": f"{found['daemons']}",
+        "CPU, with the helpers": f"{found['cpu_percent_each']:.1f} % of a core",
+        "sent": f"{found['sent_bytes_per_s_each']} bytes/s",
+        "private memory of the daemon": f"{found['uss_kb'] / 1024:.0f} MiB",
+        "of its helpers": f"{found['uss_kb_of_helpers'] / 1024:.0f} MiB",
+    }
+    return markdown_table(list(cells), [list(cells.values())])
+
+
 def main() -> int:
     """Start the cluster, let it settle, measure, print one JSON object."""
-    count = int(sys.argv[1]) if len(sys.argv) > 1 else 2
-    seconds = float(sys.argv[2]) if len(sys.argv) > 2 else 20.0
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("count", metavar="N", nargs="?", type=int, default=2, help="default: 2")
+    parser.add_argument("seconds", metavar="SECONDS", nargs="?", type=float, default=20.0, help="default: 20")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
+    options = parser.parse_args()
+    count, seconds = options.count, options.seconds
+    if count < 1 or seconds <= 0:
+        parser.error("N and SECONDS must be above 0")
     if os.geteuid() != 0:
         print("bench/daemon_overhead.py needs root: it makes namespaces.", file=sys.stderr)
         return 3
@@ -88,6 +107,8 @@ def main() -> int:
         }
     found["within"] = all(found[name] <= bound for name, bound in BOUNDS.items())
     print(json.dumps(found))
+    if options.write:
+        write_table("python bench/daemon_overhead.py --write", _table(found))
     return 0
 
 

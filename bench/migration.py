@@ -1,6 +1,6 @@
 """Migration in all three directions, beside what an administrator does by hand between the same virtual nodes.
 
-    python bench/migration.py [--sizes 16,1024,4096] [--hot 8,all] [--rates 0,1000] [--rounds N] [--json]
+    python bench/migration.py [--sizes 16,1024,4096] [--hot 8,all] [--rates 0,1000] [--rounds N] [--json] [--write]
 
 "by hand" is `criu dump` to a page server on the other node, then `criu restore` there. It uses plain TCP, the page
 server is already listening, the small images are copied locally, and no deputy stays at home. "out", "on" and "back"
@@ -31,6 +31,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from bench.page import markdown_table, publish
 from migrated.criu.locate import find_criu
 from omlab import cgroups
 from omlab.cluster import Cluster
@@ -216,15 +217,19 @@ def acquaint(cluster: Cluster) -> None:
         wait_for_no_guest(node)
 
 
-def show(case: str, moves: dict[str, Move]) -> None:
-    """Print the table's lines for one case."""
-    for name, move in moves.items():
-        standstill, total = move.standstill_ms / moves[BY_HAND].standstill_ms, move.total_ms / moves[BY_HAND].total_ms
-        print(
-            f"{case:<33}{name:<8}{move.standstill_ms:>8.0f}{standstill:>7.2f}{move.total_ms:>9.0f}{total:>7.2f}"
-            f"{move.cpu_s:>8.2f}{move.sent:>7.2f}{move.peak:>7.2f}",
-            flush=True,
-        )
+def table(cases: dict[str, dict[str, Move]]) -> str:
+    """A row for each case and method.  A ratio divides the column before it by that of the move by hand."""
+    heads = "case", "move", "standstill, ms", "ratio", "total, ms", "ratio", "CPU, s", "sent", "peak"
+    rows = []
+    for case, moves in cases.items():
+        base = moves[BY_HAND]
+        for name, move in moves.items():
+            standstill = f"{move.standstill_ms:.0f}", f"{move.standstill_ms / base.standstill_ms:.2f}"
+            total = f"{move.total_ms:.0f}", f"{move.total_ms / base.total_ms:.2f}"
+            rows.append(
+                [case, name, *standstill, *total, *(f"{one:.2f}" for one in (move.cpu_s, move.sent, move.peak))]
+            )
+    return markdown_table(heads, rows)
 
 
 def _numbers(text: str) -> list[int]:
@@ -239,6 +244,7 @@ def main() -> int:
     parser.add_argument("--rates", type=_numbers, default="0,1000", help="Mbit/s of the links; 0 for no limit")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", action="store_true")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
     if min(*options.sizes, *options.hot, options.rounds, min(options.rates) + 1) < 1:
         parser.error("sizes, hot sizes and rounds must be at least 1, and rates at least 0")
@@ -254,15 +260,15 @@ def main() -> int:
         acquaint(cluster)
         meter = Meter(cluster)
         print(f"load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
-        print(f"{'':36}standstill ms  ratio total ms  ratio   CPU s   sent   peak")
         for rate, hot, size in itertools.product(options.rates, options.hot, options.sizes):
             for node in cluster.nodes.values():
                 node.limit_rate(rate)
             case = f"{size} MB, {min(hot, size)} hot, {f'{rate} Mbit/s' if rate else 'no limit'}"
-            show(case, moves := compare(cluster, meter, size, min(hot, size), options.rounds))
-            found[case] = {name: asdict(move) for name, move in moves.items()}
+            print(case, file=sys.stderr)
+            found[case] = compare(cluster, meter, size, min(hot, size), options.rounds)
+    publish("python bench/migration.py", table(found), writes=options.write)
     if options.json:
-        print(json.dumps(found))
+        print(json.dumps(found, default=asdict))
     return 0
 
 

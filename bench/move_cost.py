@@ -1,6 +1,6 @@
 """What one move of a small busy process costs each node, beside CRIU's dump and restore by hand.
 
-    python -m bench.move_cost [--rounds N] [--only NAME] [--counts]
+    python -m bench.move_cost [--rounds N] [--only NAME] [--counts] [--write]
 
 The jobs are awk in a loop and gcc's cc1 on a long file.  Each is the grandchild of a session leader, as under make or
 xargs.  "ours" sends the request that `migrate` sends, and then ends the job with SIGTERM; the measurement lasts until
@@ -33,6 +33,7 @@ from pathlib import Path
 from bench.counts.kernel_events import COLUMNS, counted
 from bench.counts.meter import helpers_of
 from bench.daemon_overhead import process_tree, wait_for_map
+from bench.page import markdown_table, publish
 from migrated.criu.locate import find_criu
 from migrated.linux.procfs import innermost_id, status_fields
 from omlab import cgroups
@@ -219,6 +220,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=15, help="1 to 50 (default: 15)")
     parser.add_argument("--only", choices=("awk", "cc1"), help="one job only")
     parser.add_argument("--counts", action="store_true", help="count by helper, with perf")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
     if options.counts and not shutil.which("perf"):
         parser.error("--counts needs perf: apt-get install linux-perf")
@@ -234,11 +236,12 @@ def main() -> int:
                 print_counts(cluster, argv, options.rounds)
             return 0
         costs = measure(cluster, chosen, options.rounds)
-    print("| job | method | CPU at home, ms | CPU at the host, ms | memory at home, MB | memory at the host, MB |")
-    print("|---" * 6 + "|")
-    for key, found in costs.items():
-        medians = (statistics.median(column) for column in zip(*map(astuple, found), strict=True))
-        print(f"| {' | '.join([*key, *(f'{value:.0f}' for value in medians)])} |")
+    heads = "job", "method", "CPU at home, ms", "CPU on the host, ms", "memory at home, MB", "memory on the host, MB"
+    rows = [
+        [*key, *(f"{statistics.median(column):.0f}" for column in zip(*map(astuple, found), strict=True))]
+        for key, found in costs.items()
+    ]
+    publish(parser.prog, markdown_table(heads, rows), writes=options.write)
     print(f"Load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores.", file=sys.stderr)
     return 0
 

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "benchmarks.md"
 _END = "<!-- end of the table -->"
+
+
+def markdown_table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """A table with these headings and cells."""
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in (heads, ["---"] * len(heads), *rows))
+
+
+def publish(command: str, table: str, *, writes: bool) -> None:
+    """Print the table.  If `writes`, also put it into the page, at the mark of `command` with --write."""
+    print(table)
+    if writes:
+        write_table(f"{command} --write", table)
 
 
 def write_table(command: str, table: str) -> None:

@@ -1,6 +1,6 @@
 """What a process pays for being away: pipes, file writes, TCP round trips, new files and starting a program.
 
-    python -m bench.tax [--rounds N] [--scale FACTOR] [--rate MBIT]
+    python -m bench.tax [--rounds N] [--scale FACTOR] [--rate MBIT] [--write]
 
 The same process (`bench/tax_job.py`) runs at home and away.  Each node has one core.  The rounds are interleaved, every
 result is checked, and the table shows medians.  The CPU time is that of all processes on both nodes, and other load on
@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench import tax_job
+from bench.page import markdown_table, publish
 from bench.rig import used_cpu_s
 from bench.spread_jobs import PYTHON, Bench, one_core_each
 from omlab.cluster import Cluster
@@ -127,8 +128,7 @@ def measure_tax(rounds: int = 5, scale: float = 1.0, rate_mbit: float | None = N
                     for place in reversed(jobs) if number % 2 else jobs:
                         costs[one][place].append(jobs[place].run(one, max(1, round(one.count * scale))))
     heads = ["operation", HOME, AWAY, f"CPU {HOME}", f"CPU {AWAY}"]
-    rows = [heads, ["---"] * len(heads), *(_cells(one, found) for one, found in costs.items())]
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in rows)
+    return markdown_table(heads, (_cells(one, found) for one, found in costs.items()))
 
 
 def _cells(measure: Measure, costs: dict[str, list[Cost]]) -> list[str]:
@@ -147,12 +147,13 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="default: 5")
     parser.add_argument("--scale", type=float, default=1.0, help="multiply the amount of work (default: 1)")
     parser.add_argument("--rate", type=float, metavar="MBIT", help="limit the link between the nodes, such as 1000")
+    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
     if options.rounds < 1 or options.scale <= 0 or (options.rate is not None and options.rate <= 0):
         parser.error("--rounds must be at least 1, and --scale and --rate above 0")
     if os.geteuid() != 0 or len(os.sched_getaffinity(0)) < 2:
         parser.error("this needs root and two cores")
-    print(measure_tax(options.rounds, options.scale, options.rate))
+    publish(parser.prog, measure_tax(options.rounds, options.scale, options.rate), writes=options.write)
 
 
 if __name__ == "__main__":
