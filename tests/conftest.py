@@ -5,6 +5,7 @@ With OPENMOSIX_CI=1 (set by .ci/run) a skipped test fails the run, unless only a
 At the end the run is searched for leaks. Each worker of pytest-xdist has its own label and searches for its own.
 """
 
+import gc
 import os
 import shutil
 import signal
@@ -15,6 +16,7 @@ from typing import Any
 import hypothesis
 import pytest
 
+from migrated.daemon.preload import use_huge_pages
 from omlab.kernel import reset_ignored_internal_signals
 from tests.support import failure_logs
 from tests.support.capabilities import MARKERS, MAY_BE_MISSING
@@ -50,6 +52,20 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.path.parent.name == "e2e":
         item.add_marker(pytest.mark.criu)
+
+
+@pytest.hookimpl(trylast=True)  # after the selection by markers
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Run the files that use the shared cluster last in e2e/, so that its daemons do not idle beside the others."""
+    sharing = {item.path for item in items if "shared_cluster" in item.fixturenames}
+    items.sort(key=lambda item: (item.path.parent.name != "e2e", item.path in sharing))
+
+
+def pytest_collection_finish() -> None:
+    """Make forks cheap, as the zygote does.  Many tests fork this process, which now has all modules loaded."""
+    gc.collect()
+    gc.freeze()
+    use_huge_pages()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

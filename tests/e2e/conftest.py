@@ -25,8 +25,8 @@ FIRST_POINTS_ONLY = "[migration]\npoint_share = 0.001\nhold_output_s = 0.05\n"
 """So that a test neither waits for held output, nor holds a recovery point at the fault point of a move."""
 
 
-@pytest.fixture(scope="session")
-def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
+@pytest.fixture(scope="package")
+def shared_cluster(run_label: str) -> Iterator[Cluster]:
     with Cluster(3, name=f"{run_label}-e2e", start_daemon=False) as made, shown_on_failure(made):
         for node in made.nodes.values():
             with node.path_of("/etc/openmosix/openmosix.toml").open("a") as config:
@@ -40,14 +40,14 @@ def whole_run_cluster(run_label: str) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def cluster(whole_run_cluster: Cluster) -> Iterator[Cluster]:
+def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
     """The cluster, once all nodes see each other: an earlier test may have restarted a daemon.
 
     No process is away when a test begins, whichever test came before it.
     """
-    wait_for_map(whole_run_cluster)
-    yield whole_run_cluster
-    _end_guests(whole_run_cluster)
+    wait_for_map(shared_cluster)
+    yield shared_cluster
+    _end_guests(shared_cluster)
 
 
 def _end_guests(cluster: Cluster) -> None:
@@ -71,10 +71,10 @@ def tmp_on_disk(usual: str, kinds: tuple[str, ...] = ALL) -> object:
     """A fixture that puts /tmp of node 1 on another file system for all tests of a file.  See `shared_out`."""
 
     @pytest.fixture(scope="module", autouse=True, params=shared_out(usual, kinds))
-    def disk(whole_run_cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[str]:
-        cover_tmp(whole_run_cluster.nodes[1], request.param)
+    def disk(shared_cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[str]:
+        cover_tmp(shared_cluster.nodes[1], request.param)
         yield request.param
-        whole_run_cluster.nodes[1].run(["umount", "--lazy", "/tmp"])
+        shared_cluster.nodes[1].run(["umount", "--lazy", "/tmp"])
 
     return disk
 

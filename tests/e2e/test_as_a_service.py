@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 from collections.abc import Iterator
 
@@ -11,8 +12,8 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
-from tests.e2e.conftest import PYTHON, ask, migrate, start
-from tests.support.clusters import wait_for_map
+from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, start
+from tests.support.clusters import own_cluster, stay, wait_for_map
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 START = """
@@ -39,16 +40,20 @@ def _end_service(node: Node) -> None:
 
 
 @pytest.fixture
+def cluster(run_label: str) -> Iterator[Cluster]:
+    with own_cluster(2, f"{run_label}-service", start_daemon=False) as made:
+        shutil.copy(PROGRAMS / "answers.py", made.nodes[1].path_of("/tmp"))
+        yield made
+
+
+@pytest.fixture
 def services(cluster: Cluster) -> Iterator[dict[Node, NodeProcess]]:
-    nodes = [cluster.nodes[1], cluster.nodes[2]]
-    for node in nodes:
-        node.kill_daemon()
-    daemons = {node: _start_service(node) for node in nodes}
+    daemons = {node: _start_service(node) for node in cluster.nodes.values()}
+    stay(*daemons)
     yield daemons
     for node, daemon in daemons.items():
         _end_service(node)
         daemon.wait()
-        node.start_daemon()
 
 
 def test_killing_the_whole_service_kills_no_job(cluster: Cluster, services: dict[Node, NodeProcess]) -> None:

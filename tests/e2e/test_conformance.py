@@ -90,10 +90,10 @@ ON_THE_OLDEST_KERNEL = [
 
 
 @pytest.fixture(scope="module")
-def rows(whole_run_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Row]:
+def rows(shared_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Row]:
     built: Path = tmp_path_factory.mktemp("conformance")
     build(built)
-    install(whole_run_cluster.nodes[1], built)
+    install(shared_cluster.nodes[1], built)
     titles = [title for title, _ in ROWS + SLOW_ROWS + IN_PLACE + SLOW_IN_PLACE + ON_THE_OLDEST_KERNEL]
     return {row.title: row for row in chosen(all_rows(built), titles)}
 

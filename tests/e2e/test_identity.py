@@ -20,9 +20,9 @@ PATHS = [*(f"ids/{name}" for name in IN_TMP.split()), *ELSEWHERE.split()]
 
 
 @pytest.fixture(scope="module")
-def programs(whole_run_cluster):
+def programs(shared_cluster):
     """Builds the program in two ways, and makes two file systems whose files have the same inode numbers."""
-    node = whole_run_cluster.nodes[1]
+    node = shared_cluster.nodes[1]
     node.run(["sh", "-ec", FILES])
     for name, options in (("dynamic", []), ("static", ["-static"])):
         built = node.path_of(f"/tmp/ids/{name}")

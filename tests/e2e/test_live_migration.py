@@ -33,8 +33,8 @@ def move(home, process, to):
 
 
 @pytest.fixture(scope="module")
-def churn(whole_run_cluster):
-    built = whole_run_cluster.nodes[1].path_of("/tmp/churn")
+def churn(shared_cluster):
+    built = shared_cluster.nodes[1].path_of("/tmp/churn")
     subprocess.run(["gcc", "-O2", "-pthread", "-o", built, PROGRAMS / "churn.c"], check=True)
     return "/tmp/churn"
 
