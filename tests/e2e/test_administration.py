@@ -139,6 +139,7 @@ def test_nodes_answer_for_themselves(home: Node, cluster: Cluster) -> None:
         said(cluster.nodes[2], "sh", "-c", f"cat {HPC}/nodes/1/speed > {HPC}/admin/speed")
 
 
+@pytest.mark.slow
 def test_a_killed_daemon_leaves_no_dead_tree_behind(home: Node, cluster: Cluster) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 3, "om")

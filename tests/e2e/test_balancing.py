@@ -96,6 +96,7 @@ def test_jobs_spread_by_themselves_unless_they_are_to_stay(small: Cluster, tmp_p
         assert all(job.poll() is None for job in [locked, *jobs])
 
 
+@pytest.mark.slow
 def test_workers_that_were_started_away_spread(small: Cluster) -> None:
     home, host = small.nodes.values()
     host.run(["mosctl", "stay"])

@@ -74,7 +74,7 @@ def lab(run_label: str) -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.mark.parametrize("name", [*list(ROUNDS)[:-1], slow("drawn from a seed")])
+@pytest.mark.parametrize("name", [name if name == "a crash" else slow(name) for name in ROUNDS])
 def test_the_files_are_those_of_an_undisturbed_run(lab: Cluster, name: str) -> None:
     """With so short a lease, a busy machine can bring the jobs home before the fault.  The round is then repeated."""
     home, host = lab.nodes.values()

@@ -527,6 +527,7 @@ def test_a_program_without_hooks_starts_one_that_it_may_not_read(home, programs)
         assert ask(process, "exec /tmp/unreadable") == "ready"
 
 
+@pytest.mark.slow
 def test_a_new_program_of_a_local_guest_gets_no_false_eintr(home, programs):
     with local_guest(home) as process:
         assert ask(process, f"shell({WHERE!r}), shell('echo storm | /tmp/dynamic')") == "('away (0)', 'ready (0)')"

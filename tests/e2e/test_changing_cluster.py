@@ -22,6 +22,7 @@ KEY = "/etc/openmosix/cluster.key"
 NO_MULTICAST = "table inet t { chain i { type filter hook input priority 0; ip daddr 224.0.0.0/4 drop; }; }\n"
 
 
+@pytest.mark.slow
 def test_without_multicast_a_node_finds_the_cluster_although_its_seed_is_off(run_label: str) -> None:
     with own_cluster(3, f"{run_label}-seeds", start_daemon=False) as cluster:
         seed, second, third = cluster.nodes.values()
@@ -38,6 +39,7 @@ def test_without_multicast_a_node_finds_the_cluster_although_its_seed_is_off(run
         third.wait_for(lambda: map_states(third) == {2: "alive", 3: "self"}, "node 2")
 
 
+@pytest.mark.slow
 def test_without_a_configured_interface_a_node_finds_its_cluster_and_stays_in_it(run_label: str) -> None:
     other_network = """
         ip link add other up type veth peer name far; ip link set far up; ip addr add 10.78.200.6/24 dev other
@@ -164,10 +166,10 @@ def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str)
         admin.wait_for(lambda: map_states(admin)[4] == "dead", "the absence of node 4")
         old_key = home.path_of(KEY).read_bytes()
         with (
-            Chain(home, "kept", "silent") as kept,
-            Chain(home, "recovered", "silent") as recovered,
-            Chain(home, "lost", "silent", prefix=("mosrun", "--no-recovery")) as lost,
-            Chain(stolen, "foreign", "silent", prefix=("mosrun", "--no-recovery")) as foreign,
+            Chain(home, "kept", "silent", "light") as kept,
+            Chain(home, "recovered", "silent", "light") as recovered,
+            Chain(home, "lost", "silent", "light", prefix=("mosrun", "--no-recovery")) as lost,
+            Chain(stolen, "foreign", "silent", "light", prefix=("mosrun", "--no-recovery")) as foreign,
         ):
             for chain, to in (kept, 2), (recovered, 3), (lost, 3), (foreign, 2):
                 chain.move(to)
@@ -178,10 +180,11 @@ def test_a_removed_machine_loses_all_access_and_the_others_go_on(run_label: str)
             lines = done.stdout.splitlines()
             assert done.stderr.splitlines() == lines[4:]
             assert [line.partition(": ")[0] for line in lines[4:7]] == [
-                f"process {recovered.pid} of node 1 (om, {PYTHON} /tmp/chain.py /tmp/recovered silent) on node 3"
-                " is recovered at home, or killed if that fails",
-                f"process {lost.pid} of node 1 (om, {PYTHON} /tmp/chain.py /tmp/lost silent) on node 3 is killed",
-                f"process {foreign.pid} of node 3 (om, {PYTHON} /tmp/chain.py /tmp/foreign silent) on node 2 is killed",
+                f"process {recovered.pid} of node 1 (om, {PYTHON} /tmp/chain.py /tmp/recovered silent light)"
+                " on node 3 is recovered at home, or killed if that fails",
+                f"process {lost.pid} of node 1 (om, {PYTHON} /tmp/chain.py /tmp/lost silent light) on node 3 is killed",
+                f"process {foreign.pid} of node 3 (om, {PYTHON} /tmp/chain.py /tmp/foreign silent light) on node 2"
+                " is killed",
             ]
             assert lines[7:] == ["Node 4 has not listed all its processes; see 'mosctl report' for losses there."]
             assert [(line[:6], line.rpartition(": ")[2]) for line in lines[:3]] == [

@@ -239,6 +239,7 @@ def test_a_hangup_saves_the_job_and_the_boot_waits_for_its_files(desk: Desk, pre
     assert desk.output() == ALL_LINES
 
 
+@pytest.mark.slow
 def test_a_job_that_writes_to_its_terminal_from_another_node_is_saved_at_a_hangup(desk: Desk) -> None:
     (desk.path / "job.py").write_text(TALKER)
     desk.run(PYTHON, "-c", TERMINAL, f"mosrun -2 --checkpoint saved {PYTHON} job.py")

@@ -247,6 +247,7 @@ def test_the_daemons_restart_leaves_no_dead_mount(everywhere: Cluster, number: i
         assert says(host, "grep -c fuse.mfs /proc/mounts") == "1"
 
 
+@pytest.mark.slow
 def test_a_plain_mount_becomes_a_link_once_no_job_needs_it(everywhere: Cluster) -> None:
     """The second change of the settings is what an upgrade does."""
     home, host = everywhere.nodes[1], everywhere.nodes[2]

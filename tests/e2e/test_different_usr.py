@@ -20,6 +20,7 @@ def sent_bytes(node: Node) -> int:
     return int(node.path_of("/sys/class/net/eth1/statistics/tx_bytes").read_text())
 
 
+@pytest.mark.slow
 def test_a_compiler_runs_from_the_hosts_equal_files(run_label: str) -> None:
     with Cluster(2, name=f"{run_label}-usr", different_usr=True) as cluster:
         home, host = cluster.nodes.values()

@@ -48,6 +48,7 @@ def test_the_wrong_interface(lab: Cluster) -> None:
     }
 
 
+@pytest.mark.slow
 def test_a_closed_firewall_and_a_misspelt_interface(lab: Cluster) -> None:
     node = lab.nodes[2]
     node.run(["nft", ONLY_ANSWERS])
@@ -65,6 +66,7 @@ def test_a_closed_firewall_and_a_misspelt_interface(lab: Cluster) -> None:
     assert f"omdiscd: {found['configuration']}" in node.log()
 
 
+@pytest.mark.slow
 def test_a_node_that_takes_no_part_is_not_well_and_test_moves_are_not_counted(lab: Cluster) -> None:
     first, second = lab.nodes.values()
     second.start_daemon()

@@ -39,6 +39,7 @@ def test_a_fifo_connects_to_home_from_every_node(home: Node) -> None:
             assert process.wait() == 3
 
 
+@pytest.mark.slow
 def test_a_script_with_a_fifo_of_its_own_loses_nothing(home: Node) -> None:
     writer = "for n in $(seq 300); do echo $n; sleep 0.01; done >/tmp/between"
     script = f"mkfifo /tmp/between; ({writer}) & awk '{{sum += $1}} END {{print sum}}' </tmp/between; wait"

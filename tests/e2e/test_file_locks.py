@@ -33,6 +33,7 @@ with sqlite3.connect("/tmp/counted.db") as database:
 """
 
 
+@pytest.mark.slow
 def test_three_nodes_update_a_database_concurrently(home: Node) -> None:
     home.run([PYTHON, "-c", MAKE])
     with ExitStack() as stack:

@@ -45,6 +45,7 @@ def rename_user(node: Node, name: str) -> None:
     passwd.write_text(passwd.read_text().replace("\nom:", f"\n{name}:"))
 
 
+@pytest.mark.slow
 def test_joining_and_the_doctor(lab: Cluster) -> None:
     first, second, third = lab.nodes.values()
     first.path_of(CONFIG).write_text(f'[network]\nlabel = "lab"\n{QUICK}')

@@ -31,6 +31,7 @@ def pair(run_label: str) -> Iterator[tuple[Node, Node]]:
         yield home, lent
 
 
+@pytest.mark.slow
 def test_a_lent_workstation_and_the_report_of_it(pair: tuple[Node, Node]) -> None:
     home, lent = pair
 

@@ -133,6 +133,7 @@ def test_a_job_that_ends_during_an_outage_delivers_output_and_status(lab: FaultL
     assert lab.home.path_of("/tmp/last-words").read_text() == "the end"
 
 
+@pytest.mark.slow
 def test_a_kill_at_home_ends_the_job_at_once_and_its_guest_after_the_outage(lab: FaultLab) -> None:
     with Program(lab, "killed") as program:
         assert program.move().result().returncode == 0

@@ -62,6 +62,7 @@ def new_directory(home: Node) -> str:
     return home.run(["mktemp", "-d"], user=USER).stdout.strip()
 
 
+@pytest.mark.slow
 def test_expel_brings_home_six_busy_jobs_of_one_jail(lab: Cluster, home: Node) -> None:
     with contextlib.ExitStack() as stack:
         shells = [stack.enter_context(placed_shell(home)) for _ in range(6)]

@@ -18,6 +18,7 @@ from omlab.process import PIPE
 from tests.support.clusters import ask, configure, own_cluster, start_daemons, wait_for_map
 from tests.support.fault_lab import held
 from tests.support.placed_lab import PATIENT, is_placed, send_signal, wait_until_placing
+from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
 PROGRAMS = "/var/lib/openmosix/programs.json"
@@ -129,7 +130,7 @@ def test_mosrun_moves_the_job_if_its_placer_wakes_too_late(home: Node) -> None:
         assert ask(home, "where", pid=job.pid)["node"] == 2
 
 
-@pytest.mark.parametrize("interpreter", SCRIPTS)
+@pytest.mark.parametrize("interpreter", [slow("bash"), "python3"])
 def test_a_script_with_a_child_is_learned_and_stays_away(home: Node, interpreter: str) -> None:
     script = f"/tmp/{interpreter}-job"
     home.run(["cp", f"/usr/bin/{interpreter}", "/tmp"])
@@ -147,6 +148,7 @@ def test_a_script_with_a_child_is_learned_and_stays_away(home: Node, interpreter
     assert "process.recalled" not in home.log()[logged:]
 
 
+@pytest.mark.slow
 def test_a_program_that_is_learned_when_the_first_host_appears_is_stored(pair: Cluster) -> None:
     home, host = pair.nodes.values()
     host.run(["mosctl", "block"])

@@ -14,6 +14,7 @@ from tests.support.disks import empty_disk
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
+@pytest.mark.slow
 def test_jobs_are_right_after_a_reboot_and_after_a_power_cut(run_label: str) -> None:
     names = "sort", "forkserver-away"
     trials = try_jobs([job for job in JOBS if job.name in names], f"{run_label}-restarts")

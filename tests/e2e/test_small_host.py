@@ -46,6 +46,7 @@ def test_a_moved_job_that_grows_at_once_comes_home(home: Node) -> None:
     assert f"process.recalled pid={process.pid} why='its host was running out of memory'" in home.log()
 
 
+@pytest.mark.slow
 def test_a_job_of_mosrun_that_grows_at_once_comes_home_and_stays(home: Node) -> None:
     """It is placed, unless the machine is too busy for that."""
     with waiting(home, f"print(flush=True); input(); {GROW}; print(len(table))", "mosrun", "-2") as process:

@@ -149,6 +149,7 @@ def test_a_home_shim_of_the_second_release_serves_the_upgraded_daemon(nodes: lis
             assert ask(process, "check") == "ok"
 
 
+@pytest.mark.slow
 @pytest.mark.history
 def test_a_job_on_a_host_of_the_second_release_outlives_its_upgrade(nodes: list[Node]) -> None:
     home, host = nodes
@@ -289,6 +290,7 @@ def test_a_guest_with_the_uid_of_another_account_needs_a_setting_and_gets_none_o
         assert "it was about to use /mfs" in home.run(["mosctl", "explain", str(shell.pid)]).stdout
 
 
+@pytest.mark.slow
 def test_damaged_records_are_reported_and_the_job_lives(nodes: list[Node]) -> None:
     home, host = nodes
     for node in nodes:
@@ -317,6 +319,7 @@ def start_daemon_with(node: Node, changes: str) -> NodeProcess:
     return node.popen(argv, stdout=DAEMON_LOG, stderr=DAEMON_LOG)
 
 
+@pytest.mark.slow
 def test_another_processor_is_refused_in_both_directions_unless_waived(nodes: list[Node]) -> None:
     rich, poor = nodes
     rich.start_daemon(wait=False)

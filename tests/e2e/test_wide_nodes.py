@@ -10,6 +10,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 CPUS = 8
 
 
+@pytest.mark.slow
 def test_two_placers_fill_the_hosts_of_a_wide_home(run_label: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(EMULATED_VARIABLE, str(CPUS))
     with own_cluster(3, f"{run_label}-wide", real_time=True) as cluster:

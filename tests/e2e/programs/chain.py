@@ -1,7 +1,8 @@
 """Prints a hash chain of random numbers and appends it to the file argv[1], so that a repeated or lost step shows.
 
-It never sleeps.  Lines of input, and each SIGRTMIN, become links of the chain; the line "end" ends it with status 7.
+Lines of input, and each SIGRTMIN, become links of the chain; the line "end" ends it with status 7.
 "tree": a new child makes each link.  "large": it has enough memory for pre-copy.
+"light": it sleeps between the links, and otherwise never.
 "silent": it prints the chain only at its end.  There it checks its memory and its file.
 """
 
@@ -70,7 +71,7 @@ while True:
     link(in_child() if "tree" in sys.argv else compute())
     while signal.sigtimedwait({signal.SIGRTMIN}, 0):
         link("signal")
-    if select.select([0], [], [], 0)[0]:
+    if select.select([0], [], [], 10 * STEP_S if "light" in sys.argv else 0)[0]:
         *words, pending = (pending + (os.read(0, 4096) or b"end\n")).split(b"\n")
         for word in words:
             end() if word == b"end" else link(word.decode())

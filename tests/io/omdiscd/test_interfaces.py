@@ -7,6 +7,7 @@ from tests.support.clusters import map_states, own_cluster
 INTERFACE = "eth1"
 
 
+@pytest.mark.slow
 @pytest.mark.lab
 def test_a_node_comes_back_with_its_interface_and_changes_with_its_address(run_label: str) -> None:
     with own_cluster(2, f"{run_label}-interfaces") as cluster:

@@ -68,6 +68,7 @@ def test_two_daemons_meet_show_their_map_and_leave(one: OneDaemon, two: OneDaemo
     two.wait_for_state(one.node, "left")
 
 
+@pytest.mark.slow
 def test_a_death_is_noticed_and_so_is_the_return(two: OneDaemon) -> None:
     watcher = OneDaemon(1, is_patient=False)
     try:
@@ -125,6 +126,7 @@ def test_garbage_forged_and_replayed_datagrams_are_counted_and_dropped(one: OneD
     assert one.states() == {two.node: "alive"}
 
 
+@pytest.mark.slow
 def test_the_later_user_of_a_node_number_stays_out_and_both_say_so(one: OneDaemon) -> None:
     one.start()
     late = OneDaemon(1, seeds=(1,), is_twin=True)
@@ -268,6 +270,7 @@ def test_a_port_in_use_is_named(one: OneDaemon, kind: int, port: int, word: str)
             assert "Traceback" not in refused.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_a_static_map_gives_the_numbers_and_a_reload_takes_it(one: OneDaemon, two: OneDaemon) -> None:
     one.start()
