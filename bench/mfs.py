@@ -1,6 +1,6 @@
 """Benchmark of MFS against the native file system, and against sshfs over the same link.
 
-    python -m bench.mfs [--rounds N] [--row TEXT] [--no-sshfs] [--bytes N] [--write]
+    python -m bench.mfs [--rounds N] [--row TEXT] [--no-sshfs] [--bytes N]
 
 Column "away" is a migrated process accessing its home node's files. Column "/mfs" is any user accessing another node's
 files through /mfs. Needs root, /dev/fuse and, for the comparison, the Debian packages sshfs and openssh-server.
@@ -31,7 +31,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.mfs_mounts import NOBODY, away, cluster, cluster_server, native, ssh_server, sshfs
-from bench.page import markdown_table, publish
 from migrated.linux import fs_syscalls
 
 CLONE_NEWNET = 0x40000000
@@ -300,7 +299,6 @@ def main() -> None:
     parser.add_argument("--row", default="", help="only rows whose name contains this")
     parser.add_argument("--bytes", type=int, default=128 << 20, help="size of the large file")
     parser.add_argument("--no-sshfs", action="store_true")
-    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
     with_sshfs = not options.no_sshfs and shutil.which("sshfs") is not None
     if not options.no_sshfs and not with_sshfs:
@@ -318,7 +316,8 @@ def main() -> None:
             stack.enter_context(ssh_server(base))
             systems["sshfs"] = sshfs
         pairs = [(ours, other) for other in ("native", "sshfs") if other in systems for ours in ("away", "/mfs")]
-        lines = []
+        heads = "".join(f"{ours + ':' + other:>13}" for ours, other in pairs)
+        print(f"{'':26} {'unit':>9} " + " ".join(f"{name:>9}" for name in systems) + heads)
         for row in rows(options.bytes):
             if options.row not in row.name:
                 continue
@@ -328,12 +327,10 @@ def main() -> None:
                 for label in turns:
                     taken[label].append(measure(row, systems[label], base))
                 turns.rotate()
-            medians = (show(row, statistics.median(values)) for values in taken.values())
-            ratios = (f"{times_as_fast(taken[ours], taken[other]):.2f}" for ours, other in pairs)
-            lines.append([row.name, row.unit, *medians, *ratios])
-            print(f"measured: {row.name}", file=sys.stderr)
-    heads = ["operation", "unit", *systems, *map(" : ".join, pairs)]
-    publish("python -m bench.mfs", markdown_table(heads, lines), writes=options.write)
+            middle = {label: statistics.median(values) for label, values in taken.items()}
+            ratios = "".join(f"{times_as_fast(taken[ours], taken[other]):13.2f}" for ours, other in pairs)
+            cells = " ".join(f"{show(row, middle[label]):>9}" for label in systems)
+            print(f"{row.name:26} {row.unit:>9} {cells}{ratios}", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """What recovery points cost a job: the share of its time in which it runs, with them and without.
 
-    python -m bench.points [--rounds N] [--seconds N] [--sizes MIB,...] [--write]
+    python -m bench.points [--rounds N] [--seconds N] [--sizes MIB,...]
 
 The job (`bench/points_job.py`) is away on a node with one core, with default settings.  It counts each gap of over 5 ms
 in its own clock readings as a standstill.  The rounds are interleaved, and the table shows medians.  Needs root and two
@@ -15,7 +15,6 @@ import statistics
 from pathlib import Path
 
 from bench import points_job
-from bench.page import markdown_table, publish
 from bench.spread_jobs import PYTHON
 from bench.tax import two_nodes
 from omlab.node import Node
@@ -43,13 +42,12 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=float, default=30.0, help="of each run (default: 30)")
     parser.add_argument("--sizes", type=lambda text: [int(one) for one in text.split(",")], default=[8, 64])
-    parser.add_argument("--write", action="store_true", help="renew the table in docs/benchmarks.md")
     options = parser.parse_args()
     if options.rounds < 1 or options.seconds <= 0 or min(options.sizes) < 1:
         parser.error("--rounds and --sizes must be at least 1, and --seconds above 0")
     if os.geteuid() != 0 or len(os.sched_getaffinity(0)) < 2:
         parser.error("this needs root and two cores")
-    rows = []
+    print("| memory | runs without points | with points | cost |\n|---|---|---|---|")
     with two_nodes(None) as cluster:
         home = cluster.nodes[1]
         home.path_of(_PROGRAM).write_bytes(Path(points_job.__file__).read_bytes())
@@ -59,10 +57,7 @@ def main() -> None:
                 for has_points in reversed(shares) if number % 2 else shares:
                     shares[has_points].append(running_share(home, size_mib, options.seconds, has_points=has_points))
             without, with_points = map(statistics.median, shares.values())
-            figures = without, with_points, 1 - with_points / without
-            rows.append([f"{size_mib} MiB", *(f"{100 * figure:.1f} %" for figure in figures)])
-    heads = ["memory", "runs without points", "with points", "cost"]
-    publish(parser.prog, markdown_table(heads, rows), writes=options.write)
+            print(f"| {size_mib} MiB | {without:.1%} | {with_points:.1%} | {1 - with_points / without:.1%} |")
 
 
 if __name__ == "__main__":
