@@ -12,7 +12,7 @@ from collections.abc import Container
 from dataclasses import dataclass
 
 from migrated.linux.procfs import read_proc
-from migrated.probe.status import read_schedstat
+from migrated.probe.status import read_schedstat, state_of
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of, uncounted_s
 
 _IDLE_EVERY = 4
@@ -102,7 +102,9 @@ class Sampler:
             threads = int(fields[17])
             cpu_s = (int(fields[11]) + int(fields[12])) / _TICKS
             known = before.cpu_s if before is not None else 0.0
-            changed = before is None or cpu_s > known or fields[0] == b"R"
+            # The state is that of the main thread, which may only wait.  Later samples have the CPU time to go by.
+            is_runnable = fields[0] == b"R" or (before is None and threads > 1 and _has_runnable_thread(pid))
+            changed = before is None or cpu_s > known or is_runnable
             delay_s = _run_delay_s(pid, threads) if changed else (before.run_delay_s if before else 0.0)
             # Reread the uid: cron, su and sshd start jobs as root and then drop privileges.
             uid = os.stat(f"/proc/{pid}").st_uid if before is None or changed else before.uid
@@ -110,8 +112,9 @@ class Sampler:
             self._seen.pop(pid, None)
             return
         elapsed_s = now - before.looked_at if before is not None else 1.0
-        used_s = cpu_s - known + (delay_s - before.run_delay_s if before is not None else 0.0)
-        busy = fields[0] == b"R" or (before is not None and used_s > _BUSY_SHARE * max(elapsed_s, 0.01))
+        # The sum of the run delays falls when a thread ends.
+        used_s = cpu_s - known + (max(0.0, delay_s - before.run_delay_s) if before is not None else 0.0)
+        busy = is_runnable or (before is not None and used_s > _BUSY_SHARE * max(elapsed_s, 0.01))
         active_at = now if busy else before.active_at if before is not None else 0.0
         busy = busy or (before is not None and before.busy and now - active_at < _IDLE_AFTER_S)
         busy = busy and not (fields[0] == b"Z" and threads <= 1)
@@ -171,11 +174,18 @@ def age_s(seen: Seen, uptime: float) -> float:
     return max(0.0, uptime - seen.start_ticks / _TICKS)
 
 
+def _threads_of(pid: int) -> list[str]:
+    return os.listdir(f"/proc/{pid}/task")[:_MAX_THREADS_READ]
+
+
+def _has_runnable_thread(pid: int) -> bool:
+    return any(state_of(int(name)) == "R" for name in _threads_of(pid))
+
+
 def _run_delay_s(pid: int, threads: int) -> float:
     if threads <= 1:
         return _delay_of(pid)
-    names = os.listdir(f"/proc/{pid}/task")[:_MAX_THREADS_READ]
-    return sum(_delay_of(f"{pid}/task/{name}") for name in names)
+    return sum(_delay_of(f"{pid}/task/{name}") for name in _threads_of(pid))
 
 
 def _delay_of(task: int | str) -> float:
