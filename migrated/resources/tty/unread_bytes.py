@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from migrated.linux.clock import now
 from migrated.linux.poll import readable
+from migrated.linux.queues import unread_bytes
 from migrated.relay.termios import EXTPROC, take_input
 from migrated.resources.tty.messages import UnreadBytes
 from omprotocol.timeouts import scaled
@@ -30,11 +31,12 @@ _SMALL_BYTES, _LARGE_BYTES = 256, 1792
 """The kernel's buffers hold the most if all are of the smallest size, except for the one that exceeds their limit.
 Each holds twice its size (drivers/tty/tty_buffer.c)."""
 _ROOM_TIMEOUT_S, _PAUSE_S = scaled(1.0), 0.001
+_QUIET_S = scaled(0.05)
 
 
 def take_unread(master: int, slave: int) -> UnreadBytes:
     """Empty both directions.  Raises OSError."""
-    readable([slave], 0)  # waits for the line discipline to take in what has just been written
+    _wait_for_line_discipline(slave)
     with _borrowed(master, slave), _plain_modes(slave, quotes=False) as delimiters:
         lines = list(_reads(slave)) if delimiters else []
         unread = UnreadBytes(backlog=take_input(slave), output=b"".join(_reads(master)))
@@ -59,6 +61,18 @@ def put_unread(master: int, slave: int, unread: UnreadBytes) -> None:
                 _type(slave, _quoted(line.removesuffix(end)) + (end or _END))
             _type(slave, _quoted(unread.rest) if delimiters else unread.rest)
         _write(master, unread.backlog)
+
+
+def _wait_for_line_discipline(slave: int) -> None:
+    """Let the kernel's worker process the input that has just been written, while the terminal has its own modes.
+
+    poll(2) waits for the worker only if nothing is readable yet, and no other call does so without consuming input.
+    The worker then counts as finished when the readable input has stopped growing.
+    """
+    before = -1
+    while readable([slave], 0) and (count := unread_bytes(slave)) > before:
+        before = count
+        time.sleep(_QUIET_S)
 
 
 def _size(line: bytes, delimiters: tuple[bytes, ...]) -> int:

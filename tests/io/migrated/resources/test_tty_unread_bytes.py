@@ -81,6 +81,14 @@ def test_a_copy_reads_like_the_original(
     assert outcome(copy, mode) == outcome(untouched, mode)
 
 
+def test_input_that_has_just_been_typed_behind_a_line_is_edited(new_terminal: Callable[[str], Ends]) -> None:
+    for _ in range(20):  # the kernel's worker is sometimes faster than the test
+        ends = new_terminal("cooked")
+        send(ends, b"", b"first\r")
+        os.write(ends[0], b"a line\x7f\r" * 250)
+        assert take_unread(*ends).lines == [b"first\n", *[b"a lin\n"] * 250]
+
+
 @pytest.mark.parametrize("piece_bytes", [1, 100, 256, 1000, 1792, 3584, 65536])
 @pytest.mark.parametrize("writer", [0, 1], ids=["input", "output"])
 def test_all_that_a_full_terminal_holds_fits_again(
