@@ -1,4 +1,4 @@
-"""The README's steps for real machines, typed on a Debian 12 and a Debian 13 that have never had openMosix."""
+"""The steps of docs/admin/install.md, typed on a Debian 12 and a Debian 13 that have never had openMosix."""
 
 import shlex
 
@@ -10,10 +10,10 @@ from tests.vm.pair import Pair, on
 from tests.vm.waiting import PATIENCE_S
 
 
-def readme_block(containing: str) -> str:
-    """The block of commands in the README's section on installing that contains this text."""
-    section = (CHECKOUT / "README.md").read_text().partition("## Installing on real machines")[2].partition("\n## ")[0]
-    (block,) = (block for block in section.split("```")[1::2] if containing in block)
+def manual_block(containing: str) -> str:
+    """The block of commands on the page about installing that contains this text."""
+    page = (CHECKOUT / "docs/admin/install.md").read_text()
+    (block,) = (block for block in page.split("```")[1::2] if containing in block)
     return block.strip()
 
 
@@ -23,19 +23,19 @@ def install(machine: Machine, *, from_package: bool, **sections: dict[str, objec
     machine.root(f"mkdir dist /etc/openmosix; printf %s {settings} >{CONFIG}")
     if not from_package:
         machine.put(installed_files(machine.spec.release), "dist/installed.tar")
-        steps = readme_block("make install").replace("make install", "tar -C / -xf dist/installed.tar")
+        steps = manual_block("make install").replace("make install", "tar -C / -xf dist/installed.tar")
     else:
         machine.put(package(machine.spec.release), "dist/openmosix_amd64.deb")
-        steps = readme_block("make deb").removeprefix("make deb\n")
+        steps = manual_block("make deb").removeprefix("make deb\n")
     machine.root(steps, timeout=3 * PATIENCE_S)
 
 
 @on("bare")
-def test_the_readme_makes_a_cluster(pair: Pair) -> None:
+def test_the_manual_makes_a_cluster(pair: Pair) -> None:
     one, two = pair
     pair.each(lambda machine: install(machine, from_package=machine is two))
     one.root(f"echo {two.address} other >>/etc/hosts")
-    one.root(readme_block("cluster.key"))
+    print(one.root(manual_block("cluster.key"), timeout=3 * PATIENCE_S))
     pair.wait_until_ready()
     assert two.address in one.user("showmap")
 
