@@ -35,8 +35,10 @@ def test_the_manual_makes_a_cluster(pair: Pair) -> None:
     one, two = pair
     pair.each(lambda machine: install(machine, from_package=machine is two))
     one.root(f"echo {two.address} other >>/etc/hosts")
-    print(one.root(manual_block("cluster.key"), timeout=3 * PATIENCE_S))
+    *copying, doctor = manual_block("cluster.key").splitlines()
+    one.root("\n".join(copying))
     pair.wait_until_ready()
+    print(one.root(doctor, timeout=3 * PATIENCE_S))
     assert two.address in one.user("showmap")
 
     job = one.start(f"{WORKER} idle")
