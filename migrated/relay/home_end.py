@@ -42,6 +42,9 @@ class HomeRelay:
     `packets`: each write is a packet.  `is_shared`: other processes at home also read it.  `front`: input that was read
     here but not yet by the body.  `rest`: output of the body that could not be written yet.
 
+    For a terminal, `is_captured`: it is neither the job's controlling terminal nor its standard error.  A launcher then
+    collects the output from it as from a pipe, so it must get no notice and no line twice.
+
     For sockets, `is_closed`: the body has closed it.  `place`: the directory and name to which it is bound (see
     RelaySpec).  `address`: the destination of datagrams that carry their sender's name, either an abstract name or a
     descriptor of a socket file, which the relay owns.
@@ -61,6 +64,7 @@ class HomeRelay:
     listener: int = -1
     place: tuple[str, bytes] = ("", b"")
     address: int | bytes = b""
+    is_captured: bool = field(default=False, init=False)
     _copied: bytes = b""
     _readers: set[int] = field(default_factory=set)
     _writers: set[int] = field(default_factory=set)

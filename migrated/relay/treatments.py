@@ -32,7 +32,7 @@ def from_body(message: Message, find: Callable[[int], HomeRelay | None]) -> Trea
     match message:
         case Data() | EndOfInput() | Broken() if (relay := find(message.relay)) is not None:
             if relay.is_terminal and isinstance(message, Data):
-                return Treatment.PASS  # to hold it would stall progress displays
+                return Treatment.HOLD if relay.is_captured else Treatment.PASS  # holding stalls progress displays
             if relay.descriptor.kind == "pipe" and (relay.outward or not isinstance(message, Data)):
                 return Treatment.HOLD
             return WhyLost.VOID_SOCKET() if relay.is_socket else WhyLost.VOID_OUTPUT()

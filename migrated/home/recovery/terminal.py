@@ -19,7 +19,7 @@ _TTY_FIELD: Final = 4
 def show(home: HomeState, text: str) -> None:
     """Never blocks.  A failure is logged."""
     notice = f"\r\nopenMosix: {printable(as_utf8(text))}\r\n".encode()
-    if (terminal := home.relays.terminal) is not None and terminal.sink is not None:
+    if (terminal := home.relays.terminal) is not None and terminal.sink is not None and not terminal.is_captured:
         terminal.sink.give(notice)  # so that it follows the job's own output
     elif path := _path(home.pid):
         try:

@@ -44,6 +44,7 @@ from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
 _OUTPUT_TIMEOUT_S = scaled(2.0)
+_STDERR = 2
 
 
 class HomeTerminal(HomeSide):
@@ -68,6 +69,8 @@ class HomeTerminal(HomeSide):
         relay, facts = self.home.relays.terminal, self.home.tree.facts
         self._is_foreground = relay is not None and facts.foreground_pgid == facts.pgid
         self._is_controlling = relay is not None and facts.tty_device == kernel_device(relay.descriptor.special_device)
+        if relay is not None and pseudo_terminal_index(relay.descriptor.target) is not None:
+            relay.is_captured = not (self._is_controlling or any(_STDERR in fds for fds in relay.numbers.values()))
         yield
 
     def describe(self, prepare: Prepare, move: Move) -> None:

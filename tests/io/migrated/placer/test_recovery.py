@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 import shlex
 import signal
 
@@ -12,7 +14,7 @@ from migrated.core.recovery.terms import RecoveryTerms
 from migrated.wire.loss_records import take_losses
 from tests.support.fault_lab import BAR_RESTORE_IN_PLACE, barring
 from tests.support.placer_rig import PlacerRig, RigJob, placer_rig, until
-from tests.support.standing_lab import LIMIT_S
+from tests.support.standing_lab import LIMIT_S, OWNER
 
 pytestmark = [pytest.mark.root, pytest.mark.fuse]
 WAIT = ": > waits; read word"
@@ -42,6 +44,26 @@ async def test_a_young_job_does_not_wait_for_a_silent_host() -> None:
         with rig.silent_host():
             await until(lambda: not job.is_placed)
             assert await job.finish(b"2\n") == (0, b"1\n2\n")
+
+
+@pytest.mark.parametrize("takes_errors", [False, True])
+async def test_a_terminal_that_only_collects_output_gets_no_notice_and_no_line_twice(takes_errors: bool) -> None:
+    """mpirun gives each rank such a terminal, and copies from it to its own standard output."""
+    with contextlib.ExitStack() as opened:
+        master, slave = (opened.enter_context(open(fd, "rb", buffering=0)) for fd in os.openpty())
+        os.fchown(slave.fileno(), OWNER.uid, OWNER.gid)
+        os.set_blocking(master.fileno(), False)
+        redirect = f"> {os.ttyname(slave.fileno())}" + " 2>&1" * takes_errors
+        async with placer_rig() as rig:
+            script = "echo one; n=0; until [ -e go ]; do [ $((n += 1)) != 200 ] || : > waits; done; echo two"
+            job = await rig.place(script, redirect=redirect)
+            await job.until_file("waits")
+            await rig.lose_host()
+            await until(lambda: not job.is_placed)
+            (job.directory / "go").touch()
+            assert await job.finish() == (0, b"")
+        output = master.readall()
+    assert b"goes on at home" in output if takes_errors else output == b"one\r\ntwo\r\n"
 
 
 async def until_new_point(job: RigJob) -> None:
