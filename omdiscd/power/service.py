@@ -92,5 +92,8 @@ class KeepAwake:
                     await inhibitor.hold()
                     await devices.wait(POLL_S)
         finally:
-            await inhibitor.release()
-            await asyncio.to_thread(devices.close)
+            try:
+                await inhibitor.release()
+            finally:
+                await inhibitor.release()  # completes a release that was cancelled
+                await asyncio.to_thread(devices.close)

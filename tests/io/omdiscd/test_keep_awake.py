@@ -186,3 +186,27 @@ async def test_a_release_that_is_cancelled_is_completed_by_the_next(desktop: Des
     releasing.cancel()
     await inhibitor.release()
     assert holder.returncode is not None
+
+
+async def test_a_cancellation_during_the_last_release_still_reaps_the_holder(
+    desktop: Desktop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kill, killed = asyncio.subprocess.Process.kill, []
+
+    def kill_and_cancel(holder: asyncio.subprocess.Process) -> None:
+        if not killed:
+            task.cancel()
+        killed.append(holder)
+        kill(holder)
+
+    async def status_at_the_end() -> int | None:
+        with pytest.raises(asyncio.CancelledError):
+            await service.KeepAwake(1, desktop, True, desktop.root).run()
+        return killed[0].returncode
+
+    monkeypatch.setattr(asyncio.subprocess.Process, "kill", kill_and_cancel)
+    desktop.jobs_away.append(2)
+    task = asyncio.create_task(status_at_the_end())
+    await until(desktop.is_locked)
+    desktop.jobs_away.pop()
+    assert await task is not None
