@@ -169,7 +169,7 @@ class PlacerRig:
             start_new_session=True,
         )
         self._cleanup.enter_context(process)
-        self._cleanup.callback(process.kill)
+        self._cleanup.callback(_kill_group, process)
         pid, deadline_ns = await marked.catch(LIMIT_S)
         assert self._catcher.send(Caught(pid, HOST, deadline_ns, is_ordered=not is_learned, has_same_processor=True))
         return RigJob(self, process, directory)
@@ -253,6 +253,12 @@ async def _start_shim(module: str, spec: msgspec.Struct, prelude: str = "") -> t
     shim.stdin.write(msgspec.json.encode(spec))
     shim.stdin.close()
     return shim, await asyncio.wait_for(shim.stdout.readline(), LIMIT_S)
+
+
+def _kill_group(job: subprocess.Popen[bytes]) -> None:
+    """Its proxy child goes too, since the rig kills the placer and has no daemon."""
+    if job.returncode is None:
+        os.killpg(job.pid, signal.SIGKILL)
 
 
 async def _kill(process: Process) -> None:
