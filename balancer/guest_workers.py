@@ -3,8 +3,8 @@
 Children that a guest forks have no PID at home, so they move only together with it.  Once the tree has been restored
 in place, they are ordinary processes, and the balancer at home spreads them one by one.
 
-Home refuses under `stay` or `lstay`, and for a process that is locked or was moved together with its children.  After a
-refusal or a failure the host waits 30 s, and twice as long each further time.
+Home refuses under `stay` or `lstay`, and for a process that is locked or that its user moved with its children.  After
+a refusal or a failure the host waits 30 s, and twice as long each further time.
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.balancing.advice import Advice
 from omdiscd.cluster.node import ThisNode
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
+from omdiscd.migration.attempt import Attempt
 from omdiscd.migration.service import HOMEWARD_S
 from omprotocol.errors import MosixError
 from omprotocol.rhythm import PACE, next_beat
@@ -39,6 +40,17 @@ class GuestWorkers:
         self._advice = advice
         self._rests: dict[int, tuple[float, float]] = {}
         """By guest: the end and the length of its rest."""
+        self._sent_by_balancer: set[int] = set()
+
+    def note_move(self, attempt: Attempt) -> None:
+        """Remember what the balancer has sent away.  Such a process may have forked between decision and freeze."""
+        if attempt.error:
+            return
+        if attempt.by != "balancer":
+            self._sent_by_balancer.discard(attempt.pid)
+        elif attempt.origin == self._node.number:
+            self._sent_by_balancer &= {one.pid for one in self._migration.away()}
+            self._sent_by_balancer.add(attempt.pid)
 
     def register(self, peer_verbs: PeerRegistry) -> None:
         """Add the verb."""
@@ -86,7 +98,7 @@ class GuestWorkers:
         settings = self._core.settings
         if settings.stay or settings.lstay:
             objection = "its workers could not leave home again (stay)"
-        elif away.members:
+        elif away.members and away.pid not in self._sent_by_balancer:
             objection = "it was moved together with its children"
         else:
             objection = self._advice.objection(away.pid, self._node.number)

@@ -134,6 +134,7 @@ class Balancing:
         self._memory = MemoryWatch(self.core, self._capacity, self._try_tick)
         self.reservations = Reservations(self.core, self._capacity, node, migration)
         migration.take_advice_of(advice)
+        migration.on_attempt(self._guest_workers.note_move)
         migration.reserve_memory_with(self.reservations)
 
     def register(self, verbs: Registry, peer_verbs: PeerRegistry) -> None:

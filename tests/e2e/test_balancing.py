@@ -30,8 +30,10 @@ QUOTA_PERCENT = 60
 SPREAD_S = 90.0
 SPIN = "while True: pass"
 LATE_POOL = """
-import multiprocessing
+import multiprocessing, os, sys, time
 def spin():
+    while not all(map(os.path.exists, sys.argv[1:])):
+        time.sleep(0.1)
     while True:
         pass
 input("ready\\n")
@@ -107,6 +109,25 @@ def test_workers_that_were_started_away_spread(small: Cluster) -> None:
 
         host.run(["mosctl", "nostay"])
         home.wait_for(lambda: _nodes_of(home, [pool.pid]) == [0], "the return in place", SPREAD_S)
+        home.wait_for(lambda: sorted(_nodes_of(home, workers)) == [0, 2], "one worker on each node", SPREAD_S)
+        assert (ask(pool, "end"), pool.wait()) == ("", 0)
+
+
+@pytest.mark.slow
+def test_workers_that_the_balancer_has_moved_with_their_parent_spread(small: Cluster) -> None:
+    """That happens by itself if the parent forks while its memory is copied."""
+    home = small.nodes[1]
+    with closing(start(home, PYTHON, "-c", LATE_POOL, "/tmp/work", user="om")) as pool:
+        workers = set(map(int, ask(pool, "go").split()))
+
+        def is_sent_away() -> bool:
+            home.run(["migrate", str(pool.pid), "balance"])
+            return _nodes_of(home, workers) == [2, 2]
+
+        with closing(home.popen(["nomig", PYTHON, "-c", SPIN], user="om")) as load:
+            home.wait_for(is_sent_away, "the move of the tree", SPREAD_S)
+            load.kill()
+        home.path_of("/tmp/work").touch()
         home.wait_for(lambda: sorted(_nodes_of(home, workers)) == [0, 2], "one worker on each node", SPREAD_S)
         assert (ask(pool, "end"), pool.wait()) == ("", 0)
 
