@@ -16,6 +16,7 @@ from migrated.home.reconnect import survive_outages
 from migrated.home.remote_session import close_session
 from migrated.home.state import HomeState, HostSession
 from migrated.linux.clock import now
+from migrated.wire.link import LinkLost
 from migrated.wire.messages import Go, Running
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
@@ -58,17 +59,18 @@ async def send_go(home: HomeState, session: HostSession, dispatcher: HomeDispatc
     await session.link.send(Go(home.record.epoch, home.spec.lease_s, home.spec.grace_s))
 
 
-async def until_running(home: HomeState, dispatcher: HomeDispatcher) -> None:
+async def until_running(home: HomeState, session: HostSession, dispatcher: HomeDispatcher) -> None:
     """Wait until the host reports that the body runs.  Raises MosixError, TimeoutError.
 
-    A timeout is no error if the body has had an effect at home, since that proves that it has run.
+    An effect at home also proves that the body has run.  A timeout is then no error, and nor is the loss of the host
+    while the job has a recovery point: the move is completed, so that the job can be recovered.
     """
     try:
         running = await dispatcher.answer(Running, min(RUNNING_TIMEOUT_S, certain_after_s(home.spec.lease_s)))
-    except TimeoutError:
-        if not home.lock.had_effect:
+    except (TimeoutError, LinkLost) as failure:
+        if not home.lock.had_effect or (isinstance(failure, LinkLost) and home.points.point is None):
             raise
-        running = Running()
+        running = Running(session.revision)
     home.points.confirm(is_supported=running.revision >= POINTS_REVISION)
 
 

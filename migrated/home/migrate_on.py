@@ -121,7 +121,7 @@ async def _commit(
     with home.switching(session, move):
         try:
             await send_go(home, session, dispatcher)
-            await until_running(home, dispatcher)
+            await until_running(home, session, dispatcher)
         except (MosixError, TimeoutError):
             if not await revoke(home, session):
                 close_session(home, origin)  # the supervisor then finds that no body is left

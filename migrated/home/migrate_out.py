@@ -17,6 +17,7 @@ from migrated.core import precopy_policy
 from migrated.core.commit_states import State
 from migrated.core.errors import ProcessGone
 from migrated.core.lease import certain_after_s
+from migrated.core.reasons.losing import WhyLost
 from migrated.criu.dump import local_helper
 from migrated.home.become_deputies import become_deputies, begin_serving
 from migrated.home.bodies.criu_bodies import FromOriginal
@@ -27,6 +28,7 @@ from migrated.home.dispatch import Dispatch, HomeDispatcher
 from migrated.home.freeze import FREEZE_TIMEOUT_S, freeze_settled
 from migrated.home.precopy import Rounds, precopy_out, reason_against
 from migrated.home.processors import take_over_tracing, untrace_frozen
+from migrated.home.recovery.notices import announce_loss
 from migrated.home.recovery.saved_point import SavedPoint
 from migrated.home.remote_session import close_session, open_session
 from migrated.home.reservation import cancelling_on_failure, reserve
@@ -228,7 +230,7 @@ async def _commit(home: HomeState, session: HostSession, dispatcher: HomeDispatc
     await home.at("home-committed")
     await send_go(home, session, dispatcher)
     await home.at("home-gone")
-    await until_running(home, dispatcher)
+    await until_running(home, session, dispatcher)
     await home.at("home-running")
 
 
@@ -280,6 +282,8 @@ async def _after_commit(home: HomeState, session: HostSession, freezer: Freezer,
     """Return if the original may resume after a failed commit.  Otherwise kill it; raises ProcessLost, ProcessGone."""
     if await revoke(home, session):
         return
+    if not isinstance(failure, ProcessGone):
+        announce_loss(home, WhyLost.MOVE_UNFINISHED(), str(failure) or type(failure).__name__)
     home.close_resources()
     home.settle(State.DEAD)
     _kill_originals(home, freezer)

@@ -23,6 +23,7 @@ from omlab.process import PIPE
 from tests.e2e.conftest import read_line
 from tests.support.clusters import ask, own_cluster, start_daemons
 from tests.support.fault_lab import GRACE_S, LEASE_S, PYTHON, FaultLab, Mover, Program, held
+from tests.support.recovery_lab import crash, losses, reported_losses
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -132,6 +133,21 @@ def test_a_body_without_effects_is_discarded(lab: FaultLab) -> None:
         assert mover.result().returncode == 255
         program.goes_on()
         program.ends()
+
+
+def test_the_loss_of_an_unconfirmed_body_with_effects_is_reported(lab: FaultLab) -> None:
+    brief = lab.at_home_on(3)
+    recovered, lost = losses(brief.home)
+    with Program(brief, "unconfirmed") as program:
+        with held(lab.host, "guest-running") as reached:
+            mover = program.move()
+            shim, size = reached(), program.log.stat().st_size
+            brief.home.wait_for(lambda: program.log.stat().st_size > size, "a write of the body")
+            crash(lab.host, [shim])
+        program.was_killed()
+        mover.join()
+        assert program.pid in reported_losses(brief.home)
+    assert losses(brief.home) == (recovered, lost + 1)
 
 
 @pytest.mark.parametrize(("node", "step"), [("home", "home-pages"), ("host", "guest-gate")])

@@ -74,6 +74,35 @@ def test_a_job_is_recovered_from_its_first_point(rare: FaultLab) -> None:
     assert losses(rare.home) == (recovered + 1, lost)
 
 
+@pytest.mark.parametrize("is_silent_first", [False, True], ids=["at once", "after a silence"])
+def test_a_job_is_recovered_if_its_host_crashes_before_confirming_the_move(
+    rare: FaultLab, is_silent_first: bool
+) -> None:
+    recovered, lost = losses(rare.home)
+    with Chain(rare.home, "unconfirmed") as chain:
+        with held(rare.host, "guest-running") as reached:
+            mover = Mover(rare.home, chain.process, 2)
+            shim = reached()
+            chain.goes_on()
+            if is_silent_first:
+                mover.join()
+            crash(rare.host, [shim])
+        assert mover.result().returncode == 0
+        chain.until_home()
+        chain.ends()
+    assert losses(rare.home) == (recovered + 1, lost)
+
+
+def test_a_late_confirmation_of_the_move_does_not_keep_a_job_from_getting_points(lab: FaultLab) -> None:
+    with Chain(lab.home, "late") as chain:
+        with held(lab.host, "guest-running"):
+            chain.move()
+        lab.home.wait_for(lambda: 0 < (outlook(lab.home, chain.pid).get("repeat_s") or 0) < 1, "a new point")
+        crash_guests(lab.host)
+        chain.until_home()
+        chain.ends()
+
+
 def test_a_job_that_has_printed_keeps_its_point_while_it_waits_for_a_file(rare: FaultLab) -> None:
     with Chain(rare.home, "stalled") as chain:
         chain.move()

@@ -16,6 +16,7 @@ class WhyLost(Catalog):
     RECOVERY_UNKNOWN = "its shim or its host is of a release without recovery"
     RECOVERY_NOT_AWAY = "it is a guest of its own home"
     NO_POINT_YET = "it has no recovery point yet"
+    MOVE_UNFINISHED = "its move failed after it had begun to run there"
     POINT_LACKS = "a recovery point cannot hold its {what}"
     POINT_NOT_RESTORABLE = "it could not be restored at home: {why}"
     POINT_FAILED = "its recovery point could not be taken: {why}"
