@@ -11,8 +11,10 @@ import math
 from balancer.facts import Limits, OwnFacts, PeerFacts, ProcessFacts
 from balancer.hysteresis import may_return, residence_left_s
 from balancer.memory import MB, fits, room_needed
+from balancer.reasons import NotMoved
+from omprotocol.reason import reworded
 
-LOCKED = "it is locked (by mosrun -L, nomig, runon, runhome or its lock file)"
+LOCKED = NotMoved.LOCKED()
 
 
 def process_reason(process: ProcessFacts, own: OwnFacts, cost_s: float, limits: Limits) -> str:
@@ -20,16 +22,16 @@ def process_reason(process: ProcessFacts, own: OwnFacts, cost_s: float, limits: 
     if process.exempt:
         return process.exempt
     if process.vetoes:
-        return "cannot move: " + ", ".join(process.vetoes)
+        return reworded(process.vetoes[0], "cannot move: " + ", ".join(process.vetoes))
     if process.locked:
         return LOCKED
     if process.held:
-        return "it is suspended until memory is free"
+        return NotMoved.SUSPENDED()
     if own.lstay and process.home == own.node:
-        return "local processes stay here (lstay)"
+        return NotMoved.LSTAY()
     rest_s = residence_left_s(process, cost_s, limits)
     if rest_s > 0:
-        return f"it came {process.here_s:.1f} s ago and rests {rest_s:.1f} s more"
+        return NotMoved.JUST_ARRIVED(here_s=f"{process.here_s:.1f}", rest_s=f"{rest_s:.1f}")
     return ""
 
 

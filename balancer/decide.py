@@ -12,6 +12,7 @@ from balancer.drain import drain
 from balancer.draw import Draw
 from balancer.facts import Choice, Stay, View
 from balancer.policies import policy_named
+from balancer.reasons import NotMoved
 from balancer.trace import Trace
 from balancer.usher import usher
 
@@ -33,18 +34,18 @@ def choose(view: View, seed: int, trace: Trace | None = None) -> Choice:
     policy = policy_named(view.policy)
     own = view.own
     if own.moving_out:
-        return Stay("other processes are being moved first")
+        return Stay(NotMoved.OTHERS_MOVING())
     draw = Draw(seed)
     if own.draining:
         return drain(view, draw, trace)
     if own.stay:
-        return Stay("automatic migration from this node is off (stay)")
+        return Stay(NotMoved.STAY())
     if policy.ushers:
         ushered = usher(view, trace)
         if ushered is not None:
             return ushered
     if not view.processes:
-        return Stay("no process is busy here")
+        return Stay(NotMoved.NONE_BUSY())
     return policy.choose_move(view, draw, trace)
 
 

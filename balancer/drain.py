@@ -9,6 +9,7 @@ from balancer.candidates import pair_reason, peer_reason
 from balancer.cost import share
 from balancer.draw import Draw
 from balancer.facts import MoveTo, Stay, View
+from balancer.reasons import NotMoved
 from balancer.trace import Trace
 
 
@@ -37,4 +38,4 @@ def drain(view: View, draw: Draw, trace: Trace | None = None) -> MoveTo | Stay:
             return MoveTo(process.pid, targets, "this node is being emptied", "drain")
         if trace is not None:
             trace.note("drain", "no node can take it", pid=process.pid)
-    return Stay("this node is being drained, and no process that is left can go")
+    return Stay(NotMoved.DRAINED())

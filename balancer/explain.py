@@ -13,12 +13,12 @@ from balancer.decide import Decision, choose
 from balancer.facts import Choice, Hold, MoveTo, PeerFacts, ProcessFacts, Stay, View
 from balancer.memory import MB
 from balancer.prospect import ENDS_SOON, ends_soon
+from balancer.reasons import NotMoved
 from balancer.ring import MoveOutcome
 from balancer.speed import STANDARD_SPEED
 from balancer.trace import Term, Trace
 
 _NODES_NAMED = 3
-OWN_PROCESSOR = "it has a processor to itself here, and a move would not speed it up enough"
 
 
 class Explanation(msgspec.Struct, frozen=True):
@@ -72,11 +72,12 @@ def _why_it_stays(
 ) -> str:
     """The most specific reason: the process's own, then the node's, then the other nodes', then the policy's."""
     if process is None:
-        return "it is not using the CPU, and the balancer moves only busy processes"
+        return NotMoved.IDLE()
     own = view.own
     if not isinstance(choice, Stay) and choice.pid == process.pid:
-        is_refused = outcome is not None and outcome.state == "refused"
-        return outcome.text.removeprefix("not moved: ") if outcome is not None and is_refused else ""
+        if outcome is None or outcome.state != "refused":
+            return ""
+        return NotMoved.NODES_REFUSED(refusals=outcome.text.removeprefix("not moved: "))
     if reason := process_reason(process, own, view.move_cost.seconds(process.rss_bytes), view.limits):
         return reason
     if isinstance(choice, Stay) and (own.stay or view.policy == "none"):
@@ -85,10 +86,10 @@ def _why_it_stays(
         return reason
     if not isinstance(choice, Stay):
         action = "is to move first" if isinstance(choice, MoveTo) else "was suspended"
-        return f"process {choice.pid} {action} ({choice.why})"
+        return NotMoved.OTHER_CHOSEN(pid=choice.pid, action=action, why=choice.why)
     has_own_core = round(own.load) <= own.topology.fast_cpus(own.cpus)
     if view.policy == "ours" and has_own_core and not own.draining and not own.moving_out:
-        return OWN_PROCESSOR
+        return NotMoved.OWN_PROCESSOR()
     return ENDS_SOON if view.policy == "ours" and ends_soon(process) else choice.why
 
 
@@ -98,7 +99,7 @@ def _why_no_node(process: ProcessFacts, view: View, node: int | None) -> str:
         return ""
     peers = [peer for peer in view.peers if node in (None, peer.node)]
     if not peers:
-        return "no other node reports its load" if node is None else f"node {node} is down or does not report its load"
+        return NotMoved.NO_LOADS() if node is None else NotMoved.NODE_SILENT(node=node)
     reasons = {
         peer.node: peer_reason(peer, view.limits) or pair_reason(process, peer, view.nodes, view.limits)
         for peer in peers
@@ -107,9 +108,9 @@ def _why_no_node(process: ProcessFacts, view: View, node: int | None) -> str:
         return ""
     named = [f"node {number}: {reason}" for number, reason in sorted(reasons.items())]
     if node is not None:
-        return named[0]
+        return NotMoved.NODE_UNFIT(node=node, why=reasons[node])
     more = f"; and {len(named) - _NODES_NAMED} more" if len(named) > _NODES_NAMED else ""
-    return f"no other node can take it ({'; '.join(named[:_NODES_NAMED])}{more})"
+    return NotMoved.NODES_UNFIT(why="; ".join(named[:_NODES_NAMED]) + more)
 
 
 def _own_line(decision: Decision) -> str:

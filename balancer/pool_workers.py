@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from balancer.core_state import CoreState
 from balancer.events import AwaySample, LockSample
+from balancer.reasons import RanSlower
+from omprotocol.reason import Reason
 
 LEAST_WINDOW_S = 0.4
 LEAST_TURNS = 4  # a task takes two turns, so a window contains the CPU time of at least one whole task
@@ -50,7 +52,7 @@ class PoolWorkers:
         self.held_up: set[int] = set()
         """The workers that have got no turns lately, while others have held the locks for most of the time."""
 
-    def too_costly(self, away: Iterable[AwaySample], now: float) -> dict[int, str]:
+    def too_costly(self, away: Iterable[AwaySample], now: float) -> dict[int, Reason]:
         """Take a tick's samples. Returns, by PID, why each of the workers that do not pay should come home."""
         workers = {one.pid: one for one in away if one.locks is not None and not one.has_children}
         self._starts = {pid: start for pid, start in self._starts.items() if pid in workers}
@@ -63,9 +65,8 @@ class PoolWorkers:
         for pid, window in ended.items():
             cost = window.served + idle_per_held * window.held
             if cost > max(window.computed, LEAST_COST):
-                reasons[pid] = (
-                    f"it ran slower on node {workers[pid].node}: it did the work of {window.computed:.2f} processors"
-                    f" there, and passing its tasks and results cost its pool {cost:.2f} processors at home"
+                reasons[pid] = RanSlower.SLOWER_BY_TASKS(
+                    node=workers[pid].node, computed=f"{window.computed:.2f}", cost=f"{cost:.2f}"
                 )
         return reasons
 

@@ -15,13 +15,14 @@ from typing import NamedTuple
 from balancer.facts import PeerFacts, ProcessFacts, View
 from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
 from balancer.migration_cost import lost_s
+from balancer.reasons import NotMoved
 
 COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
 starting the next compiler elsewhere evens out the load almost for free."""
 _SMALL_BYTES = 20e6
 """The size of a bare interpreter."""
-ENDS_SOON = "it is a compiler that will probably end soon"
+ENDS_SOON = NotMoved.ENDS_SOON()
 
 
 def ends_soon(process: ProcessFacts) -> bool:

@@ -16,6 +16,7 @@ from balancer.events import AwaySample, BringHome, Command
 from balancer.memory import fits
 from balancer.pool_workers import PoolWorkers
 from balancer.processes import TrackedProcess
+from balancer.reasons import RanSlower
 
 REPORT_S = 2.0  # a host's report of a process's CPU time may be this old
 LEAST_WINDOW_S = 3.0
@@ -25,7 +26,6 @@ LEAST_LOSS = 0.25  # seconds lost per second of CPU time; less is within the err
 SLOWER = 0.9
 TRIAL_S = 3.0  # time at home after which a returned process's speed is compared
 FORGET_TRIAL_S = 120.0
-WAITED_FOR_PROCESSOR = "where it had to wait for a processor"
 
 
 class _Sent:
@@ -100,7 +100,7 @@ class Returns:
         programs = {self._sent[pid].program for pid in reasons.keys() & self._sent.keys()}
         for pid in self._workers.held_up & self._sent.keys():
             if self._sent[pid].program in programs:
-                reasons[pid] = f"it ran slower on node {self._sent[pid].node}, where it waited for its pool's locks"
+                reasons[pid] = RanSlower.SLOWER_BY_LOCKS(node=self._sent[pid].node)
         orders: list[Command] = []
         size_bytes = 0.0
         for sample in away:
@@ -143,11 +143,10 @@ class Returns:
             return None
         self._trials[sample.pid] = _Trial(sent.program, net, now)
         core.history.measured(sent.program, loss, now)
-        cause = f"where it lost {loss:.1f} s per second of CPU time, asleep or in calls served at home"
         without_calls = (net + serving) * sent.demand / demand
         if demand > share and without_calls < SLOWER * at_home:
-            cause = WAITED_FOR_PROCESSOR
-        return BringHome(sample.pid, f"it ran slower on node {sample.node}, {cause}")
+            return BringHome(sample.pid, RanSlower.SLOWER_BY_LOAD(node=sample.node))
+        return BringHome(sample.pid, RanSlower.SLOWER_BY_CALLS(node=sample.node, loss_s=f"{loss:.1f}"))
 
     def _may_return(self, size_bytes: float) -> bool:
         """A process that waits while this node serves no calls is waiting for something else."""

@@ -9,6 +9,7 @@ import msgspec
 
 from balancer.decide import Decision
 from balancer.facts import Hold, MoveTo, Stay, View
+from omprotocol.reason import as_text
 
 KEPT = 64
 
@@ -75,9 +76,9 @@ def _plain(decision: Decision) -> dict[str, object]:
     return {
         "at": decision.at,
         "seed": decision.seed,
-        "view": msgspec.to_builtins(decision.view),
+        "view": msgspec.to_builtins(decision.view, enc_hook=as_text),
         "kind": kind,
-        "choice": msgspec.to_builtins(decision.choice),
+        "choice": msgspec.to_builtins(decision.choice, enc_hook=as_text),
     }
 
 

@@ -11,9 +11,10 @@ from balancer.facts import ProcessFacts
 from balancer.gain import io_loss_s
 from balancer.history import Forecast, PastRun
 from balancer.processes import TrackedProcess
+from balancer.reasons import NotMoved
 from balancer.speed import relative_speed
 
-TOO_SHORT = "it has run too briefly for a move to pay"
+TOO_SHORT = NotMoved.TOO_SHORT()
 OWN_SHARE_S = 0.2  # from this age on, a process's past CPU share predicts its future one
 LONGEST_GAP_S = 1.5  # no CPU time is assumed for longer than this after a sample
 # The kernel does not count most calls on files and sockets. A process that spends much time in uncounted calls is

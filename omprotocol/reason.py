@@ -60,6 +60,17 @@ NO_REASON: Final = Reason("", "")
 """False, and equal to the empty string."""
 
 
+def as_reason(why: str) -> Reason:
+    """`why` itself if it is a `Reason`, otherwise one with the code UNKNOWN."""
+    return why if isinstance(why, Reason) else Reason(why)
+
+
+def reworded(why: str, text: str) -> Reason:
+    """The same cause in other words, such as a sentence that quotes it."""
+    cause = as_reason(why)
+    return Reason(text, cause.code, cause.details, advice=cause.advice)
+
+
 def as_utf8(text: str) -> str:
     """Escape file names that are not UTF-8, which neither JSON nor msgpack can carry."""
     return text.encode("utf-8", "backslashreplace").decode("utf-8")

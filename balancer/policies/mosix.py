@@ -14,6 +14,7 @@ from balancer.facts import MoveTo, ProcessFacts, Stay, View
 from balancer.gossip import OPENMOSIX_PLAN
 from balancer.load import effective_load
 from balancer.memory import shortage_bytes
+from balancer.reasons import NotMoved
 from balancer.speed import STANDARD_SPEED
 from balancer.trace import Trace
 
@@ -42,10 +43,10 @@ class MosixPolicy:
         rated = [(effective_load(peer.exported_load, _units(peer.speed), peer.cpus), peer) for peer in peers]
         short = shortage_bytes(own.mem_used, own.mem_total)
         if not short and not any(load < mine for load, _ in rated):
-            return Stay("no node is known to be less loaded")
+            return Stay(NotMoved.NONE_LESS_LOADED())
         process = self._pick_for_memory(view, short) if short else self._pick(view, trace)
         if process is None:
-            return Stay("no process has run for a second since it was last considered")
+            return Stay(NotMoved.NONE_DUE())
         here_s = _HUGE if short else self._time_s(process, own.node, mine, own.speed, mine)
         home_load = next((load for load, peer in rated if peer.node == process.home), mine)
         places: list[tuple[float, int]] = []
@@ -60,7 +61,7 @@ class MosixPolicy:
             if there_s < here_s:
                 places.append((there_s, peer.node))
         if not places:
-            return Stay("the process chosen is best off here", process.pid)
+            return Stay(NotMoved.BEST_HERE(), process.pid)
         places.sort()
         targets = tuple(node for _, node in places[: view.limits.tries])
         return MoveTo(process.pid, targets, "its time would be shorter there", gain=min(here_s - places[0][0], 1e6))

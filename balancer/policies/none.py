@@ -5,6 +5,7 @@ from __future__ import annotations
 from balancer.draw import Draw
 from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
+from balancer.reasons import NotMoved
 from balancer.trace import Trace
 
 
@@ -18,7 +19,7 @@ class NonePolicy:
     plan = GossipPlan()
 
     def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
-        return Stay("balancing is off")
+        return Stay(NotMoved.NO_BALANCING())
 
     def choose_place(
         self, view: View, rss_bytes: float, allowed: frozenset[int] | None, draw: Draw, trace: Trace | None

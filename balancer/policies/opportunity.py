@@ -13,6 +13,7 @@ from balancer.candidates import peer_reason
 from balancer.draw import Draw
 from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
+from balancer.reasons import NotMoved
 from balancer.trace import Trace
 
 
@@ -68,7 +69,7 @@ class OpportunityPolicy:
                 if saved - added > view.limits.min_gain and (best is None or saved - added > best[0]):
                     best = (saved - added, process.pid, peer.node)
         if best is None:
-            return Stay("no move lowers the sum of the opportunity costs")
+            return Stay(NotMoved.NO_LOWER_COST())
         return MoveTo(best[1], (best[2],), "lowers the sum of the opportunity costs", gain=best[0])
 
     def choose_place(

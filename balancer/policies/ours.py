@@ -15,6 +15,7 @@ from balancer.gossip import GossipPlan
 from balancer.memory import slowdown
 from balancer.placement import place
 from balancer.prospect import Prospect, backlog_s
+from balancer.reasons import NotMoved
 from balancer.trace import Trace
 
 SLACK = 0.25  # a load this close to a whole number of processes counts as that number
@@ -44,7 +45,7 @@ class OursPolicy:
     def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
         peers = [peer for peer in view.peers if self._is_candidate(view, peer, trace)]
         if not peers:
-            return Stay("no other node has clearly more CPU time to spare")
+            return Stay(NotMoved.NODES_BUSY())
         best: tuple[float, float, ProcessFacts, list[tuple[float, int]]] | None = None
         backlog = backlog_s(view)
         for process in view.processes:
@@ -52,7 +53,7 @@ class OursPolicy:
             if offer is not None and (best is None or offer[0] > best[0]):
                 best = (offer[0], offer[1], process, offer[2])
         if best is None:
-            return Stay("a move would cost more time than it saves")
+            return Stay(NotMoved.DOES_NOT_PAY())
         _, gain, process, rated = best
         limits = view.limits
         lowest = min(rated)[0]

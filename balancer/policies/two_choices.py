@@ -5,6 +5,7 @@ from __future__ import annotations
 from balancer.draw import Draw
 from balancer.facts import MoveTo, Stay, View
 from balancer.gossip import GossipPlan
+from balancer.reasons import NotMoved
 from balancer.trace import Trace
 
 
@@ -21,7 +22,7 @@ class TwoChoicesPolicy:
     plan = GossipPlan()
 
     def choose_move(self, view: View, draw: Draw, trace: Trace | None) -> MoveTo | Stay:
-        return Stay("processes stay where they started")
+        return Stay(NotMoved.ONLY_PLACEMENT())
 
     def choose_place(
         self, view: View, rss_bytes: float, allowed: frozenset[int] | None, draw: Draw, trace: Trace | None

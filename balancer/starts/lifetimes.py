@@ -21,7 +21,9 @@ from typing import Final, Literal, TypeVar
 
 import msgspec
 
+from balancer.reasons import StartsHere
 from omprotocol.known_programs import ProgramProfile, profile_of
+from omprotocol.reason import Reason, reworded
 
 PROGRAMS_MAX: Final = 64
 RESTS_MAX: Final = 256
@@ -34,10 +36,6 @@ CRAWLING, CRAWLING_LOSS_S = 0.2, 0.5
 """Two runs are enough for that if they get less than this part, and have lost this much CPU time together."""
 _JUDGED_AFTER, _WINDOW = 8, 32  # runs
 _RUNS_PER_RECALL: Final = 5
-BRIEF_RUNS: Final = "its runs use only"
-_SLOW: Final = "its runs wait more on another node than at home"
-_PARALLEL: Final = "it runs several busy processes at once"
-LAUNCHER: Final = "it mostly waits for a child, which is started on other nodes instead"
 _MEASURED_S: Final = 0.2
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -83,6 +81,8 @@ class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
     why: str = ""
     cpu_s: float = 0.0
     home_cpu_s: float = 0.0
+    cause: dict[str, object] = {}
+    """`Reason.to_wire` of `why`."""
 
 
 class ProgramRest(msgspec.Struct, frozen=True):
@@ -129,11 +129,11 @@ class Lifetimes:
             if parent is not None and parent.profile.is_driver:
                 program = program if self.rest_of(job.uid, parent, now) else parent
             elif parent is not None and children[job.parent] > 1:
-                self._rest_for_children(job.uid, parent, _PARALLEL, now)
+                self._rest_for_children(job.uid, parent, StartsHere.PARALLEL(), now)
             if program.learned_as in self._programs and not self.rest_of(job.uid, program, now):
                 for launcher in job.launchers:
                     if launcher in self._programs and launcher != program and not launcher.profile.is_driver:
-                        self._rest_for_children(job.uid, launcher, LAUNCHER, now)
+                        self._rest_for_children(job.uid, launcher, StartsHere.LAUNCHER(), now)
             used[job.uid, program].append(job.cpu_s)
         new = []
         for (uid, program), times in used.items():
@@ -202,16 +202,16 @@ def _verdict(runs: list[PlacedRun]) -> str:
     """Why a program with these latest runs should rest; empty if it should not."""
     last, ends = runs[-1], Counter(run.end for run in runs)
     if last.end == "recalled" and ends["recalled"] * _RUNS_PER_RECALL > ends["ended"]:
-        return f"a run was brought home because {last.why}"
+        return reworded(Reason.from_wire(last.cause), f"a run was brought home because {last.why}")
     if last.end == "refused" and ends["refused"] >= max(_JUDGED_AFTER, 3 * ends["ended"]):
-        return f"its runs could not be placed because {last.why}"
+        return reworded(Reason.from_wire(last.cause), f"its runs could not be placed because {last.why}")
     cpu_s, home_cpu_s = sum(run.cpu_s for run in runs), sum(run.home_cpu_s for run in runs)
     if ends["ended"] < _JUDGED_AFTER:
         is_crawling = ends["ended"] > 1 and cpu_s < min(CRAWLING * home_cpu_s, home_cpu_s - CRAWLING_LOSS_S)
-        return _SLOW if is_crawling and not last.program.profile.is_worth_placing else ""
+        return StartsHere.SLOW_RUNS() if is_crawling and not last.program.profile.is_worth_placing else ""
     if cpu_s < SHORTEST_S * ends["ended"]:
-        return f"{BRIEF_RUNS} {1000 * cpu_s / ends['ended']:.0f} ms of CPU time"
-    return _SLOW if cpu_s < SLOWEST * home_cpu_s else ""
+        return StartsHere.BRIEF_RUNS(cpu_ms=round(1000 * cpu_s / ends["ended"]))
+    return StartsHere.SLOW_RUNS() if cpu_s < SLOWEST * home_cpu_s else ""
 
 
 def _trim(table: dict[_Key, _Value], limit: int) -> None:

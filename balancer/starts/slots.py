@@ -13,7 +13,9 @@ from typing import Final
 import msgspec
 
 from balancer.draw import Draw
+from balancer.reasons import StartsHere
 from balancer.topology import ALL_FAST, Topology
+from omprotocol.reason import NO_REASON, Reason, reworded
 
 JOBS_PER_CPU_MAX: Final = 8
 """On a host.  Up to this, jobs that exceed the cluster and are not queued are spread evenly; the rest stay at home."""
@@ -23,14 +25,6 @@ GOSSIP_LAG_S: Final = 4.0
 FIRST_REST_S, LONGEST_REST_S = 0.5, 8.0
 KEPT_FREE_BYTES: Final = 192 << 20
 """On a host.  It is more than that at which a host sends its guests home."""
-HOME_HAS_ROOM: Final = "home had a free processor"
-NEWLY_CROWDED: Final = "home had only just run out of free processors"
-OLD_LOADS: Final = "the loads of the other nodes were out of date, as happens on an overloaded home"
-NO_HOSTS: Final = "no other node accepted programs"
-HOSTS_BUSY: Final = "was too busy or too slow"
-HOSTS_FAILED: Final = "had just failed to start a program"
-HOSTS_LACK_MEMORY: Final = "had too little free memory for it"
-HOSTS_NOT_ALLOWED: Final = "was not among those that it may use"
 _CLEARLY_FASTER: Final = 1.3
 """By this factor a host must beat a slow processor that is idle at home, since placing has its costs."""
 _NOISE: Final = 0.5
@@ -197,16 +191,21 @@ class Slots:
                 found.append((-_rate(host.size, host.load), host.load, hash((node, lot)), node))
         return [node for *_, node in sorted(found)]
 
-    def why_at_home(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> str:
+    def why_at_home(self, now: float, allowed: Container[int] | None = None, need_bytes: int = 0) -> Reason:
         """Why there are no `better_hosts`; empty if there are."""
         if self.has_room_at_home:
-            return HOME_HAS_ROOM
+            return StartsHere.HOME_HAD_ROOM()
         obstacles = {obstacle for *_, obstacle in self._offers(now, allowed, need_bytes)}
         if not obstacles:
-            return NO_HOSTS
-        return "" if "" in obstacles else f"each other node {', or '.join(sorted(obstacles))}"
+            return StartsHere.NO_HOSTS()
+        if None in obstacles:
+            return NO_REASON
+        found = [why() for why in StartsHere if why in obstacles]
+        return reworded(found[0], f"each other node {', or '.join(sorted(found))}")
 
-    def _offers(self, now: float, allowed: Container[int] | None, need_bytes: int) -> Iterator[tuple[int, _Host, str]]:
+    def _offers(
+        self, now: float, allowed: Container[int] | None, need_bytes: int
+    ) -> Iterator[tuple[int, _Host, StartsHere | None]]:
         """Each host that takes jobs, with what speaks against one more, if anything does."""
         at_home = _rate(self.home, self.home_load, self._serving) * (
             _CLEARLY_FASTER if self.has_idle_cpu_at_home else 1
@@ -216,12 +215,12 @@ class Slots:
             if not host.is_offered:
                 continue
             if allowed is not None and node not in allowed:
-                yield node, host, HOSTS_NOT_ALLOWED
+                yield node, host, StartsHere.HOSTS_NOT_ALLOWED
             elif now < host.rests_until:
-                yield node, host, HOSTS_FAILED
+                yield node, host, StartsHere.HOSTS_FAILED
             elif not host.has_memory_for(need_bytes):
-                yield node, host, HOSTS_LACK_MEMORY
+                yield node, host, StartsHere.HOSTS_LACK_MEMORY
             else:
                 is_full = load >= JOBS_PER_CPU_MAX * max(1.0, size.cpus)
                 is_full |= size.limits_cpus and not _has_free_cpu(size.cpus, load)
-                yield node, host, HOSTS_BUSY if is_full or _rate(size, load) <= at_home else ""
+                yield node, host, StartsHere.HOSTS_BUSY if is_full or _rate(size, load) <= at_home else None

@@ -11,14 +11,13 @@ from typing import Any
 
 import msgspec
 
+from balancer.reasons import NotMoved, StartsHere
 from balancer.simulate.plot import bar_chart
-from balancer.starts.lifetimes import LAUNCHER
-from omdiscd.following.advice import NOT_LEARNED
 from omprotocol.reason import HOME_HAD_ROOM
 
 ALONE, OURS, LIMIT = "one node", "two nodes, openMosix", "one node, two cores"
 _WANTED_AWAY, _WANTED_OF_LIMIT, _LEAST_SPEEDUP = 0.35, 0.8, 0.95
-_OF_IDLE_PROCESSES = (NOT_LEARNED, LAUNCHER, "move one by one")
+_OF_IDLE_PROCESSES = (StartsHere.NOT_LEARNED(), StartsHere.LAUNCHER(), NotMoved.WITH_CHILDREN())
 _CAUSE_CHARACTERS = 130
 _HEADS = ("entry", "result", "away", "one node", "speed-up", "limit", "main cause of staying or recall")
 

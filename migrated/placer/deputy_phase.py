@@ -155,7 +155,7 @@ class DeputyPhase:
             return HOST_LOST
         if (wanted := self._recalls.last_wanted) is None:
             return NO_REASON
-        return Reason(RULES[wanted.cause].text.format(name=wanted.name), wanted.cause.value)
+        return Reason(RULES[wanted.cause].text.format(name=wanted.name), wanted.cause.value, {"name": wanted.name})
 
     def close(self) -> None:
         """Release what a new shim for this process would need."""

@@ -13,6 +13,7 @@ import msgspec
 
 from balancer.node import BalancerCore
 from balancer.pauses import PAUSED
+from balancer.reasons import NotMoved
 from omdiscd.admin import process_facts
 from omdiscd.admin.interfaces import Usage
 from omdiscd.balancing.facts import ProcessFactsOfHere
@@ -22,12 +23,13 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omprotocol.durations import rough_duration
 from omprotocol.errors import EXIT_NOT_FOUND, MosixError
+from omprotocol.reason import as_text
 from omprotocol.recovery_notices import NEEDS_CONSENT, consent_advice
 from omprotocol.timeouts import scaled
 
 PEER_VERB = "explain-guest"
 ANSWER_S = scaled(5.0)
-_NOT_AUTOMATIC = "automatic migration is off ([balancing] automatic in openmosix.toml)"
+_NOT_AUTOMATIC = NotMoved.NOT_AUTOMATIC()
 
 
 class Explained(msgspec.Struct, frozen=True):
@@ -120,14 +122,18 @@ class Explaining:
         explanation = self._core.explain(pid, node, now)
         if pid in self._core.pauses:
             first = f"Process {pid} is paused: {PAUSED}. It goes on when it has left, or when memory is free."
-            return Explained(pid, [first, *explanation.lines], msgspec.to_builtins(explanation.terms), PAUSED)
+            return Explained(
+                pid, [first, *explanation.lines], msgspec.to_builtins(explanation.terms, enc_hook=as_text), PAUSED
+            )
         obstacles, cure = list[str](), ""
         if self._facts is not None and pid not in self._core.departures:
             obstacles, cure = self._facts.obstacles(pid, now)
         reason = "; ".join(filter(None, (*obstacles, self._why_off())))
         first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary
         lines = [first, *filter(None, [cure]), *explanation.lines]
-        return Explained(pid, lines, msgspec.to_builtins(explanation.terms), reason or explanation.reason)
+        return Explained(
+            pid, lines, msgspec.to_builtins(explanation.terms, enc_hook=as_text), reason or explanation.reason
+        )
 
 
 def _waiting(pid: int, host: int, usage: Usage) -> Explained:
@@ -144,7 +150,7 @@ def _waiting(pid: int, host: int, usage: Usage) -> Explained:
 
 
 def _plain(explained: Explained) -> dict[str, Any]:
-    plain: dict[str, Any] = msgspec.to_builtins(explained)
+    plain: dict[str, Any] = msgspec.to_builtins(explained, enc_hook=as_text)
     return plain
 
 

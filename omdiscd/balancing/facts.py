@@ -13,9 +13,10 @@ from collections.abc import Callable, Collection, Hashable
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
+from balancer.reasons import NotMoved
 from balancer.runs import TOO_SHORT, is_held_for_system_time
 from migrated.core.hints import Hints
-from migrated.core.refusals import listed, plain
+from migrated.core.refusals import listed
 from migrated.probe.status import ProcessVanished, children, children_or_empty, layout_of, read_facts
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
@@ -50,6 +51,7 @@ from omdiscd.migration.recalls import Recalls
 from omprotocol.errors import MosixError
 from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
+from omprotocol.reason import Reason, reworded
 
 REASONS_FOR_S = 5.0
 SURVEY_SHARE = 0.005
@@ -63,16 +65,16 @@ PAUSED_BYTES = 16 << 20
 YOUNG_S = 2.0
 IMPORTS_S = 1.0
 """The CPU time within which a pool's worker usually opens its semaphores, which would recall it from another node."""
-STARTING_WORKER = "it is a pool's worker that is still starting"
-IMPORTING = "it is still importing modules, which is slow on another node"
+STARTING_WORKER = NotMoved.STARTING_WORKER()
+IMPORTING = NotMoved.IMPORTING()
 IMPORTING_S, IMPORTING_READS = 2.0, 20
 """A Python process is taken to import if it has used less CPU time, and made so many reads since its last sample."""
 PASS_S = 2.0
 """The CPU time below which a compiler's pass or a placed job is not moved: that effort places a dozen programs."""
-PASS_OF_PLACEABLE = "it has used little CPU time, and such programs are started on other nodes instead"
-NOT_SURVEYED = "the balancer has not examined it yet"
-CHILD_OF_GUEST = "it is a descendant of a guest, and moves only together with that guest"
-_HAS_CHILDREN = "it has children, which move one by one"
+PASS_OF_PLACEABLE = NotMoved.PLACED_INSTEAD()
+NOT_SURVEYED = NotMoved.NOT_SURVEYED()
+CHILD_OF_GUEST = NotMoved.CHILD_OF_GUEST()
+_HAS_CHILDREN = NotMoved.WITH_CHILDREN()
 IsTooShort = Callable[[ProcessSample, float], bool]
 
 
@@ -216,9 +218,9 @@ class ProcessFactsOfHere:
         if guest is None and guest_group(pid) is not None:
             return [CHILD_OF_GUEST], ""
         entry = Sampler().look_at(pid, now) if guest is None else None
-        found, cure = [], ""
+        found, cure = list[str](), ""
         if guest is None and (reasons := self._migration.cantmove(pid)):
-            found, cure = [str(line := listed(reasons))], line.advice
+            found, cure = [line := listed(reasons)], line.advice
         elif failure := self._failed.veto(pid, now):
             found = [failure]
         rules = self._rules(pid) if guest is None else _rules_from_hints(guest.hints)
@@ -226,7 +228,7 @@ class ProcessFactsOfHere:
             found.append(LOCKED)
         names = program_names(pid, entry.command) if entry is not None else set()
         if entry is not None and (exempt := self._exempt(entry, names, DesktopClients().server_of(pid))):
-            found.append(f"the balancer leaves it alone because {exempt}")
+            found.append(reworded(exempt, f"the balancer leaves it alone because {exempt}"))
             cure = cure or remedy_for(exempt, entry.uid)
         if entry is not None and (rest := self._recalls.rest(pid, entry.start_ticks, now, program_of(pid))):
             found.append(rest)
@@ -321,10 +323,12 @@ class ProcessFactsOfHere:
         began_s = time.thread_time()
         try:
             reasons = (
-                (_HAS_CHILDREN,) if children(entry.pid) else tuple(map(plain, self._migration.cantmove(entry.pid)))
+                (_HAS_CHILDREN,)
+                if children(entry.pid)
+                else tuple(listed([why]) for why in self._migration.cantmove(entry.pid))
             )
         except (ProcessVanished, OSError):
-            reasons = ("it has ended",)
+            reasons = (Reason("it has ended"),)
         server = desktop.server_of(entry.pid)
         self._reasons[key] = now + max(REASONS_FOR_S, (time.thread_time() - began_s) / SURVEY_SHARE), reasons, server
         return reasons, server, 1

@@ -12,6 +12,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Final
 
+from balancer.reasons import NotMoved
 from migrated.core.reasons.released import causes_of
 from migrated.core.reasons.staying import TRANSIENT
 from omprotocol.reason import Reason
@@ -57,7 +58,7 @@ class FailedMoves:
         if failure is None or now >= failure.until_s:
             return ""
         when = "and is not tried again" if failure.until_s == math.inf else "a moment ago"
-        return f"a move of it failed {when}: {failure.reason}"
+        return NotMoved.MOVE_FAILED(when=when, error=str(failure.reason))
 
     def forget_changed(self, program_of: Callable[[int], Hashable | None], now: float) -> None:
         """Forget the processes that have ended, for which `program_of` gives None, or that run another program."""

@@ -37,6 +37,7 @@ from balancer.events import (
 from balancer.leases import LeaseAsk
 from balancer.load import local_load
 from balancer.node import BalancerCore
+from balancer.reasons import NotMoved
 from balancer.settings import Settings
 from balancer.starts.slots import slowness_of
 from migrated.probe.status import ProcessVanished
@@ -70,7 +71,7 @@ from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.service import Migration
 from omdiscd.services.administration import Administration
 from omprotocol.errors import MosixError
-from omprotocol.reason import Reason
+from omprotocol.reason import Reason, as_reason
 from omprotocol.rhythm import PACE, next_beat
 from omprotocol.timeouts import scaled
 
@@ -244,8 +245,9 @@ class Balancing:
         """The reason that `explain` gives for a local process now, with its advice; empty if the process is to move."""
         now = time.monotonic()
         obstacles, advice = self._facts.obstacles(pid, now) if with_survey else ([], "")
-        why = "; ".join(obstacles) or self._why_off() or self.core.explain(pid, None, now).reason
-        return Reason(why.removeprefix("cannot move: "), advice=advice)
+        first = as_reason(obstacles[0] if obstacles else self._why_off() or self.core.explain(pid, None, now).reason)
+        words = "; ".join(obstacles) or first.removeprefix("cannot move: ")
+        return Reason(words, first.code, first.details, advice=advice or first.advice)
 
     def why_jobs_stay(self, pid: int) -> str:
         """Why no child of a local process would leave by itself, whatever it runs; empty if one may."""
@@ -411,8 +413,8 @@ class Balancing:
 
     def _why_off(self) -> str:
         if self._admin.settings.stopped:
-            return "openMosix is stopped on this node (mosctl start)"
-        return "" if self._form.automatic else "automatic migration is off ([balancing] automatic in openmosix.toml)"
+            return NotMoved.NODE_STOPPED()
+        return "" if self._form.automatic else NotMoved.NOT_AUTOMATIC()
 
     def _settings(self) -> Settings:
         settings: AdminSettings = self._admin.settings

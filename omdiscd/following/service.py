@@ -16,8 +16,8 @@ from typing import Any, Final
 import msgspec
 
 from balancer.events import ProcessSample
+from balancer.reasons import PASSING, StartsHere
 from balancer.runs import TOO_SHORT
-from balancer.starts.slots import HOME_HAS_ROOM
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
@@ -27,7 +27,7 @@ from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin_process import ProcessIdentity
 from omdiscd.core.command_tally import OTHERS, CommandTally, ProgramUse, RunMember
-from omdiscd.following.advice import NOT_LEARNED, PASSING, with_advice
+from omdiscd.following.advice import with_advice
 from omdiscd.following.lineage import FollowedProcess, Lineage
 from omdiscd.io.peer_server import PeerRegistry
 from omdiscd.migration.attempt import Attempt
@@ -164,7 +164,7 @@ class Following:
             command.is_complete &= not report.has_gap
             for event in report.events:
                 if event.what == "came home":
-                    why = with_advice(event.why) or _SENT_HOME["request"]
+                    why = with_advice(event.reason) or _SENT_HOME["request"]
                     command.tally.came_home(event.pid, why, is_guess=not event.why)
         self._refusals = dict(list(self._refusals.items())[-REFUSALS_MAX:])
 
@@ -173,10 +173,10 @@ class Following:
         if stay.node:
             why = NO_REASON
         elif refusal is not None and abs(refusal.at - stay.began) < REFUSAL_VALID_S:
-            why = with_advice(refusal.why, refusal.advice)
+            why = with_advice(refusal.reason)
         else:
-            words = start.why or self._placement.why_not_placed(stay.uid, start.program) or start.why_no_host
-            why = with_advice(words) or _NOT_CAUGHT
+            rule = Reason.from_wire(start.why) or self._placement.why_not_placed(stay.uid, start.program)
+            why = with_advice(rule or Reason.from_wire(start.why_no_host)) or _NOT_CAUGHT
         for command in filter(None, map(self._commands.get, start.commands)):
             name = command.name_for(stay.uid, stay.program)
             command.tally.started(stay.pid, name, stay.node, why, start.program.path, stay.began)
@@ -212,7 +212,9 @@ class Following:
 
     def _why_young(self, found: FollowedProcess) -> Reason:
         why = self._placement.why_not_placed(found.uid, found.program)
-        return with_advice(why or (NOT_LEARNED if self._placement.is_crowded else HOME_HAS_ROOM))
+        return with_advice(
+            why or (StartsHere.NOT_LEARNED() if self._placement.is_crowded else StartsHere.HOME_HAD_ROOM())
+        )
 
     def _why_stays(self, sample: ProcessSample, found: FollowedProcess, explained_max: int) -> Reason:
         """An explanation takes milliseconds, so processes that are alike share one."""
@@ -222,7 +224,7 @@ class Following:
             with contextlib.suppress(MosixError, OSError):  # it has ended
                 why = self._balancing.why_stays(sample.pid, with_survey=with_survey)
                 if why and process_facts.read_stat(sample.pid).state != "Z":
-                    self._explained[key] = time.monotonic() + EXPLANATION_VALID_S, with_advice(why, why.advice)
+                    self._explained[key] = time.monotonic() + EXPLANATION_VALID_S, with_advice(why)
         return self._explained[key][1] if key in self._explained else NO_REASON
 
     def _tallies(self, found: FollowedProcess) -> Iterator[tuple[CommandTally, RunMember]]:
@@ -244,7 +246,7 @@ class Following:
 
     def _recalled(self, pid: int, order: RecallOrder) -> None:
         for command in self._commands.values():
-            command.tally.came_home(pid, with_advice(order.why))
+            command.tally.came_home(pid, with_advice(order.reason))
 
 
 def _lives(process: ProcessIdentity) -> bool:

@@ -7,9 +7,11 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from balancer.reasons import NotMoved
 from migrated.core.reasons.released import names_semaphore
 from migrated.core.recall import Cause
 from migrated.probe.maps import SEMAPHORE_PREFIX
+from omprotocol.reason import Reason, as_reason, reworded
 
 REST_S = 60.0
 """The time at home after the first recall; it doubles with each further one."""
@@ -36,6 +38,11 @@ class RecallOrder(msgspec.Struct, frozen=True):
     cause: str = ""
     name: str = ""
     was_placed: bool = False
+
+    @property
+    def reason(self) -> Reason:
+        """`why` as a value.  Its code is the `cause`, if there is one."""
+        return Reason(self.why, self.cause, {"name": self.name}) if self.cause else as_reason(self.why)
 
     @property
     def is_for_semaphore(self) -> bool:
@@ -81,7 +88,7 @@ class Recalls:
         before = self._last.pop((pid, start_ticks), None)
         least_s = SEMAPHORE_REST_S if order.can_move_again else REST_S
         rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
-        self._last[pid, start_ticks] = _Recall(order.why, now, rest_s)
+        self._last[pid, start_ticks] = _Recall(order.reason, now, rest_s)
         if len(self._last) > REMEMBERED:
             del self._last[next(iter(self._last))]
 
@@ -95,7 +102,7 @@ class Recalls:
             rest_s = before.rest_s  # runs that were away together are one mistake
         elif before is not None and now < before.until + LONGEST_REST_S:
             rest_s = min(2 * before.rest_s, LONGEST_REST_S)
-        self._programs[program] = _Recall(order.why, now, rest_s)
+        self._programs[program] = _Recall(order.reason, now, rest_s)
         if len(self._programs) > REMEMBERED:
             del self._programs[next(iter(self._programs))]
 
@@ -103,11 +110,12 @@ class Recalls:
         """Why the balancer may not move the process yet; empty when it may."""
         own, other = self._last.get((pid, start_ticks)), self._programs.get(program)
         if own is not None and now < own.until:
-            return f"it was brought home and stays for {own.until - now:.0f} s more"
+            return NotMoved.RECALLED(rest_s=round(own.until - now))
         if other is not None and now < other.until:
-            return (
+            return reworded(
+                other.why,
                 f"a run of the same program was brought home {now - other.at:.0f} s ago because {other.why}, so its"
-                f" user's other runs stay for {other.until - now:.0f} s more"
+                f" user's other runs stay for {other.until - now:.0f} s more",
             )
         return ""
 

@@ -25,6 +25,7 @@ from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import CatchLoads, CatchPrograms, CatchRules
 from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
+from omprotocol.reason import reworded
 
 _ALL_BLOCKED: Final = "fffffffffffbfeff"  # but SIGKILL and SIGSTOP
 
@@ -116,7 +117,7 @@ def check_after_exec(caller: ExecCaller, path: str, wanted: CatchPrograms) -> Ex
 def rule_against(pid: int, rules: CatchRules, lists: Selection) -> str:
     """The lock or exemption that keeps a running process at home; empty if there is none.  Raises OSError."""
     if allowed_nodes(pid, rules) == frozenset():
-        return f"{LOCKED}, or its settings allow no other node"
+        return reworded(LOCKED, f"{LOCKED}, or its settings allow no other node")
     command = read_stat_line(pid)[0].decode(errors="replace")
     return _exempt(_caller(pid, status_fields(pid)), command, program_names(pid, command), lists)
 

@@ -18,10 +18,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from balancer.reasons import StartsHere
 from balancer.starts.admission import HOME, Admission, StartTicket
 from balancer.starts.lifetimes import Executable
 from balancer.starts.memory_needs import UNKNOWN_BYTES
-from balancer.starts.slots import NEWLY_CROWDED, OLD_LOADS, Slots, slowness_of
+from balancer.starts.slots import Slots, slowness_of
 from migrated.catch.compilations import runs_compilation, source_bytes
 from migrated.catch.describe import describe
 from migrated.catch.exec_events import ExecEvent, ExecEvents, ProgramFile
@@ -223,11 +224,11 @@ class Catcher:
         """`ticket` is None for an exec that was not considered."""
         now = time.monotonic()
         if ticket is None:
-            return self._slots.why_at_home(now) or NEWLY_CROWDED
+            return self._slots.why_at_home(now) or StartsHere.NEWLY_CROWDED()
         if ticket.had_no_link:
-            return NotPlaced.START_NO_LINK.sentence
+            return NotPlaced.START_NO_LINK()
         why = self._slots.why_at_home(now, ticket.allowed, ticket.need_bytes)
-        return why or ("" if self._may_place(now) else OLD_LOADS)
+        return why or ("" if self._may_place(now) else StartsHere.OLD_LOADS())
 
     def _runs_placeable(self, pid: int) -> bool:
         return executable_of(pid).learned_as in self._wanted.programs and self._home.is_ours(pid)

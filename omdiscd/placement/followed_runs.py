@@ -19,6 +19,7 @@ from omdiscd.io.program_keys import program_label
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.messages import FollowedStay
 from omprotocol.job_stays import JobStay
+from omprotocol.reason import as_reason
 
 _STARTING_MAX: Final = 1024
 
@@ -47,8 +48,8 @@ class FollowedRuns:
         """Take a stay of the timeline, of which only the starts at home count."""
         if stay.how == "started" and stay.ended is None and (start := self._start_of(stay.pid, 0, stay.began)):
             with contextlib.suppress(OSError):  # it has ended
-                start.why = self.rule_against(stay.pid)
-            start.why_no_host = self._why_no_host.pop(stay.pid, "")
+                start.why = as_reason(self.rule_against(stay.pid)).to_wire()
+            start.why_no_host = as_reason(self._why_no_host.pop(stay.pid, "")).to_wire()
             self._report(start)
 
     def admitted(self, pid: int, node: int) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from balancer.reasons import DOCTOR
 from balancer.starts.lifetimes import Lifetimes
 from migrated.core.reasons.placing import NotPlaced
 from omdiscd.admin import process_facts
@@ -44,7 +45,7 @@ class StartHistory:
     def add(self, event: StartEvent) -> StartEvent:
         """Remember an event, and return it completed: the catcher knows that there is no link, but not why."""
         if event.code == NotPlaced.START_NO_LINK.code and (failed := self._failed_links.get(event.uid)):
-            event = msgspec.structs.replace(event, why=next(reversed(failed.values())), advice="")
+            event = msgspec.structs.replace(event, why=next(reversed(failed.values())), advice=DOCTOR)
         self._events.append(event)
         self._placed += event.what == "placed"
         return event

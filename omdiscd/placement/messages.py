@@ -12,6 +12,7 @@ from migrated.catch.description import JobOwner
 from migrated.catch.exec_events import ProgramFile
 from omdiscd.balancing.automatic import NO_LISTS, Selection
 from omprotocol.job_stays import JobStay
+from omprotocol.reason import Reason
 
 
 class CatchPrograms(msgspec.Struct, tag=True):
@@ -107,6 +108,12 @@ class StartEvent(msgspec.Struct, array_like=True):
     code: str = ""
     uid: int = -1
     advice: str = ""
+    details: dict[str, int | str] = {}
+
+    @property
+    def reason(self) -> Reason:
+        """`why` with its code, details and advice."""
+        return Reason(self.why, self.code, self.details, advice=self.advice)
 
 
 class FollowedStay(msgspec.Struct, array_like=True):
@@ -114,13 +121,14 @@ class FollowedStay(msgspec.Struct, array_like=True):
 
     `stay.program` is a `program_label`.  An end has only `stay`.
     `why`: the rule that keeps this process at home, if any.  `why_no_host`: the result of `Slots.why_at_home`.
+    Both are in the form of `Reason.to_wire`.
     """
 
     stay: JobStay
     commands: list[int] = []
     program: Executable = Executable("")
-    why: str = ""
-    why_no_host: str = ""
+    why: dict[str, object] = {}
+    why_no_host: dict[str, object] = {}
 
 
 class CatchReport(msgspec.Struct, tag=True):

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from balancer.events import ProcessSample
 from balancer.facts import PeerFacts
+from balancer.reasons import StartsHere
 from balancer.speed import relative_speed
 from balancer.starts.admission import placers_for
 from balancer.starts.lifetimes import PROGRAMS_MAX, Executable, Lifetimes
@@ -142,7 +143,7 @@ class PlacementService:
     def why_not_placed(self, uid: int, program: Executable) -> str:
         """Why no run of this user's program is started on another node now; empty if nothing is known against it."""
         if not self._form.place_at_exec:
-            return "place_at_exec is off in openmosix.toml"
+            return StartsHere.PLACEMENT_OFF()
         rest = self._lifetimes.rest_of(uid, program, now := time.monotonic())
         return self._why_none_is_placed(now) or (rest.why if rest else "")
 
@@ -243,9 +244,9 @@ class PlacementService:
     def _why_off(self) -> str:
         settings = self._core.settings
         if self._has_too_many_rules:
-            return f"more than {RULES_MAX} processes have settings of their own"
+            return StartsHere.TOO_MANY_RULES(count=RULES_MAX)
         if settings.stay or settings.lstay or self._admin.settings.stopped or settings.policy == "none":
-            return "the balancer moves no process of this node"
+            return StartsHere.NOTHING_LEAVES()
         return self._catcher.problem
 
     def _hosts(self, now: float) -> list[NodeSize]:
@@ -366,7 +367,7 @@ class PlacementService:
         return self._history.explain(pid, self._why_none_is_placed(now), now)
 
     def _why_none_is_placed(self, now: float) -> str:
-        return self._why_off() or ("" if self._hosts(now) else "no other node accepts programs")
+        return self._why_off() or ("" if self._hosts(now) else StartsHere.NO_HOSTS_NOW())
 
 
 def _files_of(paths: set[str]) -> list[ProgramFile]:

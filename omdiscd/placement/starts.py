@@ -144,7 +144,9 @@ class Starts:
         if reason.code in _OF_THE_HOST:
             self._slots.failed(attempt.node, time.monotonic())
         elif reason.code not in _OF_THE_MOMENT:
-            self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "refused", reason.sentence))
+            self._add_run(
+                attempt, PlacedRun(attempt.uid, attempt.program, "refused", reason.sentence, cause=reason.to_wire())
+            )
         self._add_event(attempt, "stayed", reason)
 
     def heard(self, placer: PlacerEnd, message: FromPlacer | None) -> None:
@@ -185,7 +187,9 @@ class Starts:
         self._watch.returned(attempt.pid)
         self.stays(attempt, None)
         if reason and reason.code != HOST_LOST.code:
-            self._add_run(attempt, PlacedRun(attempt.uid, attempt.program, "recalled", reason.sentence))
+            self._add_run(
+                attempt, PlacedRun(attempt.uid, attempt.program, "recalled", reason.sentence, cause=reason.to_wire())
+            )
         self._add_event(attempt, "came home", reason)
 
     def _reconcile(self, placer: PlacerEnd, jobs: dict[int, int]) -> None:
@@ -213,7 +217,9 @@ class Starts:
 
     def _add_event(self, attempt: ProgramAttempt, what: Literal["placed", "stayed", "came home"], why: Reason) -> None:
         facts = attempt.program.path, why.sentence, attempt.is_ordered, why.code, attempt.uid, why.advice
-        self._report.events.append(StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts))
+        self._report.events.append(
+            StartEvent(time.monotonic(), attempt.pid, attempt.node, what, *facts, dict(why.details))
+        )
         self._report_soon(is_urgent=attempt.is_ordered)
 
     def _add_followed(self, news: FollowedStay) -> None:

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from balancer.reasons import StartsHere
 from bench.scorecard.report import ALONE, LIMIT, OURS, Score, Scorecard, ScoredRun, main_cause, plot, resume, table
-from omdiscd.following.advice import NOT_LEARNED
 
 
 def score(name: str, ours: ScoredRun) -> Score:
@@ -40,7 +40,10 @@ def test_the_main_cause_is_that_of_the_workers() -> None:
         listed = [{"what": "stayed", "why": why, "runs": runs} for why, runs in causes.items()]
         return {"runs": sum(causes.values()), "cpu_s": {"0": cpu_s}, "causes": listed}
 
-    assert main_cause([program(1, {"a device": 50}), program(30, {NOT_LEARNED: 3, "a lock": 1})]) == "stayed: a lock"
+    assert (
+        main_cause([program(1, {"a device": 50}), program(30, {StartsHere.NOT_LEARNED(): 3, "a lock": 1})])
+        == "stayed: a lock"
+    )
 
 
 def test_it_resumes_only_under_the_same_conditions(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from migrated.core.reasons.catalog import Catalog
+from omprotocol.catalog import Catalog
 from omprotocol.errors import MosixError
 from omprotocol.reason import Reason
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from migrated.core.reasons.catalog import Catalog
+from omprotocol.catalog import Catalog
 
 
 @enum.unique

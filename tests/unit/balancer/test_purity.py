@@ -1,4 +1,4 @@
-"""The balancer is pure: no I/O, no clock, no randomness of its own, no import of a sibling package but one table."""
+"""The balancer is pure: no I/O, no clock, no randomness of its own, and only pure modules of a sibling package."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ ALLOWED = {
     "__future__",
     "bisect",
     "collections",
+    "enum",
     "functools",
     "heapq",
     "math",
     "msgspec",
-    "omprotocol.known_programs",  # tests/test_architecture.py checks that it is pure too
+    "omprotocol.catalog",  # tests/test_architecture.py checks that these are pure too
+    "omprotocol.known_programs",
+    "omprotocol.reason",
     "operator",
     "re",
     "struct",
