@@ -295,10 +295,9 @@ class _Returning(ReturnSide):
         """The substitutes have been restored like any other memory: replace them."""
         for pid, main in restore.held.items() if self._side.semaphores else ():
             for address, number in substitutes_of(pid).items():
-                deputy, semaphore = self.home.deputies.get(pid), self._side.semaphores.get(number)
-                if deputy is None or semaphore is None:
-                    raise InPlaceRestoreFailed(pid, "a process that was forked away uses a semaphore of home")
-                fd = inject_descriptor(main, pid, deputy, semaphore.fd)
+                if (semaphore := self._side.semaphores.get(number)) is None:
+                    raise InPlaceRestoreFailed(pid, "it has overwritten a semaphore of home")
+                fd = inject_descriptor(main, pid, restore.deputies[pid], semaphore.fd)
                 try:
                     map_at(main, address, 0, fd)
                 finally:
