@@ -30,9 +30,9 @@ BY_ARGUMENT: Final = {
 POLLS: Final = numbers_of("poll ppoll")
 SELECTS: Final = numbers_of("select pselect6")
 CLOSE_RANGE, SENDMSG, SENDMMSG = numbers_of("close_range sendmsg sendmmsg")
-MAY_USE_ANY: Final = numbers_of(
-    "execve execveat io_submit io_uring_setup io_uring_enter io_uring_register bpf perf_event_open"
-)
-"""These count as a use of every descriptor.  An exec closes some, and hands the others to a new program."""
-INDIRECT: Final = (*POLLS, *SELECTS, CLOSE_RANGE, SENDMSG, SENDMMSG, *MAY_USE_ANY)
+CLOSE, DUP2, DUP3 = numbers_of("close dup2 dup3")
+EXECS: Final = numbers_of("execve execveat")
+MAY_USE_ANY: Final = numbers_of("io_submit io_uring_setup io_uring_enter io_uring_register bpf perf_event_open")
+"""These count as a use of every descriptor."""
+INDIRECT: Final = (*POLLS, *SELECTS, CLOSE_RANGE, SENDMSG, SENDMMSG, *EXECS, *MAY_USE_ANY)
 """The calls of which a filter cannot tell which descriptors they use."""

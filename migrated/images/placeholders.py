@@ -12,10 +12,12 @@ from migrated.images.messages import FdinfoEntry, FdType, FileEntry
 _NO_OWNER = dict.fromkeys(("uid", "euid", "signum", "pid_type", "pid"), 0)
 
 
-def with_placeholders(images: dict[str, bytes], flags: Mapping[int, Mapping[int, int]]) -> dict[str, bytes]:
+def with_placeholders(
+    images: dict[str, bytes], flags: Mapping[int, Mapping[int, int]], count: int = 0
+) -> dict[str, bytes]:
     """The images with more descriptors.  `flags`: PID -> number -> open(2) flags, of which only O_CLOEXEC counts.
 
-    Raises ValueError, KeyError.
+    `count`: that of each eventfd.  Raises ValueError, KeyError.
     """
     images = dict(images)
     file_id = max(entry.id for entry in decode(FILES, images[FILES]))
@@ -24,7 +26,7 @@ def with_placeholders(images: dict[str, bytes], flags: Mapping[int, Mapping[int,
         table = f"fdinfo-{decode_first(ids, images[ids]).files_id}.img"
         for fd, its_flags in by_number.items():
             file_id += 1
-            eventfd = {"id": file_id, "flags": os.O_RDWR, "fown": _NO_OWNER, "counter": 0}
+            eventfd = {"id": file_id, "flags": os.O_RDWR, "fown": _NO_OWNER, "counter": count}
             images[FILES] += frame(FileEntry(type=FdType.EVENTFD, id=file_id, efd=eventfd))
             fd_flags = fcntl.FD_CLOEXEC if its_flags & os.O_CLOEXEC else 0
             images[table] += frame(FdinfoEntry(id=file_id, flags=fd_flags, type=FdType.EVENTFD, fd=fd))

@@ -46,14 +46,18 @@ def test_a_worker_that_uses_none_stays_away_and_takes_nothing_from_its_parent(ho
         ("os.eventfd_read(counter)", "5"),
         ("(poll := select.poll()).register(counter, 1); len(poll.poll(0))", "1"),
         ("select.select([counter], [], [], 0)[0] == [counter]", "True"),
-        ("subprocess.getoutput('echo started')", "started"),
+        slow(
+            "subprocess.call(['python3', '-ISc', f'import os; os._exit(os.eventfd_read({counter}))'], "
+            "pass_fds=[counter])",
+            "5",
+        ),
+        ("subprocess.getoutput(f'exec {counter}< /dev/null; echo handler | cat')", "handler"),
         ("os.wait()[1] >> 8 if os.fork() else os._exit(os.eventfd_read(counter))", "5"),
         slow("(own := select.epoll()).register(counter, 1); len(own.poll(0))", "1"),
         slow("loop.modify(shared, select.EPOLLOUT); len(loop.poll(0))", "1"),
         slow("os.major(os.fstat(device).st_rdev)", "10"),
         slow("libc.timerfd_gettime(timer, times := (ctypes.c_long * 4)()); times[0]", "7"),
-        slow("os.dup2(0, counter) == counter", "True"),
-        slow("os.closerange(counter, counter + 2)", "None"),
+        ("os.dup2(os.open('/dev/zero', 0), counter); sum(len(os.read(counter, 1)) for _ in range(99999))", "99999"),
         slow(
             "a, b = socket.socketpair(); socket.send_fds(a, [b'x'], [counter]); "
             "os.eventfd_read(*socket.recv_fds(b, 1, 1)[1])",
@@ -66,6 +70,48 @@ def test_a_use_takes_place_at_home(home: Node, use: str, result: str) -> None:
         assert not job.move("2")
         assert job.ask(use) == result
         assert not job.is_away
+
+
+def test_a_worker_closes_them_away_and_comes_home_with_other_files_at_their_numbers(home: Node) -> None:
+    with family(home, "tcp", f"{EVENT_LOOP}; peer.send(b'data')") as job:
+        identity = job.ask("os.stat('/etc/passwd')[1:3]")
+        assert not job.move("2")
+        assert job.ask("subprocess.check_output(['echo', '42'], preexec_fn=os.setsid)") == r"b'42\n'"
+        assert job.ask("subprocess.getoutput('echo started')") == "started"
+        job.ask("os.dup2(os.eventfd(7), counter); os.dup2(libc.epoll_create1(0), loop.fileno()); shared.close()")
+        assert job.ask("os.fstat(os.dup2(os.open('/etc/passwd', 0), timer))[1:3]") == identity
+        assert job.is_away
+        assert not job.move("3")
+        job.ask("a, b = os.pipe(); os.fork() or (os.read(a, 1), os._exit(os.major(os.fstat(device).st_rdev)))")
+        job.ask("os.closerange(device, device + 1)")
+        assert job.is_away
+        assert job.ask("os.write(b, b'x'); os.wait()[1] >> 8") == "10"
+        assert not job.is_away
+        assert job.ask("os.eventfd_read(counter), loop.poll(0), libc.close(device)") == "(7, [], -1)"
+        job.leave()
+        assert job.ask("len(loop.poll(0)), os.eventfd_read(counter)") == "(1, 5)"
+
+
+def test_the_peer_sees_the_end_when_a_worker_that_is_away_closes_last(home: Node) -> None:
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as parent:
+        ask(parent, "import multiprocessing; ours, peer = socket.socketpair(); (loop := select.epoll()).register(ours)")
+        worker = ask(
+            parent, "loop.register(peer); (pool := multiprocessing.get_context('fork').Pool(1)).apply(os.getpid)"
+        )
+        home.run(["migrate", worker, "2"])
+        assert ask(parent, "os.close(fd := ours.detach()); select.select([peer], [], [], 0)[0]") == "[]"
+        assert ask(parent, "pool.apply(os.close, [fd]); peer.recv(1)") == "b''"
+        assert ask(parent, f"pool.apply(eval, [{IS_AWAY!r}]), pool.terminate()") == "(True, None)"
+
+
+def test_a_child_of_a_pools_worker_comes_home_with_the_semaphores(home: Node) -> None:
+    task = "os.wait()[1] >> 8 if os.fork() else os._exit((os.eventfd_read(counter), done.release())[0])"
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as parent:
+        ask(parent, "import builtins, multiprocessing; forks = multiprocessing.get_context('fork'); 0")
+        ask(parent, "builtins.counter, builtins.done = os.eventfd(5), forks.Semaphore(0); 0")
+        home.run(["migrate", ask(parent, "(pool := forks.Pool(1)).apply(os.getpid)"), "2"])
+        assert ask(parent, f"pool.apply(eval, [{task!r}]), done.get_value()") == "(5, 1)"
+        assert ask(parent, f"pool.apply(eval, [{IS_AWAY!r}]), pool.terminate()") == "(False, None)"
 
 
 @pytest.mark.slow

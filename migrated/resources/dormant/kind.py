@@ -1,7 +1,7 @@
 """The resource kind for dormant descriptors, which `migrated.survey.dormant` chooses.
 
 They stay in the deputies, and neither CRIU nor the other kinds see them.  The body has placeholders at their numbers.
-It is restored in place before any call that uses or closes a placeholder, so these numbers are never reused away.
+It is restored in place before any call that uses a placeholder.  Closing one is no use.
 """
 
 from __future__ import annotations

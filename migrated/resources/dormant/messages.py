@@ -1,12 +1,23 @@
-"""What home tells a host about dormant descriptors."""
+"""What the shims tell each other about dormant descriptors."""
 
 from __future__ import annotations
 
-from migrated.wire.messages import Prepare, Section
+from migrated.wire.messages import Message, Prepare, Section
 
 
 class DormantNumbers(Section):
-    """The numbers at which every process of the tree has a placeholder."""
+    """The numbers at which the tree had placeholders when it left home.
+
+    `dormant_mark`: the count of these eventfds, which tells them from later files with the same numbers.  A home shim
+    of 0404d459 sets none, and needs the tree back before a placeholder is closed.
+    """
 
     carriers = (Prepare,)
     dormant: list[int] = []
+    dormant_mark: int = 0
+
+
+class DormantClosed(Message, tag="DormantClosed"):
+    """From the host: no process of the tree has these placeholders any more."""
+
+    numbers: list[int]
