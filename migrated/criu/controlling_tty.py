@@ -15,6 +15,7 @@ import struct
 import termios
 
 from migrated.probe.maps import maps_lines
+from migrated.ptrace.protected_pages import write_protected
 
 _SETSID = re.compile(rb"\xb8\x70\0\0\0\x0f\x05\x48\x3d\x01\xf0\xff\xff\x73\x01\xc3\x48\x8b\x0d.{13}\xc3", re.DOTALL)
 """glibc's setsid: the system call, and 17 bytes that set errno, which CRIU does not need."""
@@ -27,10 +28,10 @@ def patch_setsid(worker: int, terminal_fd: int) -> None:
     The worker must have that descriptor open, and be waiting in a notification.  Raises OSError.
     """
     code = [line for line in maps_lines(worker, "/libc") if line.permissions == "r-xp" and _LIBRARY.search(line.name)]
-    with open(f"/proc/{worker}/mem", "r+b", buffering=0) as memory:
+    with open(f"/proc/{worker}/mem", "rb", buffering=0) as memory:
         for start, end in (line.bounds for line in code):
             if found := _SETSID.search(os.pread(memory.fileno(), end - start, start)):
-                os.pwrite(memory.fileno(), _code(terminal_fd), start + found.start())
+                write_protected(worker, start + found.start(), _code(terminal_fd))
                 return
     raise OSError(errno.ENOEXEC, "with this C library its children would lose their terminal")
 

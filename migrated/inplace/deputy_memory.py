@@ -25,6 +25,7 @@ from migrated.memory.pages import extents, is_plain
 from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.stream import RECORD_BYTES, StreamBroken, batches
 from migrated.probe.maps import heap_start, read_layout
+from migrated.ptrace.protected_pages import TracingThread
 from migrated.ptrace.tracee import InjectedCallFailed, Tracee
 from migrated.wire.memory_messages import Area
 from omprotocol.errors import MosixError
@@ -140,7 +141,8 @@ class DeputyMemory:
         self._allowed[pid] = runs
         if (earlier := self._opened.pop(pid, None)) is not None:
             earlier.close()  # the deputy may have called execve(2) since
-        self._opened[pid] = ProcessMemory(pid, keeps_sharing=True, may_exec=not is_held)
+        tracer = TracingThread() if is_held else None
+        self._opened[pid] = ProcessMemory(pid, keeps_sharing=True, may_exec=not is_held, tracer=tracer)
 
 
 def _equal_pages(start: int, present: bytearray, wanted: memoryview) -> list[Run]:
@@ -170,6 +172,7 @@ def _map_areas(main: Tracee, deputy: Deputy, areas: Sequence[Area], inherited: S
                 flags = _FIXED_PRIVATE_ANONYMOUS | (_MAP_NORESERVE if NO_RESERVE in area.flags else 0)
                 for part in without([run], anonymous) if within([run], inherited) else [run]:
                     main.call(Call.MMAP, *part, _READ_WRITE, flags, WORD, 0)
+            main.call(Call.MPROTECT, *run, _READ_WRITE)  # nobody traces the deputy during the rounds
             mapped.append(area)
             if HUGE_PAGES in area.flags:
                 main.call(Call.MADVISE, *run, _MADV_HUGEPAGE)

@@ -106,6 +106,11 @@ class Feature(enum.Enum):
     Without it at home, no program is placed, a process with a shared mapping of a file is refused or recalled, and one
     that holds a write lock on a part of a file cannot be restored in place.
     """
+    UNTRACED_ACCESS = "untraced-access"
+    """CONFIG_PROC_MEM_ALWAYS_FORCE, the default before 7.1: /proc/PID/mem ignores page protections for any thread.
+
+    Without it, an arriving guest gets its protected pages only when CRIU has detached, and stays frozen until then.
+    """
 
 
 class FuseFeature(enum.Enum):
@@ -169,7 +174,7 @@ def _probed(feature: Feature) -> bool:
     try:
         return _PROBES[feature]()
     except OSError as error:
-        if error.errno in (errno.EINVAL, errno.ENOTTY, errno.ENOPROTOOPT):
+        if error.errno in (errno.EINVAL, errno.ENOTTY, errno.ENOPROTOOPT, errno.EIO):
             return False
         raise
 
@@ -224,6 +229,14 @@ def _soft_dirty() -> bool:
         return bool(int.from_bytes(os.pread(pagemap.fileno(), 8, 8 * number), "little") & _PAGE_IS_SOFT_DIRTY)
 
 
+def _untraced_access() -> bool:
+    with mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE) as page, open("/proc/self/mem", "r+b", buffering=0) as memory:
+        address = ctypes.addressof(ctypes.c_char.from_buffer(page))
+        if libc.mprotect(ctypes.c_void_p(address), ctypes.c_size_t(mmap.PAGESIZE), mmap.PROT_READ) < 0:
+            raise OSError(ctypes.get_errno(), "mprotect failed")
+        return os.pwrite(memory.fileno(), b"\0", address) == 1
+
+
 def _timer_restore_ids() -> bool:
     return bool(libc.prctl(PR_TIMER_CREATE_RESTORE_IDS, _RESTORE_IDS_GET, 0, 0, 0) >= 0)
 
@@ -245,6 +258,7 @@ _PROBES: Final[dict[Feature, Callable[[], bool]]] = {
     Feature.GUARD_REGION_SCAN: functools.partial(_pagemap_scan, PAGE_IS_GUARD),
     Feature.TIMER_RESTORE_IDS: _timer_restore_ids,
     Feature.SOCKET_PASSRIGHTS: _socket_passrights,
+    Feature.UNTRACED_ACCESS: _untraced_access,
 }
 
 

@@ -26,6 +26,7 @@ from migrated.memory.sharing import find_sharing
 from migrated.memory.stream import PageStream, Part, StreamBroken
 from migrated.probe.maps import read_layout
 from migrated.probe.status import read_facts
+from migrated.ptrace.protected_pages import TracingThread
 from omprotocol.timeouts import scaled
 
 LAST_PASS: Final = "last pass"
@@ -86,6 +87,8 @@ class LastPass:
     async def sending(self, address: str, port: int, secret: str) -> AsyncIterator[None]:
         """Send in the background while the context is open.  The receiver reports any error after `connected`."""
 
+        tracer = TracingThread()
+
         def send() -> None:
             if not any(self._early.values()):
                 self._rest.result()  # do not connect before there is something to send
@@ -96,7 +99,7 @@ class LastPass:
                 return
             self._connect_error.set_result(None)
             with contextlib.ExitStack() as opened:
-                stream.send(self._parts(opened))
+                stream.send(self._parts(opened, tracer))
             stream.finish()
 
         with PageStream(secret, LAST_PASS) as stream:
@@ -167,10 +170,10 @@ class LastPass:
                 refer_to_parent(images, name, runs)
         return shared, owned
 
-    def _parts(self, opened: contextlib.ExitStack) -> Iterator[Part]:
+    def _parts(self, opened: contextlib.ExitStack, tracer: TracingThread) -> Iterator[Part]:
         def memory(name: int, pid: int) -> ProcessMemory:
             keeps_sharing = name == SNAPSHOT or bool(self._precopy.inherited.get(name))
-            return opened.enter_context(ProcessMemory(pid, keeps_sharing=keeps_sharing))
+            return opened.enter_context(ProcessMemory(pid, keeps_sharing=keeps_sharing, tracer=tracer))
 
         for name, runs in self._early.items():
             yield Part(name, memory(name, self._pids[name]), runs, skips_zeros=True)

@@ -22,11 +22,13 @@ import msgspec
 from migrated.core.page_runs import Extent, Run, union
 from migrated.images.pagemap import ParentSnapshot
 from migrated.linux.fork_child import Child
+from migrated.memory.deferred_writes import DeferredWrites
 from migrated.memory.last_pass import LAST_PASS, PLAN_IMAGE, SNAPSHOT, MemoryPlan
 from migrated.memory.process_vm import ProcessMemory
 from migrated.memory.rounds import ROUNDS, ROUNDS_STALL_S
 from migrated.memory.staging import Staging, contents, release
 from migrated.memory.stream import PageStream, ReadSibling, StreamBroken
+from migrated.ptrace.protected_pages import WriteMemory
 from omprotocol.errors import MosixError
 
 _POLL_S = 0.002
@@ -49,6 +51,9 @@ class Memory:
     """A released name.  No copy runs before it has all its pages."""
     streamed_bytes = 0
     """After `received`, what the last pass has carried."""
+
+    def defer_to(self, deferred: DeferredWrites) -> None:
+        """Leave to `deferred` the writes that only a tracer may make.  CRIU traces the copy until it is released."""
 
     def begin(self, timeout_s: float) -> None:
         """Start to receive; the source must begin to send within `timeout_s`.
@@ -110,6 +115,10 @@ class StreamedMemory(Memory):
             stream.accept(self._listener)
             stream.receive(self._staging, read_sibling)
 
+    def defer_to(self, deferred: DeferredWrites) -> None:
+        """This holds for the last pass and for the pages from the rounds."""
+        self._sink.defer = deferred.add
+
     def begin(self, timeout_s: float) -> None:
         """Start the receiving threads."""
 
@@ -155,7 +164,7 @@ class StreamedMemory(Memory):
 
         def write(number: int) -> None:
             for name, all_steps in steps.items():
-                with ProcessMemory(pids[name]) as memory:
+                with ProcessMemory(pids[name], defer=self._sink.defer) as memory:
                     _move(all_steps[number::writers], memory.write)
 
         writing = [self._use_staging(partial(write, number)) for number in range(writers)]
@@ -186,6 +195,7 @@ class _LastPassSink:
     def __init__(self) -> None:
         self.targets: Future[Mapping[int, int]] = Future()
         self.snapshot: Future[ParentSnapshot | None] = Future()
+        self.defer: WriteMemory | None = None
         self._opened: dict[int, ProcessMemory] = {}
         self._lock = threading.Lock()
 
@@ -213,7 +223,7 @@ class _LastPassSink:
         pids = self.targets.result()
         with self._lock:
             if name in pids and name not in self._opened:
-                self._opened[name] = ProcessMemory(pids[name])
+                self._opened[name] = ProcessMemory(pids[name], defer=self.defer)
             return self._opened.get(name)
 
 

@@ -23,7 +23,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 from migrated.core.errors import ProcessGone
 from migrated.core.watched_threads import GROUP_STOPPED, WATCHED
@@ -49,6 +49,7 @@ _IGNORED_BY_DEFAULT: Final = sum(
 _FAULTS: Final = (signal.SIGSEGV, signal.SIGBUS)  # frequent with some garbage collectors
 _RETRY_S: Final = 0.2
 """How often a waiting thread repeats its instruction.  It takes its signals in between."""
+_Result = TypeVar("_Result")
 
 
 class TracerOwner:
@@ -246,10 +247,10 @@ class SigillTracer:
     def has(self, tid: int) -> bool:
         return tid in self._threads
 
-    def run(self, work: Callable[[], int]) -> int:
+    def run(self, work: Callable[[], _Result]) -> _Result:
         if threading.get_ident() == self._thread_id:
             return work()
-        result: Future[int] = Future()
+        result: Future[_Result] = Future()
 
         def fill() -> None:
             try:

@@ -19,7 +19,7 @@ import struct
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from migrated.core import xsave
 from migrated.core.errors import ProcessGone
@@ -61,6 +61,7 @@ SYSCALL_INSTRUCTION = b"\x0f\x05"
 # A stopped thread performs an injected call at once; what takes longer is a hung file system.
 CALL_TIMEOUT_S = scaled(20.0)
 _REAP_TIMEOUT_S = scaled(2.0)
+_Result = TypeVar("_Result")
 
 
 class ThreadLender(Protocol):
@@ -69,7 +70,7 @@ class ThreadLender(Protocol):
     def has(self, tid: int) -> bool:
         """Whether it traces the thread."""
 
-    def run(self, work: Callable[[], int]) -> int:
+    def run(self, work: Callable[[], _Result]) -> _Result:
         """Call `work` in the tracing thread, from any thread.  The remaining methods must be called in this way."""
 
     def catch_up(self) -> int:
@@ -314,7 +315,7 @@ class Tracee:
     def read(self, address: int, size: int) -> bytes:
         """Read memory, whatever its protection. Raises OSError where nothing is mapped."""
         try:
-            return os.pread(self._open_memory(), size, address)
+            return self._in_tracing_thread(partial(os.pread, self._open_memory(), size, address))
         except OSError as error:
             raise self._with_address(error, address, size) from error
 
@@ -323,12 +324,16 @@ class Tracee:
         done = 0
         while done < len(data):
             try:
-                count = os.pwrite(self._open_memory(), data[done:], address + done)
+                count = self._in_tracing_thread(partial(os.pwrite, self._open_memory(), data[done:], address + done))
             except OSError as error:
                 raise self._with_address(error, address + done, len(data) - done) from error
             if count == 0:
                 raise ProcessGone(self.tid)  # a write to a dead process returns 0, not an error
             done += count
+
+    def _in_tracing_thread(self, access: Callable[[], _Result]) -> _Result:
+        """Call `access` in the only thread that may ignore page protections on any kernel."""
+        return _lender.run(access) if _lender is not None and _lender.has(self.tid) else access()
 
     def _with_address(self, error: OSError, address: int, size: int) -> OSError:
         return OSError(error.errno, f"{error.strerror} at {address:#x}, {size} bytes of {self.tid}")

@@ -15,6 +15,7 @@ from migrated.core.errors import ProcessGone
 from migrated.core.vdso_image import CLOCK_GETRES, CLOCK_GETRES_BY_SYSCALL, MARK_BYTES, entry_points, proxied_addresses
 from migrated.probe.maps import VDSO, VVAR, Mapping, read_layout, vdso_of, without
 from migrated.probe.status import auxv_value
+from migrated.ptrace.protected_pages import WriteMemory, write_protected
 from migrated.ptrace.tracee import Tracee
 
 _AT_SYSINFO_EHDR: Final = 33
@@ -47,12 +48,11 @@ def without_proxy(pid: int, mappings: list[Mapping]) -> list[Mapping]:
     return sorted([*others, *proxy], key=lambda one: one.start)
 
 
-def complete_proxy(pid: int) -> None:
+def complete_proxy(pid: int, write: WriteMemory = write_protected) -> None:
     """Repair clock_getres(2) in the vdso proxy of a process that CRIU has just restored; it would return 0."""
     proxy = _proxy(pid, read_layout(pid))
     if proxy and (offset := entry_points(read_vdso(pid, proxy)).get(CLOCK_GETRES)) is not None:
-        with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
-            os.pwrite(memory.fileno(), CLOCK_GETRES_BY_SYSCALL, proxy[-1].start + offset)
+        write(pid, proxy[-1].start + offset, CLOCK_GETRES_BY_SYSCALL)
 
 
 def vdso_ranges(pid: int) -> list[Range]:

@@ -10,6 +10,9 @@ from pathlib import Path
 from migrated.linux.kernel_features import SWITCH_DIRECTORY, Feature, FuseFeature
 from omlab.node import Node
 
+_IN_OLDEST = {Feature.OPEN_PERMISSION, Feature.UNTRACED_ACCESS}
+"""As distributions build 6.1."""
+
 
 @contextlib.contextmanager
 def oldest_kernel(nodes: Iterable[Node]) -> Iterator[None]:
@@ -18,7 +21,7 @@ def oldest_kernel(nodes: Iterable[Node]) -> Iterator[None]:
     try:
         for directory in directories:
             directory.mkdir()
-            for feature in {*Feature, *FuseFeature} - {Feature.OPEN_PERMISSION}:  # distributions build 6.1 with it
+            for feature in {*Feature, *FuseFeature} - _IN_OLDEST:
                 (directory / feature.value).touch()
         yield
     finally:

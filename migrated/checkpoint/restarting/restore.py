@@ -36,6 +36,7 @@ from migrated.inplace.restore_tree import TreeRestore
 from migrated.inplace.shared_descriptions import first_holders
 from migrated.linux import syscalls
 from migrated.linux.credentials import Credentials
+from migrated.memory.deferred_writes import DeferredWrites
 from migrated.memory.process_vm import ProcessMemory
 from migrated.ptrace.capabilities import credentials_of
 from migrated.ptrace.fd_state import read_limits
@@ -128,8 +129,9 @@ def _id_taken(why: str) -> MosixError:
 def _write_pages(checkpoint: CheckpointFile, restore: TreeRestore, on_pages: Callable[[int], None]) -> None:
     """The job has all its ids by now, so the threads cannot take one."""
     deputies, written_bytes, counting = restore.deputies, 0, threading.Lock()
+    deferred = DeferredWrites()
     with contextlib.ExitStack() as opened:
-        memories = {pid: opened.enter_context(ProcessMemory(pid)) for pid in deputies}
+        memories = {pid: opened.enter_context(ProcessMemory(pid, defer=deferred.add)) for pid in deputies}
 
         def write(pid: int, address: int, data: memoryview) -> None:
             nonlocal written_bytes
@@ -142,6 +144,7 @@ def _write_pages(checkpoint: CheckpointFile, restore: TreeRestore, on_pages: Cal
                 on_pages(written_bytes := written_bytes + len(data))
 
         checkpoint.pass_pages(write, min(_THREADS_MAX, len(os.sched_getaffinity(0))))
+    deferred.complete()
 
 
 def _adopt(job: SavedJob) -> None:

@@ -2,6 +2,7 @@
 #include "conformance.h"
 #include <elf.h>
 #include <sys/auxv.h>
+#include <sys/ptrace.h>
 #include <sys/random.h>
 
 #ifndef MAP_DROPPABLE
@@ -38,6 +39,8 @@ ROW(threads_inside, "", "threads that do nothing but read clocks see no jump; a 
     } while (step(""));
 }
 
+static int stop_traced(void *unused) { return ptrace(PTRACE_TRACEME, 0, unused, unused) || kill(getpid(), SIGSTOP); }
+
 /* Make this process's vdso look like that of another kernel: its symbol table puts getcpu into the padding. */
 static void disguise_vdso(void) {
     char *image = (char *)getauxval(AT_SYSINFO_EHDR);
@@ -47,8 +50,12 @@ static void disguise_vdso(void) {
     while (table->sh_type != SHT_DYNSYM) table++;
     Elf64_Sym *symbol = (Elf64_Sym *)(image + table->sh_offset);
     while (strcmp(image + sections[table->sh_link].sh_offset + symbol->st_name, "__vdso_getcpu") != 0) symbol++;
-    int memory = open("/proc/self/mem", O_WRONLY);
-    CHECK(pwrite(memory, &padding, sizeof padding, (off_t)&symbol->st_value) == sizeof padding && close(memory) == 0);
+    /* Not every kernel lets /proc/self/mem write there. A tracer can, through a child that shares this memory. */
+    static char stack[1 << 16] __attribute__((aligned(16)));
+    int child = clone(stop_traced, stack + sizeof stack, CLONE_VM, NULL);
+    CHECK(child > 0 && waitpid(child, NULL, __WALL) == child);
+    CHECK(ptrace(PTRACE_POKEDATA, child, &symbol->st_value, padding) == 0);
+    CHECK(kill(child, SIGKILL) == 0 && waitpid(child, NULL, __WALL) == child);
 }
 
 static void use_vdso_at_every_place(void) {

@@ -23,6 +23,7 @@ from migrated.deputy.remote_calls import run_in_deputy
 from migrated.inplace.restore_process import InPlaceRestore
 from migrated.inplace.snapshot import BodySnapshot
 from migrated.probe.maps import read_status
+from migrated.ptrace.protected_pages import write_protected
 from migrated.ptrace.scratch import call_with_path
 from migrated.ptrace.tracee import Tracee
 from migrated.ptrace.write_memory import write_memory
@@ -81,8 +82,7 @@ class Job:
         if at_site:
             os.kill(self.pid, signal.SIGSTOP)  # its other thread waits in that instruction
             os.waitpid(self.pid, os.WUNTRACED)
-            with open(f"/proc/{self.pid}/mem", "r+b", buffering=0) as memory:
-                os.pwrite(memory.fileno(), at_site, self.deputy.site)
+            write_protected(self.pid, self.deputy.site, at_site)
         try:
             restore.begin()
             yield restore

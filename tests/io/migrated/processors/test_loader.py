@@ -9,6 +9,7 @@ import pytest
 
 from migrated.linux.cpuid import this_processor
 from migrated.processors.loader import enlarge_save_area, save_area_bytes
+from migrated.ptrace.protected_pages import write_protected
 
 # Shrinks the area, as if it had started on a processor with fewer registers, and then binds a symbol.
 PROGRAM = r"""
@@ -46,9 +47,9 @@ def test_lazy_binding_overruns_the_stack_unless_the_area_is_enlarged(tmp_path, i
 def test_a_loader_with_unknown_code_is_reported():
     with subprocess.Popen([sys.executable, "-c", "print(); input()"], stdin=-1, stdout=-1) as process:
         process.stdout.readline()
-        with open(f"/proc/{process.pid}/maps") as maps, open(f"/proc/{process.pid}/mem", "r+b", buffering=0) as memory:
+        with open(f"/proc/{process.pid}/maps") as maps, open(f"/proc/{process.pid}/mem", "rb", buffering=0) as memory:
             start, end = (int(word, 16) for word in re.search(r"(\w+)-(\w+) r-xp .*/ld-linux", maps.read()).groups())
             code = os.pread(memory.fileno(), end - start, start)
-            os.pwrite(memory.fileno(), code.replace(b"\xc0\x48\x2b\x25", b"\xc0\x90\x90\x90"), start)
+            write_protected(process.pid, start, code.replace(b"\xc0\x48\x2b\x25", b"\xc0\x90\x90\x90"))
         assert not enlarge_save_area(process.pid, 4096)
         process.kill()
