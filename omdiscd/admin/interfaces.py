@@ -72,6 +72,8 @@ class Usage:
     has_children: bool = False
     """True for the root of a tree, also if the others were forked on the host."""
     locks: LockUse | None = None
+    descendants: Mapping[int, tuple[float, int]] = field(default_factory=dict)
+    """For the root of a tree: the CPU seconds and resident bytes of the others, by PID."""
 
 
 class MigrationControl(Protocol):

@@ -263,8 +263,8 @@ class Migration:
             used = *status.member_uses[pid], 0.0
         else:
             return None
-        has_children = root == pid and bool(status.member_uses)
-        return Usage(*used, status.waiting, status.kept_for_s, status.outlook, has_children, status.locks)
+        others = status.member_uses if root == pid else {}
+        return Usage(*used, status.waiting, status.kept_for_s, status.outlook, bool(others), status.locks, others)
 
     async def move(
         self,
