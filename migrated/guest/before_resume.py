@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from migrated.core.x86 import Call
 from migrated.deputy.stops import stop_restored
 from migrated.guest.state import GuestState
+from migrated.memory.deferred_writes import DeferredWrites
 from migrated.probe.sched_attributes import needs_other_personality
 from migrated.probe.status import parent_of
 from migrated.probe.timed_waits import innermost_tid
@@ -22,8 +23,8 @@ def needs_adjusting(prepare: Prepare) -> bool:
     return has_stopped or needs_other_personality(prepare.jail.get("personality", 0), prepare.attributes)
 
 
-def adjust(guest: GuestState, arrival: Arrival) -> None:
-    """Inject the system calls that restore what the images lack, then let the frozen tree run.
+def adjust(guest: GuestState, arrival: Arrival, deferred: DeferredWrites) -> None:
+    """Complete the memory, inject the system calls that restore what the images lack, then let the frozen tree run.
 
     Raises MosixError, OSError, TimeoutError.
     """
@@ -31,6 +32,7 @@ def adjust(guest: GuestState, arrival: Arrival) -> None:
     held = seize_tree(guest.pids(), jail)
     threads = [tracee for tracees in held.values() for tracee in tracees]
     try:
+        deferred.complete()
         # First: any injected call would deliver the stop signal that CRIU has queued, and the parent would hear of it.
         for pid, one in attributes.items():
             if one.is_stopped and not arrival.is_confined and arrival.host_pids.get(pid) in held:

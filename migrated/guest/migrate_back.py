@@ -47,6 +47,7 @@ from migrated.probe.status import EXIT_CODE, ProcessVanished, children_or_empty,
 from migrated.probe.thread_activity import until_asleep
 from migrated.ptrace.fd_state import find_shared
 from migrated.ptrace.process_state import encode_state
+from migrated.ptrace.protected_pages import TracingThread
 from migrated.ptrace.short_transfers import thaw_and_resume
 from migrated.resources.interface.errors import Stays
 from migrated.resources.interface.guest_side import Departure
@@ -67,6 +68,7 @@ class GuestCapture:
         """Wrap a stopped tree.  `snapshots`: by PID on this machine; `zombies`: PID in the jail -> wait status."""
         self._guest = guest
         self._snapshots = snapshots
+        self._tracer = TracingThread()
         self._zombies = zombies
 
     @classmethod
@@ -154,7 +156,7 @@ class GuestCapture:
                 kept[name] = largest(
                     within(current.held, order.held.get(name, [])), RUNS_PER_MESSAGE // len(self._snapshots)
                 )
-                memory = opened.enter_context(ProcessMemory(pid))
+                memory = opened.enter_context(ProcessMemory(pid, tracer=self._tracer))
                 plain, others = (
                     filter(is_plain, private),
                     (one for one in private if not (is_plain(one) or one.is_special)),

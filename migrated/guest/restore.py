@@ -26,10 +26,14 @@ from migrated.jail.messages import (
     MemoryMapped,
     ReleaseBody,
 )
+from migrated.linux import kernel_features
 from migrated.linux.cpuid import this_processor
+from migrated.linux.kernel_features import Feature
+from migrated.memory.deferred_writes import DeferredWrites
 from migrated.memory.receive import Memory
 from migrated.probe.same_files import check_files
 from migrated.processors.loader import enlarge_save_area, save_area_bytes
+from migrated.ptrace.protected_pages import check_tracer_access, write_protected
 from migrated.ptrace.vdso import complete_proxy
 from migrated.registry.table import RESOURCES
 from migrated.resources.interface.errors import Stays
@@ -47,10 +51,14 @@ class CriuBodyMaker(BodyMaker):
         self._guest = guest
         self._images = guest.images
         self._memory = memory
+        self._deferred = DeferredWrites()
+        self._defers = not kernel_features.has(Feature.UNTRACED_ACCESS)
+        if self._defers:
+            memory.defer_to(self._deferred)
 
     def create_sides(self, arrival: Arrival) -> list[GuestSide]:
         prepare, needs = arrival.prepare, arrival.needs
-        needs.adjusting = needs_adjusting(prepare) or prepare.is_traced
+        needs.adjusting = needs_adjusting(prepare) or prepare.is_traced or self._defers
         return [resource.guest(self._guest, arrival) for resource in RESOURCES]
 
     def start_jail(self, arrival: Arrival) -> Jail:
@@ -93,10 +101,14 @@ class CriuBodyMaker(BodyMaker):
     def check(self, arrival: Arrival) -> None:
         jail = self._guest.jail
         check_files(self._images, arrival.host_pids, self._guest.served_jail)
+        write, size_bytes = self._deferred.add if self._defers else write_protected, save_area_bytes(this_processor())
         for pid in jail.pids():
-            complete_proxy(pid)
-            if arrival.prepare.had_other_layout and not enlarge_save_area(pid, save_area_bytes(this_processor())):
+            complete_proxy(pid, write)
+            if arrival.prepare.had_other_layout and not enlarge_save_area(pid, size_bytes, write):
                 raise Stays(Why.UNKNOWN_LOADER())
+        if self._defers:  # the writes come after the commit, where they must not fail
+            self._deferred.check()
+            check_tracer_access(jail.init_pid)
 
     async def start(self, arrival: Arrival) -> None:
         guest = self._guest
@@ -105,7 +117,7 @@ class CriuBodyMaker(BodyMaker):
         if arrival.prepare.is_traced:
             guest.create_tracing(is_placed=False).attach()
         if guest.jail.spec.starts_frozen:
-            adjust(guest, arrival)
+            adjust(guest, arrival, self._deferred)
 
     async def free(self) -> None:
         self._memory.end()
