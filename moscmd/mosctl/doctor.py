@@ -14,14 +14,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from moscmd.command import print_json, printable
-from moscmd.mosctl.doctor_trials import ANSWER_S, try_move, try_placement
+from moscmd.mosctl.doctor_trials import ANSWER_S, try_checkpoint, try_move, try_placement
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 
 _LABELS = {"ok": "ok", "failed": "FAILED", "skipped": "skipped"}
 _LIMITS = {
     "a node does not take full part": ("switches", "move"),
-    "jobs of this shell may stay at home": ("shell", "placement"),
+    "jobs of this shell may stay at home": ("shell", "placement", "checkpoint"),
     "this machine cannot do everything": ("home-folders", "c-library", "notifications", "features", "time-outs"),
     "a backup or a restore can reach other nodes": ("mfs",),
 }
@@ -36,8 +36,9 @@ def doctor(node: int, as_json: bool) -> int:
     except MosixError as error:
         if error.exit_status != EXIT_NO_DAEMON and error.code not in ("unknown-verb", "timeout"):
             raise
-        answer = {"findings": [*_check_machine(), _daemon_finding(error)], "movable": []}
-    findings: list[PlainFinding] = [*answer["findings"], *_trials(answer["movable"])]
+        findings = [*_check_machine(), _daemon_finding(error)]
+    else:
+        findings = [*answer["findings"], *_trials(answer["movable"])]
     failed = sum(finding["state"] == "failed" for finding in findings)
     if as_json:
         print_json("doctor", {"ok": not failed, "findings": findings})
@@ -67,6 +68,8 @@ def _daemon_finding(error: MosixError) -> PlainFinding:
 def _trials(movable: list[dict[str, Any]]) -> Iterator[PlainFinding]:
     """Root checks the nodes.  Any other user also checks the shell from which this command was started."""
     is_user = os.geteuid() != 0
+    state, text = try_checkpoint()
+    yield {"check": "checkpoint", "state": state, "text": text, "subject": "this node"}
     for other in movable:
         state, text = try_move(other["node"])
         yield {"check": "move", "state": state, "text": text, "subject": other["subject"]}

@@ -1,7 +1,7 @@
-"""The trials of `mosctl doctor`: a child of this command is moved to another node, and another is placed there.
+"""The trials of `mosctl doctor`: children of this command are saved and restarted, moved, and placed.
 
-An ordinary user's child inherits what any job of that shell would: rights, limits, environment, directory and further
-descriptors.  So whatever keeps that shell's jobs at home also fails a trial.
+An ordinary user's child that is to leave inherits what any job of that shell would: rights, limits, environment,
+directory and further descriptors.  So whatever keeps that shell's jobs at home also fails a trial.
 """
 
 from __future__ import annotations
@@ -10,10 +10,13 @@ import contextlib
 import os
 import select
 import subprocess
+import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from typing import Any
 
+from moscmd.checkpoints.program import save
 from omprotocol.control import request
 from omprotocol.doctor_process import DOCTOR_PROCESS
 from omprotocol.errors import MosixError
@@ -29,6 +32,33 @@ _DELIBERATE_REFUSALS = ("blocked", "stopped")
 _ECHO_SCRIPT = f'printf {DOCTOR_PROCESS} >/proc/self/comm; while read -r line; do echo "$line"; done'
 _ECHO_PROGRAM = "/bin/cat"
 _EXEC_SCRIPT = f'for _ in 1 2; do read -r line; echo "$line"; done; exec {_ECHO_PROGRAM}'
+
+
+def try_checkpoint() -> tuple[str, str]:
+    """Save a shell, end it, and have it echo a line after a restart. Returns the finding's state and text."""
+    began, step = time.monotonic(), "saving it"
+    try:
+        with tempfile.TemporaryDirectory(prefix=f"{DOCTOR_PROCESS}-") as directory:
+            path = os.path.join(directory, "checkpoint")
+            with _shell(_ECHO_SCRIPT, cwd="/", env={}) as process:
+                _echo(process)
+                if reasons := request("process.get", {"pid": process.pid}, timeout_s=ANSWER_S)["cantmove"]:
+                    return "skipped", f"a test process of this shell cannot be saved: {reasons[0]}"
+                save(process.pid, path, "run")
+            step = "restarting it"
+            _restart(path)
+    except (MosixError, OSError, subprocess.TimeoutExpired) as error:
+        return "failed", f"a test process failed in {step}: {str(error).rstrip('.')}. The daemon's log may say more."
+    return "ok", f"a test process was saved and restarted in {time.monotonic() - began:.1f} s"
+
+
+def _restart(path: str) -> None:
+    command = [sys.executable, "-I", "-m", "moscmd.mosrun", "--restart", path, "--force", "--new-input"]
+    line = f"{os.urandom(8).hex()}\n"
+    done = subprocess.run(command, input=line, capture_output=True, text=True, timeout=ANSWER_S, check=False)
+    if done.returncode or done.stdout != line:
+        why = done.stderr.strip().rpartition("\n")[2] if done.returncode else "It did not echo its input."
+        raise MosixError("failed", why or f"It has ended with status {done.returncode}.")
 
 
 def try_move(node: int) -> tuple[str, str]:
@@ -81,11 +111,14 @@ def _recent_starts() -> list[dict[str, Any]] | None:
     return request("balancing.decisions", timeout_s=ANSWER_S).get("starts")
 
 
-@contextlib.contextmanager
-def _child(script: str) -> Iterator[subprocess.Popen[bytes]]:
-    options: dict[str, Any] = {"close_fds": False}
+def _child(script: str) -> contextlib.AbstractContextManager[subprocess.Popen[bytes]]:
     if os.geteuid() == 0:  # a node may refuse root's processes
-        options = {"user": NOBODY, "group": NOBODY, "extra_groups": [], "cwd": "/", "env": {}}
+        return _shell(script, user=NOBODY, group=NOBODY, extra_groups=[], cwd="/", env={})
+    return _shell(script, close_fds=False)
+
+
+@contextlib.contextmanager
+def _shell(script: str, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
     pipe = subprocess.PIPE
     with subprocess.Popen(
         ["/bin/sh", "-c", script], bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe, process_group=0, **options

@@ -87,6 +87,7 @@ def test_joining_and_the_doctor(lab: Cluster) -> None:
 
     report = first.run(["mosctl", "doctor", "2"], user="om").stdout
     assert "a test process went there and back" in report
+    assert "ok      checkpoint    a test process was saved and restarted" in report
     assert "ok      home-folders  on / (tmpfs)" in report
     assert report.endswith("All is well.\n")
 
