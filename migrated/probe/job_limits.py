@@ -56,11 +56,22 @@ def limit_reasons(pids: Collection[int], head: int) -> list[Reason]:
                 return [Why.CHILD_WITH_OTHER_LIMITS(member=pid)]
         except ProcessVanished:
             continue
+    for what, path in _common_limits(groups, own):
+        if other := _other_process(path, pids, head):
+            return [Why.SHARED_LIMIT(limit=what, group=os.path.basename(path), other=other)]
+    return []
+
+
+def common_limit(pid: int) -> tuple[str, str] | None:
+    """Kind and group of a limit that keeps the children of `pid` from leaving one by one.  Raises ProcessVanished."""
+    return next(((what, os.path.basename(path)) for what, path in _common_limits(_groups(pid), groups_of())), None)
+
+
+def _common_limits(groups: list[Group], own: list[Group]) -> Iterator[tuple[str, str]]:
     for controller, what, limit_in in (("memory", "memory limit", _memory), ("cpu", "CPU quota", _cpu)):
         for path in _path(groups, own, controller):
-            if _is_one_job(path) and limit_in(path) is not None and (other := _other_process(path, pids, head)):
-                return [Why.SHARED_LIMIT(limit=what, group=os.path.basename(path), other=other)]
-    return []
+            if _is_one_job(path) and limit_in(path) is not None:
+                yield what, path
 
 
 def _groups(pid: int) -> list[Group]:

@@ -37,6 +37,8 @@ class Placement:
         self._ordered: dict[int, asyncio.Future[bool]] = {}
         self.order_start: Callable[[int, int, str], Awaitable[asyncio.Future[bool] | None]] | None = None
         """Arranges that a PID's exec of a file starts the program on a node. Its result tells whether that happened."""
+        self.is_excluded: Callable[[int], bool] = lambda _pid: False
+        """Whether the administrator's lists forbid the balancer to move a PID."""
 
     async def prepare(self, pid: int, node: int, program: str) -> None:
         """Before `begin`: try to have the ELF file `program` started on `node`, which saves the move."""
@@ -82,7 +84,7 @@ class Placement:
             return "too many jobs start at once."
         self._waiting += 1
         try:
-            if await self._wait_for_exec(who, before):
+            if await self._wait_for_exec(who, before) and not (to == "balance" and self.is_excluded(who.pid)):
                 await self._migration.move(who.pid, to, nobody_listens)
         except MosixError as error:
             if error.code in ("no-such-process", "ended"):

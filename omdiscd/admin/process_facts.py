@@ -6,7 +6,7 @@ A process that exits while it is being read gives `no-such-process`, never anoth
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from migrated.linux.cached_stat import stat_cached
@@ -136,6 +136,11 @@ def parents(pid: int) -> Iterator[ProcessIdentity]:
             parent = stat.parent
     except MosixError:
         return
+
+
+def descends_from(pid: int, others: Collection[int]) -> bool:
+    """Whether the process, one of its ancestors or its mosrun job is among `others`."""
+    return bool(others) and (pid in others or any(one.pid in others for one in parents(pid)) or job_of(pid) in others)
 
 
 def all_pids() -> list[int]:

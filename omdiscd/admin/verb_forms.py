@@ -207,7 +207,8 @@ FORMS = {
             "set": VerbArgument(
                 dict[str, Any],
                 "new values by the names of the result's settings. The decay is chosen by 1 for one of "
-                f"{_names(name for name in DECAY_TYPES if name != 'own')}, or by [rate, interval] for `own`",
+                f"{_names(name for name in DECAY_TYPES if name != 'own')}, or by [rate, interval] for `own`. "
+                "A process that sets its own `lock` to 0 also gets `consent`, and may then be moved inside a service",
                 True,
             ),
         },

@@ -155,6 +155,8 @@ class AdminVerbs:
         wanted = args.get("set")
         if not isinstance(wanted, dict) or not wanted or len(wanted) > 32:
             raise MosixError("bad-request", "What to set is missing.", EXIT_USAGE)
+        if pid == caller.pid and wanted.get("lock") == 0:
+            wanted = {"consent": 1} | wanted
         for name, value in wanted.items():
             self._service.processes.set(pid, str(name), value, caller.uid, caller.is_admin)
         return self._service.processes.facts(pid)

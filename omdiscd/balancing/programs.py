@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING
 
 from migrated.linux.procfs import read_stat_line
 from migrated.probe.fds import socket_links
+from migrated.probe.job_limits import common_limit
 from migrated.probe.sockets.inet_diag import inet_sockets, open_diag
 from migrated.probe.sockets.unix_diag import unix_sockets
-from omdiscd.balancing.automatic import Selection, exempt_reason
+from omdiscd.balancing.automatic import Exempt, Selection, exempt_reason
 from omdiscd.balancing.cgroups import read_file
 from omdiscd.balancing.sampling.sampler import Seen
+from omdiscd.io.program_keys import program_names
 from omdiscd.io.user_names import uid_of
 
 if TYPE_CHECKING:  # the catcher uses this module, and must stay small
@@ -33,8 +35,8 @@ def selection_of(form: BalancingForm) -> Selection:
     def uids(users: Iterable[str | int]) -> frozenset[int]:
         return frozenset(uid for user in users if (uid := uid_of(user)) is not None)
 
-    programs = map(_with_link_targets, (form.include_programs, form.exclude_programs))
-    return Selection(uids(form.include_users), uids(form.exclude_users), *programs)
+    included, excluded = map(_with_link_targets, (form.include_programs, form.exclude_programs))
+    return Selection(uids(form.include_users), uids(form.exclude_users), included, excluded)
 
 
 def _with_link_targets(patterns: tuple[str, ...]) -> tuple[str, ...]:
@@ -50,8 +52,18 @@ def control_group(pid: int) -> str:
     return paths.get("name=systemd", "/").removesuffix("/") or paths.get("", "")
 
 
+def is_excluded(pid: int, lists: Selection) -> bool:
+    """Whether the administrator has excluded the user or the program of a process.  False if it has ended."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        command = read_stat_line(pid)[0].decode(errors="replace")
+        return bool(lists.exclusion(os.stat(f"/proc/{pid}").st_uid, {command, *program_names(pid, command)}))
+    return False
+
+
 def exemption_of_children(pid: int, lists: Selection) -> str:
-    """The result of `exempt_reason` for any program that the process may start.  Raises OSError."""
+    """Why the programs that the process starts stay at home, whichever they are.  Raises OSError, ProcessVanished."""
+    if (limit := common_limit(pid)) is not None:
+        return Exempt.COMMON_LIMIT(limit=limit[0], group=limit[1])
     _, _, group, session, terminal = read_stat_line(pid)[1][:5]
     ids = pid, int(group), int(session), int(terminal), os.stat(f"/proc/{pid}").st_uid
     child = Seen(-1, 0, *ids, "", 1, 0.0, 0.0, 0, True, 0.0)

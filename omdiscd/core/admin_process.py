@@ -20,7 +20,7 @@ MAX_LISTED_NODES = 4096
 MAX_SIGNAL = 64
 DECAY_TYPES = {"cpujob": 1, "iojob": 2, "slow": 4, "fast": 5, "own": 6}
 """openMosix's numbers of the decay types."""
-FLAGS = ("lock", "inherit", "exec", "execonce", "migfilter", "migpolicy")
+FLAGS = ("lock", "inherit", "exec", "execonce", "migfilter", "migpolicy", "consent")
 _RANGES = {
     "sigmig": (0, MAX_SIGNAL),
     "disclosure": (0, 3),
@@ -54,6 +54,8 @@ class ProcessRules:
     migpolicy: bool = False
     mignodes: frozenset[int] = frozenset()
     miggroup: int = 0
+    consent: bool = False
+    """It or an ancestor has unlocked itself, as `mosrun -l` does, so it may move even inside a service."""
 
     def allows(self, node: int) -> bool:
         """Whether the cluster mask lets the balancer send the process to this node."""

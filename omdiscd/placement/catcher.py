@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from balancer.reasons import StartsHere
 from balancer.starts.admission import HOME, Admission, StartTicket
@@ -30,6 +31,7 @@ from migrated.catch.kill_timer import KillTimer
 from migrated.catch.messages import BEAT_S, Caught, FromPlacer
 from migrated.catch.packets import PacketChannel
 from migrated.core.reasons.placing import NotPlaced, StaysHome
+from omdiscd.admin import process_facts
 from omdiscd.balancing.sampling.slurm_tasks import slurm_task_of
 from omdiscd.placement.busy_jobs import executable_of
 from omdiscd.placement.candidates import (
@@ -101,7 +103,7 @@ class Catcher:
         self._starts = Starts(
             self._slots, self._admission, self._home, tasks.create_task, self._daemon.send, self._watch
         )
-        self._starts.followed.rule_against = lambda pid: rule_against(pid, self._rules, self._wanted.lists)
+        self._starts.followed.rule_against = lambda pid: rule_against(pid, self._rules, self._wanted_of(pid).lists)
         self._placers = PlacerEnds(run_dir, self._placer_said, self._daemon.send)
         self._wanted, self._rules = CatchPrograms(), CatchRules()
         self._loads: CatchLoads | None = None
@@ -275,14 +277,18 @@ class Catcher:
         ticket.parent = caller.parent
         if not has_host and not self._admission.is_running(ticket.build):
             raise NotWanted
-        check_before_exec(caller, program.path, self._wanted)
+        check_before_exec(caller, program.path, self._wanted_of(caller.pid))
         return caller
+
+    def _wanted_of(self, pid: int) -> CatchPrograms:
+        has_consent = process_facts.descends_from(pid, self._rules.consenting)
+        return replace(self._wanted, lists=self._wanted.lists.for_job(has_consent=has_consent))
 
     def _check(self, caller: ExecCaller, attempt: ProgramAttempt, *, is_first: bool) -> None:
         """In the thread of the stopped process: find its program.  Raises NotWanted, StaysHome, OSError."""
         attempt.uid = caller.owner.uid
         if not attempt.is_ordered:
-            attempt.program = check_after_exec(caller, attempt.program.path, self._wanted)
+            attempt.program = check_after_exec(caller, attempt.program.path, self._wanted_of(caller.pid))
             attempt.is_compilation = attempt.program.profile.fits_compiler_jail and runs_compilation(caller.pid)
             if attempt.program.profile.has_compiler_arguments:
                 attempt.ticket.source_bytes = source_bytes(caller.pid)

@@ -48,6 +48,8 @@ class CatchRules(msgspec.Struct, tag=True):
     """By PID, the nodes that a process and its descendants may use; None for all."""
 
     allowed: dict[int, frozenset[int] | None] = {}
+    consenting: frozenset[int] = frozenset()
+    """The processes with `ProcessRules.consent`, which also holds for their descendants."""
 
 
 class CatchOrder(msgspec.Struct, tag=True):

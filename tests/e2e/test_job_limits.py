@@ -109,6 +109,11 @@ def test_limits_hold_away_after_migrating_on_and_as_a_local_guest(
         assert _is_killed_by(process, "take 40")
 
 
+def test_wide_does_not_start_the_workers_of_the_cluster_under_one_limit(home: Node, scope: list[str]) -> None:
+    said = home.run([*scope, "mosrun", "--wide", "true"]).stderr
+    assert "--wide counts only this node: its programs would share the memory limit of job.scope" in said
+
+
 def test_a_job_that_shares_its_limit_stays(home: Node, scope: list[str]) -> None:
     with (
         start(home, *scope, PYTHON, "/tmp/limited.py") as one,
