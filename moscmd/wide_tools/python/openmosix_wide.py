@@ -1,14 +1,17 @@
 """Makes the process pools of a Python below `mosrun --wide` count the cluster.  Runs in Python 3.7 and later.
 
-`os.cpu_count` sizes pools of processes and of threads alike.  So it gives the cluster's count only to the standard
-library's process pools and to the user's own code.  Installed libraries, which mostly size threads by it, get the
-node's.  The user's code may pass the count on as a number of threads; the common libraries then get the node's too.
+`os.cpu_count` sizes pools of processes and of threads alike.  So it gives the cluster's count only to the user's own
+code, and to installed code that starts processes.  Other libraries, which mostly size threads by it, get the node's.
+The user's code may pass the count on as a number of threads; the common libraries then get the node's too.
+
+Nothing else may change for the program.  So a step that does not fit this runtime or a library is left out.
 
 This module imports nothing that Python has not loaded anyway, because every start pays for it.
 """
 
 from __future__ import annotations
 
+import _imp
 import os
 import sys
 
@@ -16,7 +19,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from importlib.machinery import ModuleSpec
-    from types import FrameType, ModuleType
+    from types import CodeType, FrameType, ModuleType
     from typing import Any
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
@@ -29,6 +32,10 @@ _SIZING_PROCESSES = (
     "sphinx.cmd.build",
 )
 """The modules of libraries that count processors only to size a pool of processes."""
+_POOL_PACKAGES = ("multiprocessing", "multiprocess")
+_STARTING_PROCESSES = {"Pool", "ProcessPoolExecutor", "fork"}
+_SIZING_THREADS = ("threads", "threadpool", "dummy")  # multiprocessing.dummy.Pool has threads
+_OWN_CODE = sys._getframe().f_code
 _THREAD_VARIABLES = (
     *(f"{library}_NUM_THREADS" for library in ("OMP", "OPENBLAS", "MKL", "NUMBA", "NUMEXPR", "RAYON")),
     "POLARS_MAX_THREADS",
@@ -44,6 +51,35 @@ class _Counts:
 
 def install(counts: str) -> None:
     """`counts`: the value of `moscmd.wide.WIDE_VARIABLE`.  A count that the user has given Python wins."""
+    _attempt("hiding from coverage", _hide_from_coverage)
+    _attempt("counting the cluster", _count_cluster, counts)
+
+
+def _attempt(what: str, step: Callable[..., None], *arguments: Any) -> None:
+    """The failure of a step is not the program's, so only `python -v` shows it."""
+    try:
+        step(*arguments)
+    except Exception as error:
+        if sys.flags.verbose:
+            print(f"# mosrun --wide: {what} failed: {error!r}", file=sys.stderr)
+
+
+def _without_file(code: CodeType, module: str) -> CodeType:
+    """Rename the code and its functions in place.  Tracers skip code whose file name is in angle brackets."""
+    _imp._fix_co_filename(code, f"<frozen {module}>")
+    return code
+
+
+def _hide_from_coverage() -> None:
+    """A .pth file starts coverage.py in child processes so early that it has already seen the start-up files."""
+    _without_file(_OWN_CODE, __name__)
+    if "coverage.collector" in sys.modules:
+        for collector in sys.modules["coverage.collector"].Collector._collectors:
+            for file in __file__, f"{os.path.dirname(__file__)}/sitecustomize.py":
+                collector.data.pop(os.path.realpath(file), None)
+
+
+def _count_cluster(counts: str) -> None:
     _, _Counts.cluster, _Counts.home = map(int, counts.split(","))
     if os.environ.get("PYTHON_CPU_COUNT") or "cpu_count" in sys._xoptions or not _can_leave():
         return
@@ -60,7 +96,30 @@ def _can_leave() -> bool:
             is_in_sandbox = users.readline().split()[2:] in ([], [b"1"])
     except OSError:  # a kernel without user namespaces, or a sandbox without /proc
         is_in_sandbox = not os.path.isdir("/proc/self")
-    return not is_in_sandbox and len(os.sched_getaffinity(0)) >= _Counts.home
+    return not is_in_sandbox and _allowed_processors() >= _Counts.home
+
+
+def _allowed_processors() -> int:
+    if hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))
+    with open("/proc/self/status", "rb") as status:  # PyPy
+        mask = status.read().partition(b"\nCpus_allowed:")[2].split()[0]
+    return f"{int(mask.replace(b',', b''), 16):b}".count("1")
+
+
+def _like_builtin(function: Callable[..., Any]) -> Any:
+    """A callable that does not become a method when a class stores it."""
+
+    class Builtin:
+        __call__ = staticmethod(function)
+
+        def __reduce__(self) -> str:
+            return function.__name__
+
+    builtin = Builtin()
+    for name in "__module__", "__name__", "__qualname__", "__doc__", "__wrapped__":
+        setattr(builtin, name, getattr(function, name))
+    return builtin
 
 
 def _wrap(owner: Any, name: str, around: Callable[..., Any]) -> None:
@@ -75,24 +134,43 @@ def _wrap(owner: Any, name: str, around: Callable[..., Any]) -> None:
     # pickle finds a function by these names, and inspect finds its signature by __wrapped__.
     wrapper.__module__, wrapper.__name__, wrapper.__qualname__ = owner.__name__, name, name
     wrapper.__doc__, wrapper.__dict__["__wrapped__"] = original.__doc__, original
-    setattr(owner, name, wrapper)
+    setattr(owner, name, wrapper if hasattr(original, "__get__") else _like_builtin(wrapper))
 
 
-def _count_by_caller(of_node: Callable[[], int | None]) -> int | None:
-    return _Counts.cluster if _may_start_processes(sys._getframe(1).f_back) else of_node()
+def _count_by_caller(of_node: Callable[..., int | None], *arguments: Any, **options: Any) -> int | None:
+    count = of_node(*arguments, **options)
+    return _Counts.cluster if _may_start_processes(sys._getframe(1).f_back) else count
 
 
 def _may_start_processes(caller: FrameType | None) -> bool:
     if caller is None:
         return False
-    module, file = caller.f_globals.get("__name__"), caller.f_code.co_filename
-    if module == "multiprocessing.context":  # multiprocessing.cpu_count
+    module, file = str(caller.f_globals.get("__name__")), caller.f_code.co_filename
+    package, _, part = module.partition(".")
+    if package in _POOL_PACKAGES and part == "context":  # multiprocessing.cpu_count
         return _may_start_processes(caller.f_back)
-    if module == "multiprocessing.pool":
-        return not isinstance(caller.f_locals["self"], caller.f_globals["ThreadPool"])
-    is_library = "-packages/" in file or file.startswith((_STANDARD_LIBRARY, "<frozen ")) or file == __file__
-    _Counts.was_asked |= not is_library
-    return module in _SIZING_PROCESSES or not is_library
+    if package in _POOL_PACKAGES and part == "pool":
+        return not isinstance(caller.f_locals.get("self"), caller.f_globals.get("ThreadPool", ()))
+    if module in _SIZING_PROCESSES:
+        return True
+    is_library = "-packages/" in file or file.startswith((_STANDARD_LIBRARY, "<frozen "))
+    if is_library and not _names_only_processes(caller):
+        return False
+    _Counts.was_asked = True
+    return True
+
+
+def _names_only_processes(caller: FrameType) -> bool:
+    """Whether the calling function starts processes and sizes no threads, to judge by the names in it."""
+    code = caller.f_code
+    starters = _STARTING_PROCESSES.intersection(code.co_names)
+    origins = [
+        str(getattr(caller.f_globals.get(name), attribute, ""))  # it may have been imported under another name
+        for name in starters
+        for attribute in ("__module__", "__name__")
+    ]
+    names = " ".join([*code.co_names, *code.co_varnames, *origins]).lower()
+    return bool(starters) and not any(word in names for word in _SIZING_THREADS)
 
 
 def _explain_missing_processor(set_affinity: Callable[..., None], *arguments: Any) -> None:
@@ -124,6 +202,10 @@ def _limiting(*setters: str) -> Callable[[ModuleType], None]:
             _wrap(module, name, _set_threads)
 
     return adapt
+
+
+def _widening(counter: str) -> Callable[[ModuleType], None]:
+    return lambda module: _wrap(module, counter, lambda *_arguments, **_options: _Counts.cluster)
 
 
 def _adapt_numba(numba: ModuleType) -> None:
@@ -173,10 +255,7 @@ _QUEUES = "openmosix_queues"
 def _adapt_queues(module: ModuleType) -> None:
     """The adapter relies on private names of multiprocessing, so it is used only with releases that have them."""
     if sys.implementation.name == "cpython" and (3, 8) <= sys.version_info < (3, 15):
-        try:
-            adapter = sys.modules.get(_QUEUES) or _load_queues()  # all kinds of queue share one log of tasks
-        except ImportError:  # a Python that was built without ctypes
-            return
+        adapter = sys.modules.get(_QUEUES) or _load_queues()  # all kinds of queue share one log of tasks
         adapter.adapt(module)
 
 
@@ -184,7 +263,8 @@ def _load_queues() -> ModuleType:
     from importlib.util import module_from_spec, spec_from_file_location
 
     spec: Any = spec_from_file_location(_QUEUES, f"{os.path.dirname(__file__)}/{_QUEUES}.py")
-    spec.loader.exec_module(adapter := module_from_spec(spec))
+    adapter = module_from_spec(spec)
+    exec(_without_file(spec.loader.get_code(_QUEUES), _QUEUES), vars(adapter))
     return sys.modules.setdefault(_QUEUES, adapter)
 
 
@@ -196,10 +276,11 @@ _ADAPTERS: dict[str, Callable[[ModuleType], None]] = {
     "dask.multiprocessing": lambda module: setattr(module, "CPU_COUNT", _Counts.cluster),
     "numba": _adapt_numba,
     "numexpr": _limiting("set_num_threads"),
-    "pylint.lint.run": lambda module: _wrap(module, "_cpu_count", lambda _of_node: _Counts.cluster),
+    "pylint.lint.run": _widening("_cpu_count"),
     "pyarrow": _limiting("set_cpu_count"),
     "threadpoolctl": _adapt_threadpoolctl,
     "torch": _limiting("set_num_threads", "set_num_interop_threads"),
+    "tox.util.cpu": _widening("auto_detect_cpus"),
 }
 """By module: the function that changes it once it has been imported."""
 
@@ -210,26 +291,32 @@ class _ImportHook:
     def __init__(self) -> None:
         self._inherited = {name: os.environ.get(name) for name in _THREAD_VARIABLES}
 
-    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        if name in _WORKER_VARIABLES:
-            os.environ.setdefault(_WORKER_VARIABLES[name], str(_Counts.cluster))
-        if path is None and _Counts.was_asked:
-            self._limit_thread_variables()
-        if name not in _ADAPTERS:
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        _attempt("setting variables", self._set_variables, fullname)
+        if fullname not in _ADAPTERS:
             return None
         from importlib.machinery import PathFinder, SourceFileLoader
 
-        spec = PathFinder.find_spec(name, path, target)
+        spec = PathFinder.find_spec(fullname, path, target)
         if spec is None or not isinstance(spec.loader, SourceFileLoader):
             return None
+        loader = spec.loader
 
-        class Loader(SourceFileLoader):
-            def exec_module(self, module: ModuleType) -> None:
-                super().exec_module(module)
-                _ADAPTERS[name](module)
+        def exec_module(module: ModuleType) -> None:
+            vars(loader).pop("exec_module", None)
+            loader.exec_module(module)
+            _attempt(f"adapting {fullname}", _ADAPTERS[fullname], module)
 
-        spec.loader = Loader(name, spec.loader.path)
+        vars(loader)["exec_module"] = exec_module
         return spec
+
+    def _set_variables(self, module: str) -> None:
+        if module in _WORKER_VARIABLES:
+            os.environ.setdefault(_WORKER_VARIABLES[module], str(_Counts.cluster))
+        if "." not in module and _Counts.was_asked:
+            self._limit_thread_variables()
 
     def _limit_thread_variables(self) -> None:
         for name, inherited in self._inherited.items():

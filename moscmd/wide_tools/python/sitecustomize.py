@@ -7,9 +7,10 @@ import os
 import sys
 
 if __name__ == "sitecustomize":
-    if sys.hexversion >= 0x03070000 and os.environ.get("OPENMOSIX_WIDE"):
+    if sys.hexversion >= 0x03070000 and hasattr(sys, "_getframe") and os.environ.get("OPENMOSIX_WIDE"):
         __import__("openmosix_wide").install(os.environ["OPENMOSIX_WIDE"])
-    sys.path[:] = [entry for entry in sys.path if entry != os.path.dirname(__file__)]
+    while os.path.dirname(__file__) in sys.path:  # a comprehension is a call, which coverage.py would record
+        sys.path.remove(os.path.dirname(__file__))
     _own = sys.modules.pop(__name__)
     try:
         __import__(__name__)

@@ -1,5 +1,6 @@
 """What real tools count in the environment of `mosrun --wide`.  The slow tests install the tools that they need."""
 
+import ast
 import json
 import os
 import shlex
@@ -54,10 +55,11 @@ def installing(test):
 @pytest.fixture(scope="module")
 def path_with_pypi_tools():
     venv = CHECKOUT / "build" / "wide-venv"
-    if not (venv / "bin" / "pylint").exists():
+    if not (venv / "bin" / "tox").exists():
         subprocess.run([sys.executable, "-m", "venv", venv], check=True)
         tools = "joblib", "numpy", "threadpoolctl", "snakemake", "numba", "numexpr", "pyarrow", "distributed", "meson"
-        subprocess.run([venv / "bin" / "pip", "install", "-q", *tools, "black", "flake8", "pylint"], check=True)
+        tools += "black", "flake8", "pylint", "multiprocess", "pytest-cov", "tox"
+        subprocess.run([venv / "bin" / "pip", "install", "-q", *tools], check=True)
     return f"{venv}/bin:/usr/bin:/bin"
 
 
@@ -204,6 +206,40 @@ def test_jest_starts_a_worker_for_each_processor_unless_it_is_told_otherwise(wid
     assert wide(script, npm_config_update_notifier="false") == [CPUS, CPUS, 3, HOME]
 
 
+@installing
+@pytest.mark.parametrize("version", [3, 4])
+def test_vitest_starts_a_process_for_each_processor(wide, tmp_path, version):
+    if not shutil.which("npm"):
+        install(["npm"])
+    (tmp_path / "package.json").write_text('{"scripts": {"test": "vitest run --globals"}}')
+    subprocess.run(["npm", "install", "--no-audit", f"vitest@{version}"], cwd=tmp_path, check=True)
+    note = 'test("t", () => require("fs").writeFileSync("slots/" + process.env.VITEST_POOL_ID, ""))'
+    for number in range(CPUS + 1):
+        (tmp_path / f"{number}.test.js").write_text(note)
+    count = "count() { mkdir slots; npm test -- $1 >log 2>&1; ls slots | wc -l; rm -r slots; }"
+    script = f"{count}; count; count --maxWorkers=2; count --pool=threads"
+    assert wide(script, npm_config_update_notifier="false") == [CPUS, 2, max(1, HOME - 1)]
+
+
+@pytest.mark.needs("node")
+def test_only_launchers_pass_the_start_up_file_of_node_on(wide, tmp_path):
+    """The module stands in for vitest."""
+    (tmp_path / "package.json").write_text('{"devDependencies": {"jest": "30"}}')
+    (package := tmp_path / "node_modules/vitest").mkdir(parents=True)
+    (package / "vitest.mjs").write_text("""
+        import { availableParallelism } from "node:os";
+        function resolveMaxWorkers() { return availableParallelism() - 1; }
+        console.log(process.env.NODE_OPTIONS, resolveMaxWorkers(), availableParallelism());""")
+    spawn = 'require("child_process").spawnSync(process.execPath, process.argv.slice(2), {stdio: "inherit"})'
+    for name in "npm", "own.js":
+        (tmp_path / name).write_text(spawn)
+    script = f"node npm {package}/vitest.mjs; node own.js -p process.env.NODE_OPTIONS"
+    assert wide(script, NODE_OPTIONS="--no-addons") == ["--no-addons", CPUS, HOME, "--no-addons"]
+    (tmp_path / "vitest.config.ts").write_text("export default { test: { pool: 'threads' } }")
+    assert wide(script) == ["undefined", HOME - 1, HOME, "undefined"]
+    assert wide("node -p 'Error.prepareStackTrace = () => { throw 1 }; os.availableParallelism()'") == [HOME]
+
+
 POOLS = """
 import concurrent.futures as futures, multiprocessing, multiprocessing.pool, os
 import library
@@ -230,6 +266,88 @@ def test_linters_that_size_their_own_pools_count_the_cluster(wide, tmp_path):
         module.write_text(f"import multiprocessing\ndef _cpu_count(): return {count}")
     code = "import flake8.checker as f, pylint.lint.run as p; print(f._cpu_count(), p._cpu_count())"
     assert wide(f"python -c '{code}'", PYTHONPATH=str(tmp_path / "site-packages")) == [CPUS, CPUS]
+
+
+INSTALLED_TOOL = """
+import multiprocessing, os
+from multiprocessing.dummy import Pool
+from concurrent.futures import ProcessPoolExecutor
+def processes(): return ProcessPoolExecutor(os.cpu_count())._max_workers
+def forks(): return multiprocessing.cpu_count() or os.fork()
+def renamed(): return Pool(os.cpu_count())._processes
+def both(n_threads=0): return n_threads or os.cpu_count() or os.fork()
+print(processes(), forks(), renamed(), both())
+"""
+
+
+def test_an_installed_function_that_starts_only_processes_counts_the_cluster(wide, tmp_path):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/tool.py").write_text(INSTALLED_TOOL)
+    assert wide("python site-packages/tool.py") == [CPUS, CPUS, os.cpu_count(), os.cpu_count()]
+
+
+@installing
+def test_tox_and_multiprocess_count_the_cluster(wide, tmp_path, path_with_pypi_tools):
+    write_script(tmp_path / "meet", f"touch met$1; until [ $(ls met* | wc -l) = {CPUS} ]; do sleep 0.1; done")
+    names = ",".join(f"e{number}" for number in range(CPUS))
+    steps = "skip_install = true\nallowlist_externals = *\ncommands = timeout 200 ./meet {env_name}"
+    (tmp_path / "tox.ini").write_text(f"[tox]\nenv_list = {names}\n[testenv]\n{steps}\n")
+    wide("tox -p auto", PATH=path_with_pypi_tools, VIRTUALENV_NO_SEED="1")
+    code = "import multiprocess as m; print(m.cpu_count(), m.Pool()._processes, m.pool.ThreadPool()._processes)"
+    assert wide(f"python -c '{code}'", PATH=path_with_pypi_tools) == [CPUS, CPUS, os.cpu_count()]
+
+
+TRACED = """
+import os, sys
+files = set()
+sys.settrace(lambda frame, *_: files.add(frame.f_code.co_filename))
+import multiprocessing
+multiprocessing.SimpleQueue().put(os.cpu_count())
+print(*sorted(file for file in set(files) if "openmosix_" in os.path.basename(file)))
+"""
+
+
+def test_a_tracer_sees_no_file_of_ours(wide):
+    assert " ".join(wide(f"python -c '{TRACED}'")) == "<frozen openmosix_queues> <frozen openmosix_wide>"
+
+
+@installing
+@pytest.mark.parametrize("settings", ["", "patch = subprocess\nbranch = true"])
+def test_a_coverage_report_is_the_same(wide, tmp_path, path_with_pypi_tools, settings):
+    (tmp_path / ".coveragerc").write_text(f"[run]\n{settings}\n")
+    (tmp_path / "pool.py").write_text("import multiprocessing\nmultiprocessing.SimpleQueue().put(1)\n")
+    (tmp_path / "test_it.py").write_text(
+        "import os, pool\ndef test_it():\n    assert not os.system('python pool.py')\n"
+    )
+    command = "python -m pytest -q --cov | grep '%$'"
+    assert wide(command, PATH=path_with_pypi_tools) == wide(f"PYTHONPATH= {command}", PATH=path_with_pypi_tools)
+
+
+UNUSUAL_CALLS = """
+import copy, inspect, multiprocessing, os, pickle, sys
+with multiprocessing.Pool(1) as pool:
+    print(pool.apply(os.cpu_count))
+class Machine:
+    count = os.cpu_count
+print(Machine().count(), copy.deepcopy(os.cpu_count)(), inspect.signature(os.cpu_count))
+import numba
+pickle.dumps(numba.__spec__)
+print(sys.meta_path[0].find_spec(fullname="absent"))
+"""
+
+
+def test_no_caller_and_no_module_of_a_known_name_gets_an_exception(wide, tmp_path):
+    (tmp_path / "numba.py").write_text("set_num_threads = print")
+    assert wide(f"python -c '{UNUSUAL_CALLS}' 2>&1") == [CPUS, CPUS, CPUS, "()", "None"]
+    assert wide("python -v -c 'import numba' 2>&1 | grep -c 'wide: adapting numba failed'") == [1]
+
+
+def test_an_unknown_runtime_prints_nothing(wide):
+    """PyPy lacks sched_getaffinity."""
+    start = "python -S -c 'import os, sys; del {}; import sitecustomize; print(os.cpu_count())' 2>&1"
+    assert wide(start.format("os.sched_getaffinity")) == [CPUS]
+    assert wide(start.format("sys._xoptions")) == wide(start.format("sys._getframe")) == [os.cpu_count()]
+    ast.parse((TOOLS / "python/openmosix_wide.py").read_text(), feature_version=(3, 7))
 
 
 COUNTS_WORKERS = """
