@@ -16,6 +16,7 @@ from omprotocol.known_programs import SPAWNED_WORKER, profile_of
 _COMMAND_LINE_BYTES = 4096
 _LABEL_CHARACTERS = 40
 _SPAWN_DEPTH = 3  # a worker, its fork server, and perhaps a pool within a pool
+_WRAPPERS_MAX = 3
 _TEMPORARY = re.compile(rb"(/var)?/tmp/[^/]+")
 _CODE = re.compile(rb"[\s;(]")
 _COMPILER_OPTION = re.compile(rb"-[cSE]$|-m.*|-[-f][^=]*|@")  # most values name a file, and differ between runs
@@ -106,6 +107,24 @@ def program_of(pid: int) -> str:
         return ""
     names, arguments = program_names(pid, command), arguments_of(pid)
     return program_key(uid, command, names, arguments, spawner_arguments(pid, arguments)) if names else ""
+
+
+def siblings_key(pid: int) -> str:
+    """Identifies the runs of one executable that one launcher has started, whatever their arguments.  May be empty.
+
+    A launcher may start each through `sh -c` or `timeout`.  The separate jobs of a shell or a server are no siblings.
+    """
+    with contextlib.suppress(ProcessVanished, OSError):  # it or its launcher has ended
+        uid, names = os.stat(f"/proc/{pid}").st_uid, sorted(program_names(pid, read_facts(pid).comm))
+        for _ in range(_WRAPPERS_MAX + 1):
+            parent, group, session = stat_fields(pid)[1:4]
+            inner, launcher = arguments_of(pid), read_facts(pid := int(parent))
+            outer, is_shell = arguments_of(pid), profile_of(launcher.comm).serves_terminal
+            passes_arguments_on = 1 < len(inner) < len(outer) and outer[-len(inner) :] == inner
+            if not (passes_arguments_on or (is_shell and outer[:1] == [b"-c"])):
+                job = group if is_shell else session
+                return " ".join([str(uid), *names, f"below {pid} {launcher.start_ticks} {job}"]) if names else ""
+    return ""
 
 
 def _operand(interpreter: str, arguments: Iterable[bytes]) -> bytes:

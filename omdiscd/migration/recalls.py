@@ -11,6 +11,7 @@ from balancer.reasons import NotMoved
 from migrated.core.reasons.released import names_semaphore
 from migrated.core.recall import Cause
 from migrated.probe.maps import SEMAPHORE_PREFIX
+from omdiscd.io.program_keys import siblings_key
 from omprotocol.reason import Reason, as_reason, reworded
 
 REST_S = 60.0
@@ -78,13 +79,14 @@ class Recalls:
     def __init__(self) -> None:
         self._last: dict[tuple[int, int], _Recall] = {}
         self._programs: dict[str, _Recall] = {}
+        self._siblings_until = 0.0
         self.on_recall: Callable[[int, RecallOrder], None] = lambda _pid, _order: None
         """Gets each recall, also that of a process which has ended as soon as it was home."""
 
     def note(self, pid: int, start_ticks: int, why: str | RecallOrder, now: float, program: str = "") -> None:
         """Record that the process was brought home, and why."""
         order = _as_order(why)
-        self.note_program(program, order, now)
+        self.note_program(program, order, now, pid)
         before = self._last.pop((pid, start_ticks), None)
         least_s = SEMAPHORE_REST_S if order.can_move_again else REST_S
         rest_s = least_s if before is None else min(max(least_s, 2 * before.rest_s), LONGEST_REST_S)
@@ -92,11 +94,20 @@ class Recalls:
         if len(self._last) > REMEMBERED:
             del self._last[next(iter(self._last))]
 
-    def note_program(self, program: str, why: str | RecallOrder, now: float) -> None:
-        """Record that a run of the program is recalled. One that can move again was no mistake."""
+    def note_program(self, program: str, why: str | RecallOrder, now: float, pid: int = 0) -> None:
+        """Record that the run `pid` of the program is recalled. One that can move again was no mistake.
+
+        If it has needed home, and was not merely slow, its siblings stay too: each may have a script of its own.
+        """
         order = _as_order(why)
         if not program or order.can_move_again:
             return
+        self._begin_rest(program, order, now)
+        if order.cause and (siblings := siblings_key(pid)):
+            self._begin_rest(siblings, order, now)
+            self._siblings_until = max(self._siblings_until, self._programs[siblings].until)
+
+    def _begin_rest(self, program: str, order: RecallOrder, now: float) -> None:
         before, rest_s = self._programs.pop(program, None), REST_S
         if before is not None and now < before.until:
             rest_s = before.rest_s  # runs that were away together are one mistake
@@ -111,6 +122,8 @@ class Recalls:
         own, other = self._last.get((pid, start_ticks)), self._programs.get(program)
         if own is not None and now < own.until:
             return NotMoved.RECALLED(rest_s=round(own.until - now))
+        if program and now < self._siblings_until and (other is None or now >= other.until):
+            other = self._programs.get(siblings_key(pid))
         if other is not None and now < other.until:
             return reworded(
                 other.why,

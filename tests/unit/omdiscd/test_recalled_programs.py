@@ -1,5 +1,6 @@
 """After a recall, the same user's other runs of the program stay at home."""
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -7,7 +8,7 @@ import sys
 import pytest
 
 from omdiscd.io.program_keys import program_key, program_of
-from omdiscd.migration.recalls import LONGEST_REST_S, REST_S, Recalls
+from omdiscd.migration.recalls import LONGEST_REST_S, REST_S, RecallOrder, Recalls
 
 WHY = "it was about to map /data/db-shm, which another process uses"
 
@@ -79,3 +80,22 @@ def test_spawned_workers_belong_to_the_script_that_spawned_them(tmp_path):
     assert [len(one) for one in keys] == [1, 1]
     assert keys[0] != keys[1]
     assert all(one.startswith(f"{os.getuid()} ") for one in keys[0])
+
+
+@pytest.mark.parametrize("wrapper", [[], ["sh", "-c", 'timeout 600 "$@"; true', "sh"]])
+def test_siblings_stay_after_a_recall_whatever_their_scripts(wrapper):
+    with contextlib.ExitStack() as stack:
+
+        def start(name, **options):
+            command = [*wrapper, sys.executable, "-Suc", f"import os; print({name} := os.getpid()); os.read(0, 1)"]
+            job = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options)
+            return int(stack.enter_context(job).stdout.readline())
+
+        first, sibling, stranger = start("a"), start("b"), start("c", start_new_session=True)
+        recalls = Recalls()
+        recalls.note(first, 1, "it ran slower", 0.0, program_of(first))
+        assert not recalls.rest(sibling, 1, 1.0, program_of(sibling))
+        recalls.note(first, 1, RecallOrder(WHY, first, "mapping"), 0.0, program_of(first))
+        assert WHY in recalls.rest(sibling, 1, 1.0, program_of(sibling))
+        assert not recalls.rest(sibling, 1, REST_S, program_of(sibling))
+        assert not recalls.rest(stranger, 1, 1.0, program_of(stranger))
