@@ -25,7 +25,8 @@ from moscmd.lost_hosts import notes_on_kept_files, telling_of_waits
 from moscmd.mosctl.nproc import usable_processors
 from moscmd.mosctl.request import ask_problems
 from moscmd.mosrun import EXIT_CANNOT_EXECUTE, EXIT_NOT_FOUND
-from moscmd.mostime_report import CommandTimes, is_sized_by_home, lines_of, name_refusals, summary_of, wanted_to_leave
+from moscmd.mostime_advice import add_advice
+from moscmd.mostime_report import CommandTimes, lines_of, name_refusals, summary_of, wanted_to_leave
 from moscmd.wide import WIDE_VARIABLE
 from omprotocol.control import request
 from omprotocol.errors import MosixError
@@ -72,11 +73,13 @@ def _mostime(arguments: Sequence[str]) -> int:
     times = CommandTimes(real_s, home_s - home_before_s, away_s - away_before_s, left_running)
     summary = summary_of(times, use := use if isinstance(use, str) else _ask("follow.end"))
     if not isinstance(use, str):
-        summary["notes"] += _advice_to_widen(summary, use.get("mean_busy", 0.0), command)
         if wanted_to_leave(summary):
             _name_refusals(summary)
         if any(row["runs_away"] for row in summary["programs"]):
             summary["notes"] += notes_on_kept_files(began_at)
+        is_wide = WIDE_VARIABLE in os.environ or "--wide" in " ".join(command).split()
+        with contextlib.suppress(MosixError):  # the daemon has just stopped, and so there is no cluster
+            add_advice(summary, use, usable_processors(), is_wide=is_wide)
     if options.json:
         say_json("mostime", summary)
     else:
@@ -103,18 +106,6 @@ def _name_refusals(summary: dict[str, Any]) -> None:
             table = request("node.table", {"heard": True}, timeout_s=ANSWER_S)
             others = [row["node"] for row in table["nodes"] if row["up"] and row["node"] != table["node"]]
             name_refusals(summary, {node: "; ".join(problems.get(str(node), ())) for node in others})
-
-
-def _advice_to_widen(summary: dict[str, Any], mean_busy: float, command: list[str]) -> list[str]:
-    is_wide = WIDE_VARIABLE in os.environ or "--wide" in " ".join(command).split()
-    if not is_wide and is_sized_by_home(summary, mean_busy, len(os.sched_getaffinity(0))):
-        with contextlib.suppress(MosixError):  # the daemon has just stopped, and so there is no cluster
-            if (usable := usable_processors()).hosts:
-                return [
-                    f"It ran no more at once than this node can take, and the cluster has {usable.cpus} processors. "
-                    f"Start it with mosrun --wide, or tell it to run {usable.jobs} jobs."
-                ]
-    return []
 
 
 def _cpu_times() -> tuple[float, float]:

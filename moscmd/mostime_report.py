@@ -69,7 +69,8 @@ def summary_of(times: CommandTimes, use: _Plain | str) -> _Plain:
         if not use["is_complete"]:
             notes.append("Some runs are missing or have not ended yet.")
     rows.sort(key=lambda row: -sum(row["cpu_s"].values()))
-    return {"real_s": times.real_s, "home_cpu_s": home_s, "away_cpu_s": away_s, "programs": rows, "notes": notes}
+    totals = {"real_s": times.real_s, "home_cpu_s": home_s, "away_cpu_s": away_s}
+    return totals | {"programs": rows, "notes": notes, "advice": ""}
 
 
 def is_sized_by_home(summary: _Plain, mean_busy: float, home_cpus: int) -> bool:
@@ -101,6 +102,7 @@ def name_refusals(summary: _Plain, refusals: dict[int, str]) -> None:
         for row in summary["programs"]:
             if runs := sum(cause["runs"] for cause in row["causes"] if _was_kept(cause)):
                 refused = {"what": "stayed", "why": told[0], "advice": _DOCTOR, "runs": runs, "code": UNKNOWN}
+                refused["home_cpu_s"] = sum(one.get("home_cpu_s", 0.0) for one in row["causes"] if _was_kept(one))
                 row["causes"] = [refused, *(cause for cause in row["causes"] if not _was_kept(cause))]
         del told[0]
     summary["notes"] += [f"N{text[1:]}." for text in told[:NODES_SHOWN]]
@@ -146,7 +148,9 @@ def lines_of(summary: _Plain) -> list[str]:
         figures.append(_figures(rest))
         lines += [f"  {rest['program']}: {figures[-1]}", *_causes(rest["causes"])]
     legend = [text for mark, text in _LEGEND.items() if any(mark in one for one in figures)]
-    return lines + [f"  {note}" for note in (*summary["notes"], *(["; ".join(legend)] if legend else []))]
+    notes = [note for note in summary["notes"] if note != summary["advice"]]
+    lines += [f"  {note}" for note in (*notes, "; ".join(legend)) if note]
+    return lines + ([f"  Advice: {summary['advice']}"] if summary["advice"] else [])
 
 
 _LEGEND: Final = {"+": "+ short runs at home may be uncounted", "~": "~ estimated from samples"}
@@ -186,7 +190,6 @@ def _causes(causes: list[_Plain]) -> list[str]:
     for cause in causes[:CAUSES_SHOWN]:
         what = "stayed at home" if cause["what"] == "stayed" else cause["what"]
         lines.append(f"    {cause['runs']} {what}: {cause['why'].rstrip('.')}.")
-        lines += [f"      {cause['advice']}"] if cause["advice"] else []
     if others := sum(cause["runs"] for cause in causes[CAUSES_SHOWN:]):
         lines.append(f"    {others} more for other causes, which --json lists.")
     return lines

@@ -33,6 +33,7 @@ from migrated.probe.status import ProcessVanished, children_of_thread, confining
 from omprotocol.reason import Reason
 
 DESCRIPTORS_MAX: Final = 64
+IN_CONTAINER: Final = NotPlaced.START_CONFINED(what="namespaces of its own, as in a container")
 _KINDS: Final = frozenset({"file", "deleted", "pipe", "fifo", "tty", "null", "socket"})
 _NAMESPACES: Final = ("pid", "pid_for_children", "mnt", "net", "ipc", "uts", "user", "time", "cgroup")
 _POLICIES: Final = (os.SCHED_OTHER, os.SCHED_BATCH, os.SCHED_IDLE)
@@ -92,8 +93,8 @@ def _describe(pid: int) -> ProgramStart:
         raise ProcessVanished(pid)
     owner = owner_of(status)
     ppid, pgid, sid, tty_device, foreground_pgid = map(int, stat[1:6])
+    check_confinement(pid, status)  # first, because root of a user namespace has capabilities too
     _check_privileges(pid, owner, status)
-    _check_confinement(pid, status)
     check_signals(status)
     if children_of_thread(pid):
         raise StaysHome(NotPlaced.START_HAS_CHILDREN())
@@ -140,7 +141,10 @@ def _check_privileges(pid: int, owner: JobOwner, status: dict[str, str]) -> None
         raise StaysHome(NotPlaced.START_PRIVILEGED())
 
 
-def _check_confinement(pid: int, status: dict[str, str]) -> None:
+def check_confinement(pid: int, status: dict[str, str]) -> None:
+    """Raise StaysHome if the process is in a container or a sandbox.  Raises OSError."""
+    if is_in_other_namespaces(pid):
+        raise StaysHome(IN_CONTAINER)
     what = ""
     if status.get("Seccomp", "0") != "0":
         what = "a seccomp filter"
@@ -148,15 +152,14 @@ def _check_confinement(pid: int, status: dict[str, str]) -> None:
         what = "no_new_privs, as in a sandbox"  # the only visible sign of Landlock
     elif os.readlink(f"/proc/{pid}/root") != "/":
         what = "a changed root directory"
-    elif _is_in_other_namespaces(pid):
-        what = "namespaces of its own, as in a container"
     elif confining_label(pid):
         what = "a security module"
     if what:
         raise StaysHome(NotPlaced.START_CONFINED(what=what))
 
 
-def _is_in_other_namespaces(pid: int) -> bool:
+def is_in_other_namespaces(pid: int) -> bool:
+    """Whether any namespace of the process differs from the caller's.  Raises OSError."""
     directory = os.open(f"/proc/{pid}/ns", os.O_PATH | os.O_CLOEXEC)
     try:
         return any(os.readlink(name, dir_fd=directory) != own for name, own in _own_namespaces().items())

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
@@ -33,7 +34,8 @@ _Outcome = Literal["stayed", "came home"]
 class CauseCount(msgspec.Struct):
     """So many `runs` have stayed at home or come home for one cause.  The numbers in `why` are those of the latest.
 
-    `code` is "home-had-room" if more runs at once would have made them leave.
+    `code` is "home-had-room" if more runs at once would have made them leave. `home_cpu_s`: the CPU time that was
+    measured for them at home.
     """
 
     what: _Outcome
@@ -41,6 +43,7 @@ class CauseCount(msgspec.Struct):
     advice: str
     runs: int = 0
     code: str = UNKNOWN
+    home_cpu_s: float = 0.0
 
 
 class ProgramUse(msgspec.Struct):
@@ -96,6 +99,15 @@ class _Run:
     layout: tuple[str, ...] = ()
     """Empty until the first sample at home."""
     first_seen_at: float = 0.0
+    home_cpu_s: float = 0.0
+
+    def count_for(self, cause: CauseCount | None) -> None:
+        """Move the run and its CPU time from its present cause to this one."""
+        for one, sign in (self.cause, -1), (cause, 1):
+            if one is not None:
+                one.runs += sign
+                one.home_cpu_s = max(0.0, one.home_cpu_s + sign * self.home_cpu_s)
+        self.cause = cause
 
     def includes(self, member: RunMember) -> bool:
         """Whether the run's first process still runs the same program, though perhaps under another name."""
@@ -115,6 +127,14 @@ class _Process:
     is_placed: bool = False
     has_left_host: bool = False
     """It was placed, and has not ended there."""
+    along: list[_Process] = field(default_factory=list)
+    """The busy descendants that were moved with it."""
+
+    def shares(self) -> list[tuple[_Process, float]]:
+        """A host reports the CPU time of a whole tree.  Each member gets the share that it had at home."""
+        tree = [self, *self.along]
+        total_s = sum(one.cpu_s or 0.0 for one in tree)
+        return [(one, one.cpu_s / total_s) for one in tree if one.cpu_s] or [(self, 1.0)]
 
 
 class CommandTally:
@@ -180,7 +200,10 @@ class CommandTally:
         run, use = process.run, process.run.program.use
         if process.cpu_s is None:
             _add(use.unmeasured, 0, 1.0)
-        _add(use.cpu_s, 0, max(0.0, cpu_s - (process.cpu_s or 0.0)))
+        _add(use.cpu_s, 0, more_s := max(0.0, cpu_s - (process.cpu_s or 0.0)))
+        run.home_cpu_s += more_s
+        if run.cause is not None:
+            run.cause.home_cpu_s += more_s
         process.cpu_s = cpu_s
         self._sight(run, 1)
         is_lasting &= not run.was_caught or cpu_s >= LONG_RUN_S
@@ -195,21 +218,26 @@ class CommandTally:
     def sampled_away(self, pid: int, node: int, cpu_s: float) -> None:
         """A moved process has used `cpu_s` on `node` since it arrived there."""
         if (known := self._processes.get(pid)) is not None and known.node == node and cpu_s > known.away_cpu_s:
-            _add(known.run.program.use.cpu_s, node, cpu_s - known.away_cpu_s)
+            for one, share in known.shares():
+                _add(one.run.program.use.cpu_s, node, share * (cpu_s - known.away_cpu_s))
             self._keep(pid, known).away_cpu_s = cpu_s
 
-    def moved(self, member: RunMember | int, node: int) -> None:
+    def moved(self, member: RunMember | int, node: int, descendants: Iterable[int] = ()) -> None:
         """A process has been moved to another node.  If it has ended since, `member` is only its PID."""
         if (process := self._processes.get(member) if isinstance(member, int) else self._process(member)) is None:
             return
-        process.node, process.away_cpu_s = node, 0.0
-        _add(process.run.program.use.unmeasured, node, UNREPORTED_S)
-        self._sight(process.run, 2)
-        self._leave(process.run)
+        process.along = [self._processes[pid] for pid in descendants if pid in self._processes]
+        for one, share in process.shares():
+            _add(one.run.program.use.unmeasured, node, share * UNREPORTED_S)
+        for one in process, *process.along:
+            one.node, one.away_cpu_s = node, 0.0
+            self._sight(one.run, 2)
+            self._leave(one.run)
 
     def came_home(self, pid: int, why: Reason, *, is_guess: bool = False) -> None:
         """A process is at home again.  A guess does not replace a cause that is known."""
-        if (known := self._processes.get(pid)) is not None:
+        root = self._processes.get(pid)
+        for known in () if root is None else (root, *root.along):
             known.node, known.run.layout = 0, ()
             is_known = known.run.cause is not None and known.run.cause.why != _NOT_RECORDED
             if known.run.was_away and not (is_guess and is_known):
@@ -259,19 +287,14 @@ class CommandTally:
         if not run.was_away:
             run.was_away = True
             run.program.use.runs_away += 1
-            if run.cause is not None:
-                run.cause.runs -= 1
-                run.cause = None
+            run.count_for(None)
 
     def _blame(self, run: _Run, what: _Outcome, why: Reason) -> None:
         causes, key = run.program.causes, _key(what, why)
         if run.program.use.program == OTHERS or (key not in causes and len(causes) >= CAUSES_MAX):
             return
-        if run.cause is not None:
-            run.cause.runs -= 1
-        run.cause = cause = causes.setdefault(key, CauseCount(what, "", ""))
+        run.count_for(cause := causes.setdefault(key, CauseCount(what, "", "")))
         cause.why, cause.advice, cause.code = as_utf8(why.sentence), as_utf8(why.advice), why.code
-        cause.runs += 1
 
 
 def _key(what: _Outcome, why: Reason) -> str:

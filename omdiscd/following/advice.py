@@ -13,7 +13,7 @@ from migrated.core.recall import Cause
 from omdiscd.migration.recalls import SENT_HOME
 from omprotocol.reason import HOME_HAD_ROOM, Reason, as_reason
 
-NOTHING: Final = "Nothing would help, short of a change to the program."
+CHANGE_PROGRAM: Final = "Only a change to the program would let it run elsewhere."
 UNEXPLAINED: Final = "No remedy is known. While such a run lasts, mosctl explain PID says more."
 _OWN_COPY: Final = "Give each run its own copy of that file."
 _AFTER_THE_RUNS: Final = "Let each run write a file of its own, without locks, and merge them afterwards."
@@ -43,25 +43,29 @@ _NOT_PLACED: Final = {
     NotPlaced.START_HOST_FULL: ADMINISTRATOR,
     NotPlaced.START_HOST_FAILED: DOCTOR,
     NotPlaced.START_NO_PIDS: FEWER_AT_ONCE,
+    NotPlaced.START_CONFINED: "Start it outside the container or sandbox, whose processes never leave home.",
     NotPlaced.START_LIMITED: "Start it outside that cgroup.",
     **dict.fromkeys((NotPlaced.START_LATE, NotPlaced.START_NO_LINK, NotPlaced.START_SLOW), PASSING),
     **dict.fromkeys((NotPlaced.START_ENDED, NotPlaced.START_SIGNAL_PENDING, NotPlaced.START_FILE_CHANGED), PASSING),
 }
 _BY_CODE: Final[dict[str, str]] = {
-    **{cause: _AFTER_RECALL.get(cause, NOTHING) for cause in Cause},
-    **{why.code: _NOT_PLACED.get(why, NOTHING) for why in NotPlaced},
+    **{cause: _AFTER_RECALL.get(cause, CHANGE_PROGRAM) for cause in Cause},
+    **{why.code: _NOT_PLACED.get(why, CHANGE_PROGRAM) for why in NotPlaced},
     **dict.fromkeys(SENT_HOME, ADMINISTRATOR),
-    "input": NOTHING,
+    "input": CHANGE_PROGRAM,
     HOST_LOST.code: PASSING,
 }
-_LOCK_CALLS: Final = ("lock a file", "use an OFD lock", "ask which process holds a lock")
+_BY_CALL: Final = {
+    **dict.fromkeys(("lock a file", "use an OFD lock", "ask which process holds a lock"), _AFTER_THE_RUNS),
+    "inspect processes": "Turn that off. To see whether a process lives, kill -0 works on any node.",
+}
 """The shim protocol has one cause for most system calls, and tells them apart by these names."""
 
 
 def with_advice(why: str) -> Reason:
     """The cause `why`, with its own advice or else with what is known to help against it."""
     cause = as_reason(why)
-    is_lock = str(cause.details.get("name")).startswith(_LOCK_CALLS)
-    advice = cause.advice or (_AFTER_THE_RUNS if is_lock else _BY_CODE.get(cause.code, UNEXPLAINED))
+    by_call = (advice for call, advice in _BY_CALL.items() if str(cause.details.get("name")).startswith(call))
+    advice = cause.advice or next(by_call, _BY_CODE.get(cause.code, UNEXPLAINED))
     code = HOME_HAD_ROOM if cause.code == NotMoved.OWN_PROCESSOR.code else cause.code
     return Reason(cause.sentence, code, cause.details, advice=advice)

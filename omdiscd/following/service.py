@@ -15,9 +15,11 @@ from typing import Any, Final
 
 import msgspec
 
+from balancer.candidates import peer_reason
 from balancer.events import ProcessSample
 from balancer.reasons import PASSING, StartsHere
 from balancer.runs import TOO_SHORT
+from migrated.catch.describe import IN_CONTAINER, is_in_other_namespaces
 from migrated.probe.status import children_or_empty
 from omdiscd.admin import process_facts
 from omdiscd.balancing.automatic import PART_OF_OPENMOSIX
@@ -26,6 +28,7 @@ from omdiscd.balancing.plugin import Balancing
 from omdiscd.cluster.node import MemberView
 from omdiscd.control.registry import Caller, Registry
 from omdiscd.core.admin_process import ProcessIdentity
+from omdiscd.core.command_load import CommandLoad
 from omdiscd.core.command_tally import OTHERS, CommandTally, ProgramUse, RunMember
 from omdiscd.following.advice import with_advice
 from omdiscd.following.lineage import FollowedProcess, Lineage
@@ -58,12 +61,17 @@ _SENT_HOME: Final = {
 class CommandUse(msgspec.Struct):
     """What the descendants of a command have done. `is_complete`: no report of a run was lost or is still due.
 
-    `mean_busy`: how many of them have used or waited for a processor at home, on average.
+    `mean_busy`: how many of them have used or waited for a processor at home, on average. `at_once`: how many were
+    busy on all nodes together, for at least a fifth of the time. `unused_share`: the share of the other nodes'
+    CPU time that was idle. `missed_share`: the share that was idle while home was overloaded.
     """
 
     is_complete: bool
     programs: list[ProgramUse]
     mean_busy: float = 0.0
+    at_once: int = 0
+    unused_share: float = 0.0
+    missed_share: float = 0.0
 
 
 @dataclass
@@ -71,11 +79,10 @@ class _Command:
     caller: Caller
     identity: ProcessIdentity
     tally: CommandTally = field(default_factory=CommandTally)
-    placed: set[int] = field(default_factory=set)
+    load: CommandLoad = field(default_factory=CommandLoad)
+    placed: dict[int, int] = field(default_factory=dict)
+    """The host of each placed run, by PID."""
     is_complete: bool = True
-    ticks: int = 0
-    demand: float = 0.0
-    """The sum, over all ticks, of the processors that its processes have wanted."""
 
     def name_for(self, uid: int, name: str) -> str:
         """The scripts and files of other users are not the caller's business."""
@@ -127,8 +134,8 @@ class Following:
             command.is_complete = False
         self._commands.pop(caller.pid, None)
         self._tell_catcher()
-        mean_busy = command.demand / max(1, command.ticks)
-        use = CommandUse(command.is_complete and not command.placed, command.tally.result(), mean_busy)
+        load = command.load.mean_busy, command.load.at_once, command.load.unused_share, command.load.missed_share
+        use = CommandUse(command.is_complete and not command.placed, command.tally.result(), *load)
         plain: dict[str, Any] = msgspec.to_builtins(use, str_keys=True)
         return plain
 
@@ -158,7 +165,7 @@ class Following:
                 continue
             for command in self._commands.values():
                 if stay.pid in command.placed:
-                    command.placed.remove(stay.pid)
+                    del command.placed[stay.pid]
                     command.tally.left_host(stay.pid, stay.node, stay.cpu_s, stay.ended - stay.began)
         for command in self._commands.values():
             command.is_complete &= not report.has_gap
@@ -181,7 +188,7 @@ class Following:
             name = command.name_for(stay.uid, stay.program)
             command.tally.started(stay.pid, name, stay.node, why, start.program.path, stay.began)
             if stay.node:
-                command.placed.add(stay.pid)
+                command.placed[stay.pid] = stay.node
 
     def _sampled(self, samples: Sequence[ProcessSample], now: float) -> None:
         if not self._commands:
@@ -192,16 +199,17 @@ class Following:
         self._explained = {key: entry for key, entry in self._explained.items() if now < entry[0]}
         explained_max = len(self._explained) + EXPLAINED_PER_TICK
         lineage = Lineage(self._commands, self._placement.takes_children_along)
-        for command in self._commands.values():
-            command.ticks += 1
+        demands: dict[int, list[float]] = {pid: [] for pid in self._commands}
         for sample in samples:
             if found := lineage.find(sample.pid, sample.cpu_s):
                 if tracked := self._balancing.core.processes.tracked.get(sample.pid):
                     for pid in found.commands:
-                        self._commands[pid].demand += tracked.demand
+                        demands[pid].append(tracked.demand)
                 is_young = sample.vetoes in _OF_YOUNG_PROCESSES and not (sample.locked or sample.exempt)
                 if found.is_young_fork or sample.exempt == PART_OF_OPENMOSIX:
                     why = NO_REASON
+                elif _is_in_container(sample.pid):
+                    why = with_advice(IN_CONTAINER)
                 else:
                     why = self._why_young(found) if is_young else self._why_stays(sample, found, explained_max)
                 for tally, member in self._tallies(found):
@@ -209,6 +217,15 @@ class Following:
         for away in self._balancing.away_samples():
             for command in self._commands.values():
                 command.tally.sampled_away(away.pid, away.node, away.cpu_s)
+        self._note_loads(demands, now)
+
+    def _note_loads(self, demands: dict[int, list[float]], now: float) -> None:
+        core, away = self._balancing.core, self._migration.away()
+        peers = core.peers.facts(core.gossip, core.trust, now)
+        hosts = [peer for peer in peers if not peer.incompatible and not peer_reason(peer, core.settings.limits)]
+        for pid, command in self._commands.items():
+            jobs = command.placed | {one.pid: one.node for one in away if command.tally.knows(one.pid)}
+            command.load.tick(demands[pid], jobs.values(), hosts, is_crowded=self._placement.is_crowded)
 
     def _why_young(self, found: FollowedProcess) -> Reason:
         why = self._placement.why_not_placed(found.uid, found.program)
@@ -234,12 +251,13 @@ class Following:
     def _attempted(self, attempt: Attempt) -> None:
         if not self._commands or attempt.cause:
             return
+        along = next((one.members for one in self._migration.away() if one.pid == attempt.pid), ())
         if attempt.target == self._node:
             for command in self._commands.values():
                 command.tally.came_home(attempt.pid, _SENT_HOME.get(attempt.by, _SENT_HOME["request"]), is_guess=True)
         elif found := Lineage(self._commands, self._placement.takes_children_along).find(attempt.pid):
             for tally, member in self._tallies(found):
-                tally.moved(member, attempt.target)
+                tally.moved(member, attempt.target, along)
         else:  # it may have ended already
             for command in self._commands.values():
                 command.tally.moved(attempt.pid, attempt.target)
@@ -247,6 +265,13 @@ class Following:
     def _recalled(self, pid: int, order: RecallOrder) -> None:
         for command in self._commands.values():
             command.tally.came_home(pid, with_advice(order.reason))
+
+
+def _is_in_container(pid: int) -> bool:
+    try:
+        return is_in_other_namespaces(pid)
+    except OSError:  # it has ended
+        return False
 
 
 def _lives(process: ProcessIdentity) -> bool:

@@ -11,7 +11,7 @@ from balancer.candidates import LOCKED
 from balancer.starts.lifetimes import Executable
 from balancer.starts.slots import NodeSize
 from migrated.catch.compilations import only_links
-from migrated.catch.describe import owner_of, tracer_reason
+from migrated.catch.describe import check_confinement, owner_of, tracer_reason
 from migrated.catch.description import JobOwner
 from migrated.core.reasons.placing import NotPlaced, StaysHome
 from migrated.linux.procfs import read_stat_line, status_field, status_fields
@@ -55,7 +55,7 @@ def read_caller(pid: int) -> ExecCaller:
     """Raises StaysHome for a process that must not be made to wait, and OSError."""
     status = status_fields(pid)
     if status.get("Seccomp", "0") != "0":
-        raise StaysHome(NotPlaced.START_CONFINED(what="a seccomp filter"))
+        check_confinement(pid, status)  # raises, and names the container that the filter may belong to
     if status["TracerPid"] != "0":
         raise StaysHome(tracer_reason(pid))
     if status["Threads"] != "1":

@@ -62,8 +62,10 @@ def test_two_commands_at_once_each_report_their_own_move_and_recall(home):
     assert "maps.py" not in ended
     assert "ends.py" not in recalled
     assert " maps.py: 1 run, 1 away; " in recalled
-    cause = "1 came home: it was about to map /tmp/table, which another process uses.\n      Give each run its own copy"
-    assert cause in recalled, recalled
+    cause = "it was about to map /tmp/table, which another process uses."
+    assert f"1 came home: {cause}\n" in recalled, recalled
+    assert recalled.splitlines()[-1].startswith("  Advice: "), recalled
+    assert recalled.endswith(f"{cause} Give each run its own copy of that file.\n"), recalled
 
 
 def test_every_placed_run_of_a_script_is_counted(home):

@@ -66,7 +66,7 @@ def _attempt(what: str, step: Callable[..., None], *arguments: Any) -> None:
 
 def _without_file(code: CodeType, module: str) -> CodeType:
     """Rename the code and its functions in place.  Tracers skip code whose file name is in angle brackets."""
-    _imp._fix_co_filename(code, f"<frozen {module}>")
+    _imp._fix_co_filename(code, f"<frozen {module}>")  # type: ignore[attr-defined]
     return code
 
 

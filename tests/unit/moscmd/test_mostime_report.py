@@ -24,7 +24,6 @@ def test_what_was_not_measured_is_divided_and_marked() -> None:
         "  gcc: 40+ runs, 30 away; ~4.0 s at home, 10.0 s on node 2",
         "  sim: 2 runs, 1 away; ~4.0 s at home, ~2.0 s on node 3",
         "    1 came home: it was about to map /a.",
-        "      Copy it.",
         "    1 stayed at home: no.",
         "  + short runs at home may be uncounted; ~ estimated from samples",
     ]
@@ -58,7 +57,7 @@ def test_the_most_frequent_cause_comes_first() -> None:
     returns = [CauseCount("came home", f"rare {letter}", "Do that.", 1) for letter in "abc"]
     use = ProgramUse("sim", 18, 3, False, {0: 1.0}, {}, [*returns, CauseCount("stayed", "common", "", 15)])
     lines = report(CommandTimes(1.0, 1.0, 0.0), use)
-    assert (lines[2], lines[-2]) == ("    15 stayed at home: common.", "    1 came home: rare c.")
+    assert (lines[2], lines[-1]) == ("    15 stayed at home: common.", "    1 came home: rare c.")
 
 
 def test_a_client_of_a_job_queue_is_told_that_its_jobs_were_missed() -> None:
@@ -88,7 +87,6 @@ def test_a_refusal_by_all_nodes_replaces_the_causes_of_the_moment() -> None:
 
     assert told({2: "uid 1000 is pat."}) == [
         "6 stayed at home: node 2 takes none of your jobs: uid 1000 is pat.",
-        "Ask an administrator to run mosctl doctor.",
         "2 stayed at home: room.",
     ]
     assert told({2: "uid 1000 is pat", 3: ""}) == [

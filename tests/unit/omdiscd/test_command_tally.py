@@ -111,3 +111,15 @@ def test_a_run_that_renames_itself_is_counted_once_and_an_exec_begins_another():
     tally.started(11, "next", 0, NO_ROOM, "/node", at=3.0)
     sample(11, "sort", file="/sort")
     assert [(one.program, one.runs) for one in tally.result()] == [("job", 3), ("next", 2), ("sort", 1)]
+
+
+def test_the_stages_of_a_pipeline_leave_and_return_with_their_idle_shell() -> None:
+    tally = CommandTally()
+    for pid, name, cpu_s in (11, "sim", 3.0), (12, "xz", 1.0):
+        tally.sampled(RunMember(pid, 5, pid, name), cpu_s, NO_ROOM, is_lasting=True)
+    tally.moved(RunMember(10, 5, 10, "sh"), 2, [11, 12, 13])
+    tally.sampled_away(10, 2, 8.0)
+    assert [(one.runs_away, one.cpu_s.get(2)) for one in tally.result()] == [(1, 6.0), (1, 2.0), (1, None)]
+    tally.came_home(10, Reason("a recall"))
+    tally.sampled(RunMember(11, 5, 11, "sim"), 5.0, NO_ROOM, is_lasting=True)
+    assert [(cause.why, cause.home_cpu_s) for cause in tally.result()[0].causes] == [("a recall", 5.0)]

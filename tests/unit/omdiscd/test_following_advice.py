@@ -7,7 +7,7 @@ from balancer.starts.lifetimes import Executable, Lifetimes, PlacedRun
 from migrated.core.reasons.placing import HOST_LOST, NotPlaced
 from migrated.core.reasons.staying import Why
 from migrated.core.recall import Cause
-from omdiscd.following.advice import NOTHING, UNEXPLAINED, with_advice
+from omdiscd.following.advice import CHANGE_PROGRAM, UNEXPLAINED, with_advice
 from omdiscd.migration.recalls import SENT_HOME, RecallOrder, Recalls
 from omprotocol.reason import HOME_HAD_ROOM, Reason
 
@@ -30,8 +30,9 @@ def test_every_recall_and_refusal_has_advice_whatever_its_words() -> None:
     ("order", "advice"),
     [
         (RecallOrder("words", 7, Cause.SYSTEM_CALL, "lock a file (/tmp/{a}.db)"), "Let each run write a file"),
+        (RecallOrder("words", 7, Cause.SYSTEM_CALL, "inspect processes with ps"), "Turn that off"),
         (RecallOrder("words", 7, Cause.MAPPING, "/a"), "Give each run its own copy"),
-        (RecallOrder("words", 7, Cause.SYSTEM_CALL, "use a kernel keyring"), NOTHING),
+        (RecallOrder("words", 7, Cause.SYSTEM_CALL, "use a kernel keyring"), CHANGE_PROGRAM),
         (RecallOrder(RanSlower.SLOWER_BY_LOCKS(node=2), 7), "Let it compute more"),
     ],
 )

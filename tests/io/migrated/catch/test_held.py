@@ -153,6 +153,7 @@ def test_a_script_is_described_by_its_original_call(shell: Path) -> None:
         ("os.dup2(os.open('sh', os.O_RDONLY), 9); fcntl.flock(9, fcntl.LOCK_SH)", "descriptor 9 is locked: /.*/sh"),
         ("os.dup2(os.eventfd(0), 9)", "descriptor 9 is of the kind eventfd"),
         ("os.chdir('/proc')", "/proc"),
+        ("os.execv('/usr/bin/unshare', ['unshare', '-Urm', './sh', '-c', 'echo ran'])", "as in a container"),
     ],
 )
 def test_what_a_new_process_would_lack_keeps_it_at_home(shell: Path, as_user: str, words: str) -> None:
