@@ -16,6 +16,8 @@ from pathlib import Path
 from omprotocol.errors import MosixError
 from omprotocol.timeouts import scaled
 
+MAGIC = b"openMosix checkpoint "
+"""Begins a checkpoint of any version."""
 _CLEANING_UP_S, _POLL_S, _OWNER_BYTES = scaled(60.0), 0.02, 256
 
 
@@ -64,6 +66,14 @@ def require_unclaimed(path: str, pid: int) -> None:
         owner = _owner_if_locked(lock.fileno(), fcntl.LOCK_SH)
         if owner and owner != _owner(pid) and _may_be_running(owner):
             raise _in_use(owner)
+
+
+def is_checkpoint(path: str) -> bool:
+    """Whether it is a regular file that begins as a checkpoint does.  Raises OSError."""
+    if not os.path.isfile(path):
+        return False
+    with open(path, "rb") as file:
+        return file.read(len(MAGIC)) == MAGIC
 
 
 def is_lock_file(path: str) -> bool:

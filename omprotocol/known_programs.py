@@ -156,6 +156,8 @@ BATCH_JOB_VARIABLES: Final = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID")
 
 JOURNAL_SUFFIXES: Final = ("-journal", "-wal", "-shm")
 """SQLite adds these to the name of a database, for the files from which it repairs the database after a crash."""
+DATABASE_HEADER: Final = b"SQLite format 3\0"
+"""Begins a database.  SQLite refuses to write to an open database whose path has got another inode number."""
 
 LOCKED_WITHOUT_PID: Final = (".gcda", ".gcno")
 """Suffixes of files whose users never ask which process holds a record lock: gcov's counts and notes."""

@@ -11,15 +11,17 @@ from typing import Final
 WalkedPath = tuple[str, os.stat_result]
 ENTRIES_MAX: Final = 20_000
 """A checkpoint stores no folder that has more, with all below it."""
-SET_ASIDE_PREFIX: Final = ".after-checkpoint-"
-"""Of the folder for the temporary files that a restart has replaced."""
+LASTING_PLACE: Final = "/var/tmp"
+"""The directory for temporary files that a reboot does not empty."""
+FOLDER_PREFIX: Final = "mosrun-"
+"""Begins the name of a job's own TMPDIR, and of a folder with what a restart has set aside."""
 _KINDS: Final = stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO
 
 
 def entries_of(folder: str) -> list[str]:
     """The paths in a folder; none if it is gone or closed to the user."""
     with contextlib.suppress(FileNotFoundError, NotADirectoryError, PermissionError):
-        return [os.path.join(folder, name) for name in os.listdir(folder) if not name.startswith(SET_ASIDE_PREFIX)]
+        return [os.path.join(folder, name) for name in os.listdir(folder)]
     return []
 
 

@@ -66,6 +66,7 @@ def _standard_input() -> BufferedIOBase:
 def _inspect(source: BufferedIOBase) -> dict[str, Any]:
     checkpoint = read_checkpoint(source)
     job, assessment = checkpoint.job, assess(checkpoint)
+    obstacles = [*filter(None, (owner_reason(source.fileno(), job), running_reason(job))), *assessment.obstacles]
     return {
         "command": job.command,
         "pid": job.pid,
@@ -78,9 +79,10 @@ def _inspect(source: BufferedIOBase) -> dict[str, Any]:
         "memory_bytes": checkpoint.memory_bytes,
         "fate": checkpoint.fate.name.lower().replace("_", "-"),
         "files": [{"path": one.path, "role": one.role, "is_stored": one.copy is not None} for one in checkpoint.files],
-        "obstacles": [*filter(None, (owner_reason(source.fileno(), job), running_reason(job))), *assessment.obstacles],
+        "obstacles": obstacles,
         "doubts": assessment.doubts,
-        "remarks": assessment.remarks,
+        "remarks": assessment.differences + assessment.remarks,
+        "is_exact": not (obstacles or assessment.doubts or assessment.differences or job.reads_stream),
         "temporary": [one.path for one in checkpoint.surroundings.temporary],
         "needs_new_input": job.reads_stream,
     }

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import shlex
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -14,10 +12,11 @@ from typing import Any
 from moscmd.checkpoints.program import run_program
 from moscmd.checkpoints.restarted_job import RestartedJob
 from moscmd.checkpoints.saver import ProtectedJob, forget, start_saver
+from moscmd.checkpoints.tmpdir import make_tmpdir
 from moscmd.command import print_json, printable
 from moscmd.mosrun_options import EXIT_OWN_FAULT, interval, usage
 from moscmd.placement_watch import warn
-from omprotocol.checkpoint_claim import CheckpointClaim
+from omprotocol.checkpoint_claim import CheckpointClaim, is_checkpoint
 from omprotocol.checkpoint_list import is_discarded, protection_notice
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, MosixError
@@ -31,8 +30,6 @@ _FATES = {
     "restarted": "it has been restarted",
     "finished": "it has finished since",
 }
-_PLAIN_PATH = re.compile(r"[\w/.+-]{1,55}", re.ASCII)
-"""Programs bind sockets below TMPDIR, whose paths may have only 107 bytes, and scripts use it without quotes."""
 _SHOWN_COMMAND_MAX = 80
 _ADVICE = "To protect the whole pipeline, loop or script, give it to mosrun: mosrun --checkpoint {} sh -c {}"
 
@@ -40,6 +37,10 @@ _ADVICE = "To protect the whole pipeline, loop or script, give it to mosrun: mos
 def save_own_program(program: list[str], path: str, every_s: int | None, *, as_json: bool) -> None:
     """Have the program that this process is about to execute saved periodically.  Raises MosixError."""
     real_path, outcome = os.path.realpath(path), f"The program was not started with {path}"
+    with _as_refusal(outcome):
+        if os.path.lexists(path) and not is_checkpoint(path):
+            advice = "Name a new file before the program: mosrun --checkpoint FILE PROGRAM"
+            raise MosixError("exists", f"that file exists, and is not a checkpoint. {advice}")
     if not os.access(directory := os.path.dirname(real_path), os.W_OK):
         raise MosixError("permission", f"{directory} cannot be written; the program was not started.", EXIT_OWN_FAULT)
     with contextlib.ExitStack() as on_failure:
@@ -50,7 +51,7 @@ def save_own_program(program: list[str], path: str, every_s: int | None, *, as_j
             text = f"{path} exists, and the program was not started: go on with --restart, or remove the file."
             raise MosixError("exists", text, EXIT_OWN_FAULT)
         with _as_refusal(outcome):
-            tmpdir = _make_tmpdir(real_path)
+            tmpdir = make_tmpdir()
         on_failure.pop_all()
     os.environ[CHECKPOINTED_VARIABLE] = "1"
     name, advice = os.path.basename(program[0]), _advice(path, program)
@@ -63,18 +64,6 @@ def _make_way(path: str) -> bool:
     if (previous := run_program(["make-way", path])["renamed_to"]) and os.isatty(2):
         warn(f"the job of {path} has ended, so this is a new start. Its checkpoint is kept as {previous}.")
     return bool(previous)
-
-
-def _make_tmpdir(path: str) -> str:
-    """Set TMPDIR to a new folder that outlasts a reboot, and return it.
-
-    Returns "" if the user has chosen a TMPDIR: the calling script may exchange files with the job there.
-    """
-    if os.path.normpath(os.environ.get("TMPDIR") or "/tmp") != "/tmp":
-        return ""
-    directory, name = os.path.split(path if _PLAIN_PATH.fullmatch(path) else "/var/tmp/mosrun")
-    os.environ["TMPDIR"] = os.path.realpath(tempfile.mkdtemp(prefix=f"{name}.tmp-", dir=directory))
-    return os.environ["TMPDIR"]
 
 
 def _advice(path: str, program: list[str]) -> str:
@@ -173,6 +162,7 @@ def _inspect(path: str, *, as_json: bool) -> int:
 def _rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
     saved = _local_time(facts["time_s"])
     options = " and ".join(["--force"] * bool(facts["doubts"]) + ["--new-input"] * facts["needs_new_input"])
+    outcome = "exact" if facts["is_exact"] else "possible"
     return [
         ("job", f"{facts['command']}, PID {facts['pid']}, in {facts['directory']}"),
         ("saved", f"{saved} on {facts['host']}; {_FATES[facts['fate']]}"),
@@ -181,6 +171,6 @@ def _rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
         ("memory", f"{facts['memory_bytes'] / (1 << 20):.1f} MiB"),
         *((one["role"], one["path"]) for one in facts["files"] if one["role"] != "mapped"),
         *([("temporary", f"{len(facts['temporary'])} closed files and folders")] if facts["temporary"] else []),
-        ("restart", "not possible now" if facts["obstacles"] else f"needs {options}" if options else "exact"),
+        ("restart", "not possible now" if facts["obstacles"] else f"needs {options}" if options else outcome),
         *(("", why) for why in facts["obstacles"] or facts["doubts"] + facts["remarks"]),
     ]

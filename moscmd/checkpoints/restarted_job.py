@@ -44,12 +44,13 @@ class RestartedJob:
         self._notices: list[str] = []
         self.saver: dict[str, Any] = {}
         """The `every_s` and `tmpdir` with which it was saved."""
-        options = json.dumps({"is_forced": is_forced, "has_new_input": has_new_input}).encode()
+        state_home = os.path.abspath(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))
+        options = json.dumps({"is_forced": is_forced, "has_new_input": has_new_input, "state_home": state_home})
         try:
             require_home()
             with open(path, "r+b", buffering=0) as file:
                 _lock(file.fileno())
-                self.command, (self.pidfd,) = self._start(options, file.fileno())
+                self.command, (self.pidfd,) = self._start(options.encode(), file.fileno())
         except (MosixError, OSError) as error:
             code, why = (error.code, error.message) if isinstance(error, MosixError) else ("failed", error.strerror)
             text = " ".join([f"{path} was not restarted: {str(why).rstrip('.')}.", *self._notices])

@@ -11,7 +11,6 @@ import itertools
 import math
 import os
 import select
-import shutil
 import signal
 import time
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ from moscmd.checkpoints.changes import JobChanges
 from moscmd.checkpoints.exit_status import wait_status
 from moscmd.checkpoints.hangup_watch import HangupWatch, signal_pipe
 from moscmd.checkpoints.program import run_program, save
+from moscmd.checkpoints.tmpdir import remove_if_unused
 from moscmd.command import say_json
 from moscmd.placement_watch import warn
 from omprotocol.checkpoint_claim import CheckpointClaim
@@ -222,8 +222,7 @@ class _Saver:
         try:
             is_over = not os.path.exists(job.path) or (not is_killed and run_program(["finish", job.path])["is_done"])
             if is_over and job.tmpdir:
-                with contextlib.suppress(FileNotFoundError):  # its user is removing it too
-                    shutil.rmtree(job.tmpdir)
+                remove_if_unused(job.tmpdir)
         except (MosixError, OSError) as error:
             self._warn(f"the job has ended, but {job.tmpdir or job.path} was not cleaned up: {error}")
 

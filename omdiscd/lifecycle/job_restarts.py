@@ -1,6 +1,6 @@
 """Restarts the jobs that are due, and tries again until each runs: its files may appear long after the boot.
 
-A job stays due until `mosrun --restart` takes it off the list.  Only an exact restart succeeds, so a further attempt
+A job stays due until `mosrun --restart` takes it off the list.  No attempt uses --force, so a further one
 does no harm.  Root opens no file of a user.
 """
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import re
 import signal
 from collections.abc import Iterator
 
@@ -70,6 +71,64 @@ def until_clean(desk: Desk) -> None:
     desk.node.wait_for(lambda: not (desk.path / ".saved.lock").exists(), "the end of its saver")
 
 
+def reboot(desk: Desk, *removed: str) -> None:
+    """Make the checkpoint one of an earlier boot."""
+    desk.run("rm", "-rf", *removed)
+    edit_job(desk.path / "saved", lambda saved: setattr(saved, "boot_id", "earlier"))
+
+
+def test_a_job_keeps_its_temporary_files_and_does_not_find_them_in_its_directory(desk: Desk) -> None:
+    said = desk.run(*MOSRUN, "sh", "-c", "echo 1 >$TMPDIR/a.csv; echo $TMPDIR/a.csv; find . -name '*.csv'").stdout
+    (result,) = said.split()
+    until_clean(desk)
+    assert desk.node.path_of(result).read_text() == "1\n"
+
+
+def test_an_empty_tmpdir_is_removed_unless_a_process_is_left_to_use_it(desk: Desk) -> None:
+    unused = desk.run(*MOSRUN, "printenv", "TMPDIR").stdout.strip()
+    until_clean(desk)
+    assert not desk.node.path_of(unused).exists()
+    desk.start(*MOSRUN, "sh", "-c", f"({WAIT}; mktemp; echo status $?) >log 2>&1 &", until="").wait()
+    until_clean(desk)
+    desk.allow(20)
+    until_said(desk, "log", "status 0")
+
+
+def test_a_program_in_place_of_the_file_is_not_taken_for_a_checkpoint(desk: Desk) -> None:
+    desk.run("cp", "/bin/true", "simulate")
+    said = desk.run("mosrun", "--checkpoint", "./simulate", "20", status=REFUSED).stderr
+    assert "is not a checkpoint. Name a new file before the program" in said
+    assert ("remove" in said, "--restart" in said) == (False, False)
+
+
+def test_older_input_and_hard_links_survive_a_reboot_and_the_rest_is_named(desk: Desk) -> None:
+    names = read, read_before, unread, links = [f"/tmp/{desk.path.name}-{letter}" for letter in "abcd"]
+    older = f"seq 0 9 >{read}; seq 10 19 >{read_before}; seq 9 >{unread}; sleep 0.1; cat {read_before}; sleep 0.1"
+    desk.run("sh", "-c", older)
+    (desk.path / "job").write_text(
+        f"cat {read} >/dev/null; d={links}; mkdir $d; exec 3>$d/open; ln $d/open $d/1\n"
+        ": >$d/closed; ln $d/closed $d/2\n"
+        f"{WAIT}; seq 20 39 >&3; seq 40 59 >>$d/closed; cat {read} {read_before} $d/1 $d/2 >out; exit 7"
+    )
+    desk.end(desk.start("sh", "-e", "job"))
+    reboot(desk, *names)
+    desk.allow(20)
+    assert "\nrestart    possible\n" in desk.run("mosrun", "--inspect", "saved").stdout
+    said = desk.restart().stderr
+    assert f"which are gone: {unread}." in said
+    assert f"new inode numbers: {links}/open." in said
+    assert (desk.output(), desk.node.path_of(unread).exists()) == (ALL_LINES, False)
+
+
+def test_an_open_database_in_tmp_is_named_at_the_save_and_its_loss_needs_force(desk: Desk) -> None:
+    path = f"/tmp/{desk.path.name}.db"
+    script = f"import sqlite3, time; c = sqlite3.connect({path!r}); c.execute('create table t (n)')"
+    job = desk.start(PYTHON, "-uc", f"{script}; print('waiting 20'); time.sleep(600)")
+    assert f"{path} is an open database" in desk.save(job.pid, "chkexit").stderr
+    reboot(desk, path)
+    assert f"its open database {path} would be a copy" in desk.restart(status=REFUSED).stderr
+
+
 def test_closed_temporary_files_survive_two_reboots_and_the_job_stays_protected(desk: Desk) -> None:
     script = (
         "mkdir -p /tmp/parts$$/in; a=$(mktemp); seq 0 9 >$a; seq 10 19 >/tmp/parts$$/in/b; ln -s in /tmp/parts$$/link; "
@@ -83,8 +142,7 @@ def test_closed_temporary_files_survive_two_reboots_and_the_job_stays_protected(
     assert desk.listed()["every_s"] == 999
     desk.save(desk.listed()["pid"], "chkexit")
     second.communicate()
-    desk.run("rm", "-r", f"/tmp/parts{job.pid}", f"/dev/shm/c{job.pid}")
-    assert len(list(desk.path.glob("saved.tmp-*/tmp.*"))) == 1
+    reboot(desk, f"/tmp/parts{job.pid}", f"/dev/shm/c{job.pid}")
     desk.allow(20)
     assert f"put back: /dev/shm/c{job.pid}, /tmp/parts{job.pid}." in desk.restart().stderr
     assert desk.output() == ALL_LINES
@@ -106,8 +164,11 @@ def test_a_forced_restart_sets_the_tmpdir_back(desk: Desk) -> None:
     assert job.wait() == -signal.SIGKILL
     desk.allow(40)
     assert "go on with --restart" in desk.run(*MOSRUN, "true", status=REFUSED).stderr
-    assert "have been moved to" in desk.restart("--force").stderr
+    (aside,) = re.findall(r"have been moved to (\S+)\.", desk.restart("--force").stderr)
     assert desk.output() == ALL_LINES
+    until_clean(desk)
+    assert desk.node.path_of(f"{aside}/a.after-checkpoint-1").read_text() == ALL_LINES[: ALL_LINES.index("40")]
+    assert not aside.startswith(desk.directory)
 
 
 def test_a_temporary_file_beyond_the_limit_is_named_and_its_loss_needs_force(desk: Desk) -> None:
@@ -132,7 +193,7 @@ def test_a_file_without_surroundings_restarts_as_listed_and_says_what_is_not_kno
             out.add(frame.tag, frame.payload)
         out.add(frames.END)
         file.truncate()
-    edit_job(desk.path / "saved", lambda saved: setattr(saved, "boot_id", "earlier"))
+    reboot(desk)
     command = desk.start("mosrun", "--restart", "saved", until="")
     desk.saver()
     assert desk.listed()["every_s"] == 999

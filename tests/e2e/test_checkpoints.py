@@ -8,6 +8,7 @@ import hashlib
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 from collections.abc import Iterator
@@ -181,10 +182,12 @@ def test_a_job_that_ran_on_needs_force_and_keeps_what_is_set_back(desk: Desk) ->
         fcntl.flock(lock, fcntl.LOCK_EX)
         assert "another process holds its lock" in desk.restart("--force", status=REFUSED).stderr
     assert desk.contents() == before
-    assert "out.after-checkpoint-1" in desk.restart("--force").stderr
-    assert desk.output() == ALL_LINES
-    assert (desk.path / "out.after-checkpoint-1").read_text() == ALL_LINES[ALL_LINES.index("20") :]
-    assert desk.contents()["base.after-checkpoint-1"] == before["base"]
+    (folder,) = re.findall(r"the rest is in (\S+)/out.after-checkpoint-1", desk.restart("--force").stderr)
+    assert (desk.output(), desk.contents().keys()) == (ALL_LINES, before.keys())
+    assert folder.startswith("/home/user/.local/state/openmosix/")
+    aside = desk.node.path_of(folder)
+    assert (aside / "out.after-checkpoint-1").read_text() == ALL_LINES[ALL_LINES.index("20") :]
+    assert hashlib.sha256((aside / "base.after-checkpoint-1").read_bytes()).digest() == before["base"]
 
 
 def test_a_restart_on_another_node_with_other_clocks_and_a_new_program(

@@ -20,6 +20,7 @@ from tests.support.disks import empty_disk
 
 RIGHT, WRONG_IN_SILENCE = "right", "**wrong in silence**"
 _USER, _FILE, _REFUSED = "om", "job.ckpt", 125
+_OF_MOSRUN = _FILE, f".{_FILE}.lock", f"{_FILE}.out", f"{_FILE}.errors"
 _SAVE_FROM, _SAVE_UNTIL, _WRITEBACK_AT, _POWER_CUT_AT = 8, 18, 22, 26
 """Steps.  A job goes on working while it is being saved."""
 _STEP_S, _PATIENCE_S = 1.0, 400.0
@@ -146,7 +147,7 @@ class JobTrial:
     def _digests(self, node: Node) -> dict[str, bytes]:
         top = node.path_of(self._directory)
         files = {str(path.relative_to(top)): path for path in filter(Path.is_file, top.rglob("*"))}
-        own = (name for name in files if not name.lstrip(".").startswith(_FILE) and ".after-checkpoint-" not in name)
+        own = (name for name in files if name not in _OF_MOSRUN)
         return {name: hashlib.sha256(files[name].read_bytes()).digest() for name in own}
 
 

@@ -13,9 +13,9 @@ from typing import Final, Literal, NamedTuple
 
 from zlib_ng.zlib_ng import crc32  # the same values as zlib's, several times as fast
 
+from omprotocol.checkpoint_claim import MAGIC
 from omprotocol.errors import MosixError
 
-MAGIC: Final = b"openMosix checkpoint "
 FIRST_LINE: Final = MAGIC + b"1\n"
 FATE, JOB, PAGES, DATA, FILES, END = b"FATE", b"JOB ", b"PAGE", b"DATA", b"FILE", b"END "
 CHANNELS: Final = b"CHAN"

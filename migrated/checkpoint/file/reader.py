@@ -68,6 +68,11 @@ class CheckpointFile:
             for worker in [pool.submit(work) for _ in range(threads)]:
                 worker.result()
 
+    def begins_with(self, copy: int, header: bytes) -> bool:
+        """Whether a copy has these first bytes."""
+        starts = (offset for at, offset, _ in self.pieces.get(copy, ()) if at == 0)
+        return any(os.pread(self.source.fileno(), len(header), offset) == header for offset in starts)
+
     def unpack(self, copy: int, size: int, fd: int) -> None:
         """Replace the contents of the file `fd` by those of a copy."""
         os.ftruncate(fd, 0)
@@ -104,6 +109,7 @@ def read_checkpoint(source: BufferedIOBase, *, checks_pages: bool = True) -> Che
     if files is None or source.read(1):
         raise damaged("its end is out of place")
     paths = [*(one.path for one in files), *(one.path for one in surroundings.temporary)]
+    paths += [path for file in surroundings.links for path in file.paths]
     if not all(path.startswith("/") and "\0" not in path for path in paths):
         raise damaged("a path is invalid")
     surroundings.adapt(job, files)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import os
 from typing import Annotated, Final, Literal
 
 import msgspec
@@ -80,6 +81,11 @@ class SavedJob(msgspec.Struct, kw_only=True):
     def pid(self) -> int:
         """That of the root."""
         return self.states[0].pid
+
+    @property
+    def started_s(self) -> float:
+        """The time of its last start or restart.  It is too early for a job whose clocks a restart has advanced."""
+        return (self.time_ns - self.clocks_ns[1]) / 1e9 + min(self.originals.values()) / os.sysconf("SC_CLK_TCK")
 
     @property
     def ids(self) -> list[int]:

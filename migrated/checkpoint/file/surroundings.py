@@ -49,10 +49,19 @@ class TemporaryEntry(msgspec.Struct, frozen=True):
     copy: int = 0
 
 
-class JobSurroundings(msgspec.Struct):
-    """`temporary` has each folder before its contents.  `unstored`: temporary files and folders that were too large.
+class HardLinks(msgspec.Struct, frozen=True):
+    """The known names of a file that has `count` names."""
 
-    `logs`: the paths of `sharing.logs`.
+    paths: list[str]
+    count: int
+
+
+class JobSurroundings(msgspec.Struct):
+    """What a job uses besides its memory and its open files.
+
+    `logs`: the paths of `sharing.logs`.  `temporary` has each folder before its contents.  `unstored`: temporary files
+    and folders that the job probably needs, and that were too large.  `left_out`: the others that were not stored.
+    `began_s`: the time of the job's first start.  Releases up to 0404d459 did not record the last three fields.
     """
 
     saver: SaverSettings = SaverSettings()
@@ -60,6 +69,9 @@ class JobSurroundings(msgspec.Struct):
     logs: list[str] = []
     temporary: list[TemporaryEntry] = []
     unstored: list[str] = []
+    left_out: list[str] | None = None
+    links: list[HardLinks] = []
+    began_s: float = 0.0
 
     def adapt(self, job: SavedJob, files: list[SavedFile]) -> None:
         """Undo the stop for a hangup, and let the job append to its common logs, since it gets an offset of its own."""

@@ -8,9 +8,8 @@ import os
 import stat
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final
 
-from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of, is_temporary
+from migrated.checkpoint.file.contents import KERNEL_FILES, digest_of
 from migrated.checkpoint.file.reader import CheckpointFile
 from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
 from migrated.checkpoint.restarting.temporary_files import TemporaryPlan
@@ -21,29 +20,31 @@ from migrated.probe.other_holders import identity
 from migrated.probe.status import boot_id, read_auxv, read_facts
 from omprotocol.checkpoint_claim import is_lock_file
 from omprotocol.errors import MosixError
-from omprotocol.known_programs import JOURNAL_SUFFIXES
+from omprotocol.known_programs import DATABASE_HEADER, JOURNAL_SUFFIXES
 
-SET_ASIDE_SUFFIX: Final = ".after-checkpoint-"
 _SEARCHED_MAX, _SHOWN = 20_000, 5
 
 
 @dataclass
 class RestartAssessment:
-    """`obstacles` forbid a restart, and `doubts` need --force.  `remarks` are only told.  Each is a clause.
+    """What stands in the way of a restart, and what it has to do to the job's files.
+
+    `obstacles` forbid a restart, and `doubts` need --force.  `differences` are what the job is not known to depend on:
+    they are told, and the restart is not called exact.  `remarks` are only told.  Each is a clause.
 
     `grown`: output files that are to be cut back.  `rewritten`: those that are to be replaced by their copies.
-    `outdated`: mapped files in place of which the job gets their copies.  `lost`: temporary files that are missing, as
-    after a reboot, and are to be put back.  `later_journals`: journals of databases that are to be set aside.
+    `outdated`: mapped files in place of which the job gets their copies.  `later_journals`: journals of databases that
+    are to be set aside.
     """
 
     temporary: TemporaryPlan
     remarks: list[str] = field(default_factory=list)
     obstacles: list[str] = field(default_factory=list)
     doubts: list[str] = field(default_factory=list)
+    differences: list[str] = field(default_factory=list)
     grown: list[SavedFile] = field(default_factory=list)
     rewritten: list[SavedFile] = field(default_factory=list)
     outdated: list[SavedFile] = field(default_factory=list)
-    lost: list[SavedFile] = field(default_factory=list)
     later_journals: list[str] = field(default_factory=list)
 
 
@@ -59,12 +60,11 @@ def assess(checkpoint: CheckpointFile) -> RestartAssessment:
             _compare(file, result, has_ended=checkpoint.fate is JobFate.ENDED)
         except OSError as error:
             result.obstacles.append(f"{file.path} cannot be opened ({error.strerror})")
+    _judge_inodes(checkpoint, result)
     journals = _later_journals(checkpoint, [*result.grown, *result.rewritten])
     result.later_journals = [path for path in journals if path not in result.temporary.surplus]
-    if result.grown:
-        result.doubts.append(f"these have grown, and would be cut back: {few([one.path for one in result.grown])}")
-    if result.rewritten:
-        result.doubts.append(f"these have changed, and would be set back: {few([x.path for x in result.rewritten])}")
+    result.doubts += _naming("these have grown, and would be cut back", [one.path for one in result.grown])
+    result.doubts += _naming("these have changed, and would be set back", [one.path for one in result.rewritten])
     return result
 
 
@@ -105,18 +105,46 @@ def _machine_obstacles(job: SavedJob) -> Iterator[str]:
 
 
 def _judge_surroundings(checkpoint: CheckpointFile, result: RestartAssessment) -> None:
-    job, around = checkpoint.job, checkpoint.surroundings
-    result.obstacles += [f"{path} belongs to another user now" for path in result.temporary.foreign]
-    if lost := result.temporary.lost:
-        result.doubts.append(f"these temporary files were not stored, and are missing: {few(lost)}")
-    result.doubts += [f"{clause}, which was not saved with it" for clause in around.sharing.hazards]
+    def missing(paths: list[str]) -> list[str]:
+        return [path for path in paths if not os.path.lexists(path) and path not in plan.wanted]
+
+    around, plan = checkpoint.surroundings, result.temporary
+    for path in plan.foreign:
+        (result.obstacles if plan.is_own(path) else result.doubts).append(f"{path} belongs to another user now")
+    result.doubts += [
+        *_naming("these temporary files were not stored, and are missing", missing(around.unstored)),
+        *_naming("these temporary files are missing or older, and stay so because they may not be its own", plan.lost),
+        *(f"{clause}, which was not saved with it" for clause in around.sharing.hazards),
+    ]
     result.remarks += [f"{clause}, which was not saved with it" for clause in around.sharing.remarks]
-    is_rebooted = job.boot_id != boot_id() or os.stat(os.devnull).st_ctime_ns > job.time_ns  # a container keeps the id
-    if is_rebooted and not around.saver.tmpdir:
-        result.remarks.append(
-            "it had no TMPDIR from mosrun, so it is not known whether it needs further files in /tmp or /dev/shm "
-            "that a reboot has removed"
+    unknown = "it is not known whether it needs"
+    result.differences += _naming(f"{unknown} these temporary files, which have changed since", plan.changed)
+    if around.left_out is not None:
+        result.differences += _naming(f"{unknown} these temporary files, which are gone", missing(around.left_out))
+    elif plan.is_rebooted or plan.wanted:
+        result.differences.append(
+            f"an earlier release has saved it, so {unknown} further files in /tmp or /dev/shm that a reboot has "
+            "removed, or hard links between temporary files"
         )
+
+
+def _judge_inodes(checkpoint: CheckpointFile, result: RestartAssessment) -> None:
+    """A file that is put back or was copied has its old contents, but is another file."""
+    wanted, states = result.temporary.wanted, checkpoint.job.states
+    inodes = {file.link: file.inode for state in states for file in state.files if file.kind == "file"}
+    opened = [file for file in checkpoint.files if file.path in inodes]
+    copies = [file for file in opened if file.path in wanted or identity(file.path)[1] != inodes[file.path]]
+    for file in copies:
+        if file.is_output and file.copy is not None and checkpoint.begins_with(file.copy, DATABASE_HEADER):
+            result.doubts.append(f"its open database {file.path} would be a copy, to which it may refuse to write")
+    result.differences += _naming("these open files are copies, with new inode numbers", [one.path for one in copies])
+    partly_known = (file for file in checkpoint.surroundings.links if len(file.paths) < file.count)
+    split = [path for file in partly_known for path in file.paths if path in wanted]
+    result.differences += _naming("these files are put back without their hard links in other folders", split)
+
+
+def _naming(clause: str, paths: list[str]) -> list[str]:
+    return [f"{clause}: {few(paths)}"] if paths else []
 
 
 def _will_be_directory(path: str, result: RestartAssessment) -> bool:
@@ -139,10 +167,10 @@ def _compare(file: SavedFile, result: RestartAssessment, *, has_ended: bool) -> 
     # What follows in the log of a job that has ended is from others, and the job would have appended behind it.
     if more_bytes == 0 or (more_bytes and file.role == "appended" and has_ended):
         return
-    if more_bytes and file.is_output:
+    if file.is_output and os.path.islink(file.path):  # to a file that the job has not written
+        result.obstacles.append(f"{file.path} has changed, and is a symbolic link now")
+    elif more_bytes and file.is_output:
         result.grown.append(file)
-    elif file.copy is not None and is_temporary(file.path) and not os.path.lexists(file.path):
-        result.lost.append(file)
     elif file.copy is None or file.role == "read" or (file.is_output and not _will_be_directory(folder, result)):
         result.obstacles.append(f"{file.path} {'has changed' if os.path.exists(file.path) else 'is missing'}")
     else:
@@ -189,5 +217,5 @@ def _changed_near(checkpoint: CheckpointFile, set_back: set[str]) -> Iterator[st
         with contextlib.suppress(OSError):
             status = os.lstat(path)
             is_newer = stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.time_ns and not is_lock_file(path)
-            if is_newer and path not in known and SET_ASIDE_SUFFIX not in path and not os.path.samestat(status, own):
+            if is_newer and path not in known and not os.path.samestat(status, own):
                 yield path

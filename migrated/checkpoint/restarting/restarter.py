@@ -24,13 +24,16 @@ from msgspec.structs import asdict
 
 from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint, set_fate
 from migrated.checkpoint.file.records import JobFate, SavedJob
+from migrated.checkpoint.restarting.aside_folder import AsideFolder
 from migrated.checkpoint.restarting.assessment import RestartAssessment, assess, few, owner_reason
 from migrated.checkpoint.restarting.id_server import borrowed_id, is_any_taken
+from migrated.checkpoint.restarting.restarter_title import show_first_start
 from migrated.checkpoint.restarting.restore import restore_job
 from migrated.checkpoint.restarting.set_back import OutputFiles
 from migrated.checkpoint.restarting.stand_in_files import StandInFiles
 from migrated.inplace.restore_threads import ID_CHOOSER
 from omprotocol.errors import MosixError
+from omprotocol.temporary_tree import LASTING_PLACE
 
 _OPTIONS_BYTES, _NAME_MAX, _PROGRESS_S = 4096, 256, 0.2
 _NAMESPACE_NOTICE: Final = (
@@ -91,14 +94,23 @@ def keep(client_socket: socket.socket, ids: socket.socket, *, has_pid_namespace:
 
 
 def _restart(
-    source: BufferedIOBase, streams: list[int], command: _Command, *, is_forced: bool, has_new_input: bool
+    source: BufferedIOBase,
+    streams: list[int],
+    command: _Command,
+    *,
+    is_forced: bool,
+    has_new_input: bool,
+    state_home: str,
 ) -> SavedJob:
     command.tell(progress={"phase": "check"})
     checkpoint = read_checkpoint(source, checks_pages=False)
     assessment = _permitted(checkpoint, is_forced=is_forced, has_new_input=has_new_input)
     if os.getpid() != 1 and is_any_taken(checkpoint.job.ids):  # the checks take long, and a boot starts many processes
         raise MosixError("id-taken", "one of its process ids has just been taken; try again")
-    outputs = OutputFiles(checkpoint, assessment)
+    show_first_start(checkpoint.surroundings.began_s or checkpoint.job.started_s)
+    own_place = os.path.join(state_home, "openmosix")
+    outputs = OutputFiles(checkpoint, assessment, AsideFolder(checkpoint.job, [own_place, LASTING_PLACE]))
+    temporary_aside = AsideFolder(checkpoint.job, [LASTING_PLACE, own_place])  # on the file system of its TMPDIR
     with contextlib.closing(StandInFiles(checkpoint)) as stand_ins, contextlib.ExitStack() as undo:
 
         def commit() -> None:
@@ -112,7 +124,7 @@ def _restart(
             outputs.set_back()
 
         try:
-            assessment.temporary.carry_out(undo)
+            assessment.temporary.carry_out(temporary_aside, undo)
             stand_ins.provide(assessment.outdated)
             outputs.create_missing()
             restore_job(checkpoint, streams, outputs.new_paths, command.show_pages, commit)
@@ -120,20 +132,20 @@ def _restart(
             outputs.undo()
             for notice in outputs.notices:
                 command.tell(notice=notice)
-    for notice in _notices(checkpoint.job, assessment):
+    for notice in _notices(checkpoint.job, assessment, temporary_aside.path):
         command.tell(notice=notice)
     command.tell(saver=asdict(checkpoint.surroundings.saver))
     return checkpoint.job
 
 
-def _notices(job: SavedJob, assessment: RestartAssessment) -> Iterator[str]:
+def _notices(job: SavedJob, assessment: RestartAssessment, aside: str) -> Iterator[str]:
     temporary = assessment.temporary
     if temporary.wanted:
         tops = [path for path in temporary.wanted if os.path.dirname(path) not in temporary.wanted]
         yield f"These temporary files have been put back: {few(tops)}."
-    if temporary.aside:
-        yield f"Temporary files that did not fit the checkpoint have been moved to {temporary.aside}."
-    yield from (f"{clause[:1].upper()}{clause[1:]}." for clause in assessment.remarks)
+    if aside:
+        yield f"Temporary files that did not fit the checkpoint have been moved to {aside}."
+    yield from (f"{clause[:1].upper()}{clause[1:]}." for clause in assessment.differences + assessment.remarks)
     if assessment.outdated:
         yield f"It goes on with its stored copies of {few([one.path for one in assessment.outdated])}."
     if job.states[0].stop_signal:

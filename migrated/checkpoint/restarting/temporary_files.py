@@ -1,95 +1,156 @@
-"""Puts back the job's closed temporary files.  Whatever is in their way is moved aside, and never removed."""
+"""Puts back temporary files.
+
+The job is known to have written its open outputs and the files in its own TMPDIR.  Any other file in the checkpoint may
+be another program's.  Such a file is put back only if it is missing after a reboot, and is never replaced.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import shutil
+import socket
 import stat
 import tempfile
 
+from migrated.checkpoint.file.contents import is_temporary
 from migrated.checkpoint.file.reader import CheckpointFile
-from migrated.checkpoint.file.records import JobFate
+from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
 from migrated.checkpoint.file.surroundings import TemporaryEntry
+from migrated.checkpoint.restarting.aside_folder import AsideFolder
 from migrated.checkpoint.restarting.new_paths import NewPaths
-from omprotocol.temporary_tree import SET_ASIDE_PREFIX, walk
+from migrated.probe.status import boot_id
+from omprotocol.atomic_file import sync_path
+from omprotocol.temporary_tree import walk
 
 
 class TemporaryPlan:
-    """The constructor only reads.
-
-    `wanted`: what is to be put back, by path.  `surplus`: what is to be moved aside first.  `foreign`: the paths that
-    another user has taken.  `lost`: those that are missing and were not stored.
-    """
+    """What a restart does with each temporary file.  The constructor only reads."""
 
     def __init__(self, checkpoint: CheckpointFile) -> None:
         self._checkpoint, self._around = checkpoint, checkpoint.surroundings
-        self.wanted: dict[str, TemporaryEntry] = {}
-        self.foreign: list[str] = []
-        self.lost = [path for path in self._around.unstored if not os.path.lexists(path)]
-        self.aside = ""
-        """The folder that has received `surplus`."""
+        self._saved = {entry.path: entry for entry in self._around.temporary}
+        self._opened = {file.path for file in checkpoint.files}
+        self._links = {path: file.paths for file in self._around.links for path in file.paths}
+        self.is_rebooted = _is_rebooted(checkpoint.job)
         self.surplus = self._written_since()
+        """What is to be moved out of the job's own TMPDIR."""
+        self.wanted: dict[str, TemporaryEntry] = {}
+        """What is to be put back then, by path.  The rest is left as it is:"""
+        self.foreign: list[str] = []
+        """Paths that another user has taken."""
+        self.lost: list[str] = []
+        """What the job probably needs, and would not find as it was."""
+        self.changed: list[str] = []
+        """What somebody has edited or removed since the save."""
+        left: set[str] = set()
         for entry in self._around.temporary:
-            self._compare(entry)
+            if os.path.dirname(entry.path) in left or not self._compare(entry):
+                left.add(entry.path)
+        for file in checkpoint.files:
+            self._compare_open(file)
 
-    def carry_out(self, undo: contextlib.ExitStack) -> None:
-        """Closing `undo` reverts the replacements.  Raises OSError."""
-        if self.surplus:
-            tmpdir = self._around.saver.tmpdir
-            self.aside = tempfile.mkdtemp(prefix=SET_ASIDE_PREFIX, dir=tmpdir if os.path.isdir(tmpdir) else None)
-            undo.callback(os.rmdir, self.aside)
-        for number, path in enumerate(sorted(self.surplus, reverse=True)):
-            kept = shutil.move(path, os.path.join(self.aside, f"{number}-{os.path.basename(path)}"))
-            undo.callback(shutil.move, kept, path)
+    def is_own(self, path: str) -> bool:
+        """Whether it is the job's own TMPDIR, or lies in it."""
+        return bool(tmpdir := self._around.saver.tmpdir) and f"{path}/".startswith(f"{tmpdir}/")
+
+    def carry_out(self, aside: AsideFolder, undo: contextlib.ExitStack) -> None:
+        """Closing `undo` reverts the replacements.  Raises OSError, MosixError."""
+        undo.callback(aside.remove_if_empty)
+        for path in sorted(path for path in self.surplus if os.path.dirname(path) not in self.surplus):
+            undo.callback(shutil.move, shutil.move(path, aside.name_for(path), _copy), path, _copy)
+        # Any other file that was missing stays, since another restarted job may rely on it by now.
+        reverted = self.surplus | {file.path for file in self._checkpoint.files if file.is_output}
         for entry in self.wanted.values():
-            self._create(entry, undo)
+            self._create(entry)
+            if entry.path in reverted:
+                undo.callback(shutil.rmtree if stat.S_ISDIR(entry.mode) else os.unlink, entry.path)
 
     def finish(self) -> None:
-        """Set the modes.  That also marks each file as changed since the job's new start, so the next save has it."""
-        for entry in reversed(self._around.temporary):
-            with contextlib.suppress(FileNotFoundError):  # it was another program's
-                if not stat.S_ISLNK(mode := os.lstat(entry.path).st_mode):
-                    os.chmod(entry.path, stat.S_IMODE(entry.mode if entry.path in self.wanted else mode))
+        """Give the new folders their modes and times, now that they are filled."""
+        for entry in reversed(self.wanted.values()):
+            if stat.S_ISDIR(entry.mode):
+                with contextlib.suppress(FileNotFoundError):  # it was another restarted job's
+                    _set_attributes(entry.path, entry)
 
     def _written_since(self) -> set[str]:
         """What a job that ran on has added or changed in its own TMPDIR.  Its open files are set back elsewhere."""
-        saved, tmpdir = {entry.path: entry for entry in self._around.temporary}, self._around.saver.tmpdir
-        if self._checkpoint.fate is JobFate.ENDED or tmpdir not in saved:
+        if self._checkpoint.fate is JobFate.ENDED or (tmpdir := self._around.saver.tmpdir) not in self._saved:
             return set()
-        opened = {file.path for file in self._checkpoint.files} - saved.keys()
-        return {path for path, status in walk(tmpdir) if not _is_same(saved.get(path), status)} - opened
+        unsaved = {*self._opened, *self._around.unstored, *(self._around.left_out or ())} - self._saved.keys()
+        return {path for path, _ in walk(tmpdir) if not self._is_unchanged(path)} - unsaved
 
-    def _compare(self, entry: TemporaryEntry) -> None:
-        if entry.path in self.surplus or not os.path.lexists(entry.path):
-            self.wanted[entry.path] = entry
-        elif (status := os.lstat(entry.path)).st_uid != os.getuid():
-            self.foreign.append(entry.path)
-        elif stat.S_ISREG(status.st_mode) and status.st_mtime_ns < entry.mtime_ns:
-            self.surplus.add(entry.path)  # the restart of a job that was saved earlier has put it back
-            self.wanted[entry.path] = entry
+    def _compare(self, entry: TemporaryEntry) -> bool:
+        """Returns whether the job will find it as it was."""
+        path = entry.path
+        if path in self.surplus or os.path.dirname(path) in self.wanted or not os.path.lexists(path):
+            if self.is_rebooted or self.is_own(path):
+                self.wanted[path] = entry
+                return True
+            # Whoever removes a part of a folder is at work in it.  A whole tree may have been cleaned away.
+            (self.changed if os.path.dirname(path) in self._saved else self.lost).append(path)
+        elif (status := os.lstat(path)).st_uid != os.getuid():
+            self.foreign.append(path)
+        elif self._is_unchanged(path):
+            return True
+        else:  # the restart of a job that was saved earlier may have put back an older version
+            (self.lost if self.is_rebooted and status.st_mtime_ns < entry.mtime_ns else self.changed).append(path)
+        return False
 
-    def _create(self, entry: TemporaryEntry, undo: contextlib.ExitStack) -> None:
-        path, folder = entry.path, os.path.dirname(entry.path)
-        NewPaths().create_parents(path)
+    def _compare_open(self, file: SavedFile) -> None:
+        may_create = self.is_own(file.path) or (is_temporary(file.path) and (file.is_output or self.is_rebooted))
+        if may_create and file.copy is not None and not os.path.lexists(file.path):
+            mode = stat.S_IFREG | file.mode
+            self.wanted[file.path] = TemporaryEntry(file.path, mode, file.size, file.mtime_ns, copy=file.copy)
+
+    def _is_unchanged(self, path: str) -> bool:
+        entry, status = self._saved.get(path), os.lstat(path)
+        if entry is None or stat.S_IFMT(entry.mode) != stat.S_IFMT(status.st_mode):
+            return False
+        if stat.S_ISLNK(entry.mode):
+            return os.readlink(path) == entry.target
+        times_ns = entry.mtime_ns, entry.mtime_ns // 10**9 * 10**9  # a copy from an archive may have whole seconds
+        return not stat.S_ISREG(entry.mode) or (status.st_size == entry.size and status.st_mtime_ns in times_ns)
+
+    def _create(self, entry: TemporaryEntry) -> None:
+        NewPaths().create_parents(path := entry.path)
         if stat.S_ISDIR(entry.mode):
             os.mkdir(path, 0o700)
+            os.chmod(path, stat.S_IMODE(entry.mode) | stat.S_IRWXU)
         elif stat.S_ISLNK(entry.mode):
             os.symlink(entry.target, path)
+            os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns), follow_symlinks=False)
         elif stat.S_ISFIFO(entry.mode):
             os.mkfifo(path, 0o600)
+            _set_attributes(path, entry)
+        elif other_name := self._other_name(path):
+            os.link(other_name, path)
         else:
-            with tempfile.NamedTemporaryFile(dir=folder) as draft:  # another restart must not find half of the file
+            with tempfile.NamedTemporaryFile(dir=os.path.dirname(path)) as draft:  # no other job may find half of it
                 self._checkpoint.unpack(entry.copy, entry.size, draft.fileno())
-                os.utime(draft.name, ns=(entry.mtime_ns, entry.mtime_ns))
+                _set_attributes(draft.name, entry)
                 os.link(draft.name, path)
-        if path in self.surplus:  # what was missing stays, since another restarted job may rely on it by now
-            undo.callback(shutil.rmtree if stat.S_ISDIR(entry.mode) else os.unlink, path)
-        if not stat.S_ISLNK(entry.mode):
-            os.chmod(path, stat.S_IMODE(entry.mode) | (stat.S_IRWXU if stat.S_ISDIR(entry.mode) else 0))
+
+    def _other_name(self, path: str) -> str:
+        """An existing hard link of the file that `path` was; "" if it has none."""
+        names = (name for name in self._links.get(path, ()) if os.path.lexists(name) and name not in self.foreign)
+        return next((name for name in names if name in self._opened or self._is_unchanged(name)), "")
 
 
-def _is_same(entry: TemporaryEntry | None, status: os.stat_result) -> bool:
-    if entry is None or stat.S_IFMT(entry.mode) != stat.S_IFMT(status.st_mode):
-        return False
-    return stat.S_ISDIR(entry.mode) or (entry.size, entry.mtime_ns) == (status.st_size, status.st_mtime_ns)
+def _is_rebooted(job: SavedJob) -> bool:
+    """Also true on another node.  A restarted container keeps its boot id, but gets a new /dev."""
+    is_same_boot = (job.boot_id, job.host) == (boot_id(), socket.gethostname())
+    return not is_same_boot or os.lstat("/dev/fd").st_ctime_ns > job.time_ns
+
+
+def _set_attributes(path: str, entry: TemporaryEntry) -> None:
+    os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns))
+    os.chmod(path, stat.S_IMODE(entry.mode))
+
+
+def _copy(source: str, target: str) -> None:
+    """For a move to another file system.  A named pipe or a socket has no contents."""
+    if stat.S_ISREG(mode := os.lstat(source).st_mode):
+        sync_path(shutil.copy2(source, target))
+    else:
+        os.mknod(target, mode)

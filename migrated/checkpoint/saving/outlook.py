@@ -19,7 +19,7 @@ def outlook(job: SavedJob, around: FoundSurroundings, rules: CopyRules, large_fi
     group = [state for state in job.states if kin[state.pid].group == kin[job.pid].group]
     is_ignored = all(state.actions.get(signal.SIGHUP, b"").startswith(_IGNORE) for state in group)
     return {
-        "unprotected": [*large_files, *around.unstored],
+        "unprotected": [*large_files, *around.unprotected],
         "shared": around.hazards,
         "gets_hangup": kin[job.pid].has_terminal and not is_ignored,
         "copy_limit_bytes": rules.limit_bytes,

@@ -11,7 +11,6 @@ import fcntl
 import itertools
 import os
 import socket
-import stat
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -35,7 +34,7 @@ from migrated.inplace.sparse_file import data_in
 from migrated.ptrace.tracee import raw_syscall
 from migrated.wire.requests import AfterSave
 from omprotocol.atomic_file import sync_path
-from omprotocol.checkpoint_claim import require_unclaimed
+from omprotocol.checkpoint_claim import is_checkpoint, require_unclaimed
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 
@@ -79,7 +78,7 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
             if then == "exit":  # a restart before the fate is set would leave the file marked as exact
                 fcntl.flock(draft.file, fcntl.LOCK_EX)
             else:
-                _sync_file_systems(job, files, path)
+                _sync_file_systems(job, files, os.path.dirname(path), around.tmpdir)
             draft.publish(files)
         if then != "run":
             with _as_failure(f"Process {pid} is saved in {path}, but may have run on"):
@@ -90,7 +89,7 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
                 stopped_ns = time.time_ns() - job.time_ns
         if then == "exit":
             with _as_failure(f"Process {pid} is saved in {path} and has ended, but its restart will need --force"):
-                _sync_file_systems(job, files, path)
+                _sync_file_systems(job, files, os.path.dirname(path), around.tmpdir)
                 set_fate(draft.file.fileno(), JobFate.ENDED)
         size = draft.file.tell()
     facts = outlook(job, around, rules, named.unprotected)
@@ -223,19 +222,16 @@ class _Draft:
 
 
 def _require_replaceable(path: str) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        if stat.S_ISREG(os.stat(path).st_mode):
-            with open(path, "rb") as old:
-                if old.read(len(frames.MAGIC)) in (frames.MAGIC, b""):
-                    return
+    is_empty = os.path.isfile(path) and not os.path.getsize(path)
+    if os.path.exists(path) and not is_empty and not is_checkpoint(path):
         raise MosixError("exists", f"{path} exists, and is not a checkpoint")
 
 
-def _sync_file_systems(job: SavedJob, files: list[SavedFile], checkpoint_path: str) -> None:
+def _sync_file_systems(job: SavedJob, files: list[SavedFile], *folders: str) -> None:
     """For the files that the job has written and closed.  After a restart it would not write them again."""
     outputs = (one.path for one in files if one.is_output)
     synced = set()
-    for path in {os.path.dirname(checkpoint_path), *(state.cwd for state in job.states), *outputs}:
+    for path in {*filter(None, folders), *(state.cwd for state in job.states), *outputs}:
         # The job may have run on, and may work in a directory that its user cannot read.
         with contextlib.suppress(FileNotFoundError, PermissionError), contextlib.ExitStack() as opened:
             opened.callback(os.close, fd := os.open(path, os.O_RDONLY | os.O_NONBLOCK))

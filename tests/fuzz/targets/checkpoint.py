@@ -4,6 +4,7 @@ import io
 
 from migrated.checkpoint.file import frames
 from migrated.checkpoint.file.reader import read_checkpoint
+from omprotocol.checkpoint_claim import MAGIC
 from omprotocol.errors import MosixError
 from tests.fuzz.inputs import SEPARATOR
 from tests.support.paths import TESTS
@@ -18,7 +19,7 @@ SEEDS = [_SAMPLE, SEPARATOR.join([*_FRAMES, frames.END])]
 
 def run(data: bytes) -> bool:
     source = io.BytesIO(data)
-    if not data.startswith(frames.MAGIC):
+    if not data.startswith(MAGIC):
         out = frames.FrameWriter(source.write)
         for frame in data.split(SEPARATOR):
             out.add(frame[:4].ljust(4), frame[4:])

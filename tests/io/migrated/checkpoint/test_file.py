@@ -12,6 +12,7 @@ import pytest
 from migrated.checkpoint.file import frames
 from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint, set_fate
 from migrated.checkpoint.file.records import JobFate, SavedFile
+from migrated.checkpoint.restarting.aside_folder import AsideFolder
 from migrated.checkpoint.restarting.assessment import assess
 from migrated.checkpoint.restarting.set_back import OutputFiles
 from migrated.linux.cpuid import this_processor
@@ -117,20 +118,31 @@ def test_a_file_is_set_back_only_after_a_doubt_and_nothing_is_lost(
     tmp_path: Path, role: str, fate: JobFate, present: bytes | None, verdict: str, afterwards: dict[str, bytes]
 ) -> None:
     def contents() -> dict[str, bytes]:
-        return {path.name: path.read_bytes() for path in tmp_path.iterdir()}
+        return {path.name: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
 
+    (directory := tmp_path / "job").mkdir()
     if present is not None:
-        (tmp_path / "out").write_bytes(present)
+        (directory / "out").write_bytes(present)
     before = contents()
     with SAMPLE.open("rb") as source:
-        checkpoint = with_file(source, tmp_path / "out", role, fate)
+        checkpoint = with_file(source, directory / "out", role, fate)
         found = assess(checkpoint)
         assert ("obstacle" if found.obstacles else "doubt" if found.doubts else "exact") == verdict
         for is_committed in (False, True):
-            outputs = OutputFiles(checkpoint, found)
+            places = [str(directory / "state"), "/dev/null/unwritable", str(tmp_path / "state")]
+            outputs = OutputFiles(checkpoint, found, AsideFolder(checkpoint.job, places))
             outputs.create_missing()
             outputs.set_aside()
             if is_committed:
                 outputs.set_back()
             outputs.undo()
             assert contents() == (afterwards if is_committed else before)
+            assert set(os.listdir(directory)) <= {"out"}
+
+
+def test_a_file_is_not_set_back_through_a_new_symbolic_link(tmp_path: Path) -> None:
+    (tmp_path / "other").write_text("the only copy")
+    (tmp_path / "out").symlink_to("other")
+    with SAMPLE.open("rb") as source:
+        found = assess(with_file(source, tmp_path / "out", "written", JobFate.RAN_ON))
+    assert found.obstacles == [f"{tmp_path}/out has changed, and is a symbolic link now"]

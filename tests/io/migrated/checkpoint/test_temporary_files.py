@@ -1,0 +1,121 @@
+"""What a restart does to temporary files, shown with a checkpoint of 0404d459.
+
+Its job has written `own` in a TMPDIR below its working directory, and /tmp/parts.  /tmp/work is other work of its user.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import socket
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from migrated.checkpoint.file.reader import CheckpointFile, read_checkpoint
+from migrated.checkpoint.file.records import JobFate
+from migrated.checkpoint.restarting.aside_folder import AsideFolder
+from migrated.checkpoint.restarting.assessment import RestartAssessment, assess
+from migrated.linux.cpuid import this_processor
+from migrated.probe.status import boot_id
+from tests.support.paths import TESTS
+
+STORED = {"own": "own\n", "rows": "rows\n", "latest": "rows\n", "bad.csv": "999\n", "report.txt": "draft\n"}
+
+
+@pytest.fixture
+def checkpoint(tmp_path: Path) -> Iterator[CheckpointFile]:
+    """The sample, as if it had been saved below `tmp_path` in this boot.  Its files are there."""
+    with (TESTS / "samples/checkpoints/0404d459/job.ckpt").open("rb") as source:
+        sample = read_checkpoint(source)
+        job, around = sample.job, sample.surroundings
+        job.gid, job.processor, job.boot_id = os.getgid(), this_processor(), "earlier"
+        job.states[0].cwd, sample.files = f"{tmp_path}{job.states[0].cwd}", []
+        around.saver = replace(around.saver, tmpdir=f"{tmp_path}{around.saver.tmpdir}")
+        around.temporary = [replace(one, path=f"{tmp_path}{one.path}") for one in around.temporary]
+        os.makedirs(job.states[0].cwd)
+        restart(sample, tmp_path)
+        job.boot_id, job.host, job.time_ns = boot_id(), socket.gethostname(), time.time_ns()
+        yield sample
+
+
+def restart(checkpoint: CheckpointFile, top: Path, *, is_refused: bool = False) -> RestartAssessment:
+    found = assess(checkpoint)
+    assert not found.obstacles
+    with contextlib.ExitStack() as undo:
+        found.temporary.carry_out(AsideFolder(checkpoint.job, [str(top / "aside")]), undo)
+        if not is_refused:
+            found.temporary.finish()
+            undo.pop_all()
+    return found
+
+
+def contents(top: Path) -> dict[str, str]:
+    return {path.name: path.read_text() for path in top.rglob("*") if path.is_file()}
+
+
+def versions(top: Path) -> dict[Path, tuple[int, int]]:
+    return {path: (path.lstat().st_ino, path.lstat().st_ctime_ns) for path in top.rglob("*")}
+
+
+def test_unchanged_files_are_not_touched(checkpoint: CheckpointFile, tmp_path: Path) -> None:
+    rows = tmp_path / "tmp/parts/rows"
+    os.utime(rows, (0, int(rows.stat().st_mtime)))  # as tar copies it
+    before = versions(tmp_path)
+    found = restart(checkpoint, tmp_path)
+    assert (found.doubts, found.differences, versions(tmp_path)) == ([], [], before)
+
+
+def test_a_reboot_is_undone_with_links_modes_and_times(checkpoint: CheckpointFile, tmp_path: Path) -> None:
+    shutil.rmtree(tmp_path / "tmp")
+    checkpoint.job.boot_id = "earlier"
+    found = restart(checkpoint, tmp_path)
+    assert (found.doubts, contents(tmp_path)) == ([], STORED)
+    assert "not known whether it needs further files" in found.differences[0]
+    for entry in checkpoint.surroundings.temporary:
+        assert (os.lstat(entry.path).st_mode, os.lstat(entry.path).st_mtime_ns) == (entry.mode, entry.mtime_ns)
+
+
+@pytest.mark.parametrize("fate", [JobFate.ENDED, JobFate.RAN_ON])
+def test_other_work_is_left_alone_and_named(checkpoint: CheckpointFile, tmp_path: Path, fate: JobFate) -> None:
+    work, checkpoint.fate = tmp_path / "tmp/work", fate
+    (work / "bad.csv").unlink()
+    (work / "report.txt").write_text("the only copy")
+    os.utime(work / "report.txt", (1, 1))
+    before = versions(tmp_path)
+    found = restart(checkpoint, tmp_path)
+    assert (bool(found.doubts), versions(tmp_path)) == (fate is JobFate.RAN_ON, before)
+    assert found.differences[0].endswith(f"{work}/bad.csv, {work}/report.txt")
+
+
+def test_without_a_reboot_only_its_own_files_are_put_back(checkpoint: CheckpointFile, tmp_path: Path) -> None:
+    shutil.rmtree(tmp_path / "tmp")
+    shutil.rmtree(checkpoint.surroundings.saver.tmpdir)
+    (doubt,) = restart(checkpoint, tmp_path).doubts
+    assert doubt.endswith(f"{tmp_path}/tmp/parts, {tmp_path}/tmp/work")
+    assert contents(tmp_path) == {"own": "own\n"}
+
+
+def test_after_a_reboot_nothing_is_replaced_or_put_behind_a_link(checkpoint: CheckpointFile, tmp_path: Path) -> None:
+    os.utime(tmp_path / "tmp/parts/rows", (1, 1))
+    shutil.rmtree(tmp_path / "tmp/work")
+    (tmp_path / "tmp/work").symlink_to(tmp_path / "home")
+    before, checkpoint.job.boot_id = versions(tmp_path), "earlier"
+    (doubt,) = restart(checkpoint, tmp_path).doubts
+    assert (f"{tmp_path}/tmp/parts/rows" in doubt, versions(tmp_path)) == (True, before)
+
+
+def test_what_it_wrote_later_in_its_tmpdir_is_kept_elsewhere(checkpoint: CheckpointFile, tmp_path: Path) -> None:
+    tmpdir, checkpoint.fate = Path(checkpoint.surroundings.saver.tmpdir), JobFate.RAN_ON
+    (tmpdir / "own").write_text("later")
+    (tmpdir / "folder").mkdir()
+    (tmpdir / "folder/new").write_text("new")
+    restart(checkpoint, tmp_path, is_refused=True)
+    assert (contents(tmpdir), os.listdir(tmp_path / "aside")) == ({"own": "later", "new": "new"}, [])
+    restart(checkpoint, tmp_path)
+    assert contents(tmp_path / "home") == {"own": "own\n"}
+    assert contents(tmp_path / "aside") == {"own.after-checkpoint-1": "later", "new": "new"}
