@@ -22,6 +22,7 @@ from migrated.probe.forked_memory import shares_pages
 from migrated.probe.pagemap import own_pages
 from migrated.ptrace.capabilities import credentials_of
 from migrated.ptrace.process_state import BodyState
+from migrated.ptrace.protected_pages import TracingThread
 from omprotocol.errors import MosixError
 
 _Result = TypeVar("_Result")
@@ -35,6 +36,7 @@ class PageSender:
         self.carried_bytes = self.read_bytes = 0
         self._client_socket, self._user, self._buffer = client_socket, user, buffer(PAGES_BYTES)
         self._rest: dict[tuple[int, int], list[Run]] = {}
+        self._tracer = TracingThread()
 
     def send(self, parts: Iterable[Part], *, is_running: bool = False) -> Sent:
         """Send one round."""
@@ -75,7 +77,7 @@ class PageSender:
     def send_rest(self, out: FrameWriter) -> None:
         """Write the other pages as frames."""
         for (pid, own_pid), runs in self._rest.items():
-            with ProcessMemory(pid, keeps_sharing=shares_pages(pid)) as memory:
+            with ProcessMemory(pid, keeps_sharing=shares_pages(pid), tracer=self._tracer) as memory:
                 for address, length in _blocks(runs):
                     memory.read([(address, length)], data := self._buffer[:length])
                     out.add(frames.PAGES, PLACE.pack(own_pid, address), data)
