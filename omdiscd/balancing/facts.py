@@ -264,7 +264,8 @@ class ProcessFactsOfHere:
     def _exempt(self, entry: Seen, names: set[str], server: str = "") -> str:
         if entry.pid in self._guests:
             return PART_OF_OPENMOSIX if is_part_of_openmosix(entry, names) else ""
-        return exempt_reason(entry, control_group(entry.pid), names, server, self._lists)
+        lists = self._lists.for_job(has_consent=(rules := self._rules(entry.pid)) is not None and rules.consent)
+        return exempt_reason(entry, control_group(entry.pid), names, server, lists)
 
     def _sample(
         self,

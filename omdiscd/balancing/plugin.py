@@ -259,7 +259,7 @@ class Balancing:
                 return LOCKED if rules.lock else "it is an I/O job (by mosrun -i or iojob)"
             if reasons := inherited_reasons(pid):
                 return f"the programs of this process cannot move ({reasons[0].sentence})"
-            return exemption_of_children(pid, self._lists)
+            return exemption_of_children(pid, self._lists.for_job(has_consent=rules.consent))
         except (MosixError, ProcessVanished, OSError):  # it has ended, or is in another PID namespace
             return ""
 

@@ -27,7 +27,7 @@ from migrated.catch.messages import BEAT_S
 from migrated.core.reasons.placing import HOST_LOST
 from migrated.core.recall import Cause
 from omdiscd.balancing.plugin import Balancing
-from omdiscd.balancing.programs import selection_of
+from omdiscd.balancing.programs import is_excluded, selection_of
 from omdiscd.cluster.node import MemberView, ThisNode
 from omdiscd.configuration.sections import BalancingForm
 from omdiscd.control.registry import Caller, Registry
@@ -124,6 +124,7 @@ class PlacementService:
         self._admin.on_change(lambda _settings: self._tell())
         self._admin.processes.on_change(self._tell)
         self._admin.placement.order_start = self._order
+        self._admin.placement.is_excluded = lambda pid: is_excluded(pid, self._lists)
 
     def on_start(self, listener: Callable[[str, int], None]) -> None:
         """Call `listener` with the program's path and the host whenever a process has been placed."""
@@ -284,12 +285,14 @@ class PlacementService:
         self._catcher.send(CatchLoads(self._sampled_at, home, hosts, self._busy if hosts else {}, alike, wider))
 
     def _rules(self, hosts: list[NodeSize]) -> CatchRules:
-        allowed = {who.pid: _allowed(rules, hosts) for who, rules in self._admin.processes.all_rules().items()}
+        ruled = self._admin.processes.all_rules()
+        allowed = {who.pid: _allowed(rules, hosts) for who, rules in ruled.items()}
+        consenting = frozenset([who.pid for who, rules in ruled.items() if rules.consent][:RULES_MAX])  # oldest first
         is_needed = any(nodes is not None for nodes in allowed.values())
         self._has_too_many_rules = (
             is_needed and sum(1 + len(nodes or ()) // 2 for nodes in allowed.values()) > RULES_MAX
         )
-        return CatchRules(allowed if is_needed and not self._has_too_many_rules else {})
+        return CatchRules(allowed if is_needed and not self._has_too_many_rules else {}, consenting)
 
     def _heard(self, message: FromCatcher) -> None:
         match message:
