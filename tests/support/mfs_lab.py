@@ -82,13 +82,14 @@ class Lab:
         lookups: LookupJournal | None = None,
         fence: FileFence | None = None,
         old_events: InotifyBacklog | None = None,
+        news: InvalidationOrder | None = None,
     ) -> None:
         self.away = away
         credentials = Credentials(user, user, (user,)) if user else None
         at_home, at_guest = _tls_pair(tls) if tls else _pair()
         view = view or Export(root=str(HOME), credentials=credentials)
         is_standing = options is not None and options.is_standing
-        self.news = InvalidationOrder(DEADLINE_S) if is_standing else None
+        self.news = news or (InvalidationOrder(DEADLINE_S) if is_standing else None)
         self.inherited = InheritedFiles() if is_standing else None
         run_dir = None if host_root is None else host_root / "run"
         self.server_pid = fork_server(

@@ -26,14 +26,16 @@ class BlockingNotifier:
     """A thread that writes messages to the non-blocking `fuse_fd` in order, since such a write can still block.
 
     The socket `echoes` yields the requests that confirm to home which messages the kernel has processed.
+    With `after`, each message also waits for the earlier messages of that notifier.
     """
 
-    def __init__(self, fuse_fd: int) -> None:
-        self._fuse_fd = fuse_fd
+    def __init__(self, fuse_fd: int, after: BlockingNotifier | None = None) -> None:
+        self._fuse_fd, self._after = fuse_fd, after
         self._messages: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._write_all, daemon=True)
         self.echoes, self._echo_sender = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._told = self._written = 0
+        self._progress = threading.Condition()
 
     @property
     def is_busy(self) -> bool:
@@ -62,11 +64,21 @@ class BlockingNotifier:
                 self._thread.join(_POLL_S)
         self._echo_sender.close()
 
+    def wait(self) -> None:
+        """Block until the messages that are queued now have been written."""
+        told = self._told
+        with self._progress:
+            self._progress.wait_for(lambda: self._written >= told)
+
     def _write_all(self) -> None:
         while message := self._messages.get():
+            if self._after is not None:
+                self._after.wait()
             with contextlib.suppress(OSError):  # an inode, a name or a request that the kernel has forgotten
                 if REPLY_HEADER.unpack(message)[1:] == (ECHO, 0):
                     self._echo_sender.send(echo_of(message))
                 else:
                     os.write(self._fuse_fd, message)
-            self._written += 1
+            with self._progress:
+                self._written += 1
+                self._progress.notify_all()

@@ -21,6 +21,7 @@ from typing import Final
 from migrated.linux.buffers import buffer
 from migrated.linux.resumable_stream import ResumableStream, pending
 from migrated.linux.resumable_stream import Stream as Stream
+from migrated.mfs.client.compiler_mode import PageDropper
 from migrated.mfs.client.held_requests import HeldRequests
 from migrated.mfs.client.host_copies import HostCopies
 from migrated.mfs.client.job_roots import JobRoots
@@ -33,6 +34,7 @@ from migrated.mfs.protocol.fuse_init import HAS_COPIES, HOLDS_STAND_INS, ask_for
 from migrated.mfs.protocol.fuse_structs import HEADER, WRITE_IN, WRITE_OUT
 from migrated.mfs.protocol.fuse_wire import (
     HEADER_BYTES,
+    MAKES_OR_REMOVES_NAMES,
     NO_ANSWER,
     REPLY_HEADER_BYTES,
     changes_something,
@@ -94,6 +96,7 @@ class ProxyConnection:
     `modes` need a RequestOrder. Home chooses one of them by a message whose code is its key.
     `roots` marks the changes that the root of a job asks for.
     `held` takes the requests for stand-ins (see second_mounts).
+    `dropper` drops pages instead of `slowly`, so that the reply which makes a lock file can wait for that alone.
     """
 
     def __init__(
@@ -108,6 +111,7 @@ class ProxyConnection:
         modes: Mapping[int, ProxyMode] | None = None,
         roots: JobRoots | None = None,
         held: HeldRequests | None = None,
+        dropper: PageDropper | None = None,
     ) -> None:
         self.requests = self.replies = self.refused = 0
         self.more_soon = False
@@ -116,12 +120,14 @@ class ProxyConnection:
         self._stream = stream
         self._secure = isinstance(stream, (ssl.SSLSocket, ResumableStream))
         self._write_blocking = slowly
-        self._held = held
+        self._held, self._dropper = held, dropper
+        self._drop_pages = slowly if dropper is None else dropper.tell
         self._out = buffer(BATCH_BYTES)
         self._out_start = self._out_end = self._out_retry = self._lazy_bytes = 0
         self._inbox = buffer(BATCH_BYTES)
         self._in_end = 0
-        self._pending: set[int] = set()
+        self._pending: dict[int, int] = {}
+        """The opcodes of the requests that home has yet to answer."""
         self._send_wants_read = self._recv_wants_write = self._dropping_pages = False
         self._received_at = 0.0
         self._xattrs = XattrCache()
@@ -238,7 +244,7 @@ class ProxyConnection:
         else:
             if opcode in _LOCKS:
                 self._mode.closes.locks(node_id)
-            self._pending.add(unique)
+            self._pending[unique] = opcode
             return len(self._pending) > 1
         if may_wait and self._lazy_bytes < _LAZY_BYTES:
             self._lazy_bytes += count
@@ -285,7 +291,7 @@ class ProxyConnection:
         """Fail all outstanding requests with the errno `error`."""
         with contextlib.suppress(Ended):  # unmounted: no process is waiting
             while self._pending:
-                self._write(error_reply(self._pending.pop(), error))
+                self._write(error_reply(self._pending.popitem()[0], error))
 
     def send(self) -> None:
         """Send as much of the queued data as the stream accepts."""
@@ -386,7 +392,7 @@ class ProxyConnection:
         if code in (Notify.INVAL_ENTRY, ECHO):
             self._write_blocking(message)
         elif code == STALE_PAGES:
-            self._write_blocking(memoryview(invalidate_pages(number_in(message))))
+            self._drop_pages(memoryview(invalidate_pages(number_in(message))))
         elif code == FORGET_WANTED:
             self._forgets_wanted.append(number_in(message))
         elif code == NO_XATTRS:
@@ -428,7 +434,7 @@ class ProxyConnection:
         if offset >= 0:
             if self._copies is not None:
                 self._copies.forget(node_id)
-            self._write_blocking(message)
+            self._drop_pages(message)
             self._dropping_pages = True
             return
         with contextlib.suppress(OSError):  # the kernel has forgotten the inode
@@ -443,12 +449,14 @@ class ProxyConnection:
             self.refused += 1
             return
         self.replies += 1
-        self._pending.remove(unique)
+        opcode = self._pending.pop(unique)
         if self._mode.takes_reply(unique, message, self._received_at):
             return
         if self._dropping_pages:  # the reply must not arrive before the kernel has dropped the pages
             self._dropping_pages = False
             self._write_blocking(message)
+        elif opcode in MAKES_OR_REMOVES_NAMES and self._dropper is not None and self._dropper.is_busy:
+            self._dropper.tell(message)
         else:
             self._write(message)
 

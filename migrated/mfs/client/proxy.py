@@ -80,14 +80,15 @@ def run_proxy(
         if stream.family in (socket.AF_INET, socket.AF_INET6):
             stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         stream.settimeout(0)
-        notifier = BlockingNotifier(fuse_fd)
         dropper = BlockingNotifier(fuse_fd)  # its replies must not queue behind a name whose directory they lock
+        notifier = BlockingNotifier(fuse_fd, after=dropper)
+        compilers_dropper = BlockingNotifier(fuse_fd)  # it also delays writes, for whose pages `dropper` may wait
         flushes = order if isinstance(order, RequestOrder) else None
         modes: dict[int, ProxyMode] = {} if flushes is None else {LATE_WRITES: StandingMode(jobs)}
         if modes and jobs is not None and held is not None:
-            modes[NO_OPENS] = CompilerMode(jobs, held, dropper)
+            modes[NO_OPENS] = CompilerMode(jobs, held, compilers_dropper)
         connection = ProxyConnection(
-            fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes, roots=roots, held=held
+            fuse_fd, stream, order, notifier.tell, copies=copies, modes=modes, roots=roots, held=held, dropper=dropper
         )
         try:
             _run(connection, fuse_fd, stream, notifier.echoes, stop_fd, stall_s, flushes, held)
@@ -95,6 +96,7 @@ def run_proxy(
             return ProxyResult(end.reason, connection.requests, connection.replies, connection.refused)
         finally:
             connection.fail(errno.ENOTCONN)
+            compilers_dropper.end()
             dropper.end()
             notifier.end()
     finally:

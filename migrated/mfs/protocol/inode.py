@@ -23,8 +23,9 @@ class Inode:
     """
 
     __slots__ = (
-        "fd", "handles", "has_open_lease", "id", "is_inherited", "is_read_cached", "is_uncached", "key", "kind",
-        "listed", "name", "origin", "pages", "parent", "refs", "sent", "told", "used", "used_fd",
+        "emptied_at", "fd", "handles", "has_open_lease", "id", "is_inherited", "is_read_cached", "is_uncached", "key",
+        "kind", "listed", "may_use_pages", "name", "origin", "pages", "parent", "refs", "sent", "told", "used",
+        "used_fd",
     )  # fmt: skip
 
     def __init__(self, number: int, fd: int, key: Key, kind: int, parent: Inode | None, name: bytes) -> None:
@@ -37,12 +38,14 @@ class Inode:
         self.refs = 1
         self.handles = 0
         self.is_uncached = self.is_read_cached = False  # how the current handles use the page cache
+        self.may_use_pages = True  # False if all of them only write, past that cache
         self.used = False
         self.listed = (0, 0.0)  # ctime at the kernel's last listing, and when that listing expires
         self.sent = (0, 0)  # mtime and size of the contents last pushed to the kernel's cache
         self.used_fd = -1  # the descriptor of one of the guest's open handles
         self.origin: FileOrigin | None = None  # at the last open, if the server keeps undo logs
         self.pages = (_NEVER_OPENED, 0.0)  # ctime at the last open, and from when an open keeps the cached pages
+        self.emptied_at: tuple[int, ...] = ()  # see mfs/server/caching/refresh.py
         # Only on a standing connection:
         self.told: tuple[int, ...] = ()  # the attributes that the kernel may have cached
         self.has_open_lease = False

@@ -26,8 +26,8 @@ from migrated.mfs.protocol.sequence import Counts, Order
 ECHO: Final = NO_XATTRS << 4
 """Code of the message that the proxy echoes once its kernel has received all earlier messages."""
 STALE_PAGES: Final = NO_XATTRS + 8
-"""Code of the message that the kernel is to drop a file's pages. Only an echo waits for that: a reply could be the one
-to a READ that has such a page locked."""
+"""Code of the message that the kernel is to drop a file's pages. An echo waits for that, and so does the reply that
+grants a lock or makes a name. Any other reply could be the one to a READ that has such a page locked."""
 FORGET_WANTED: Final = NO_XATTRS + 9
 """Code of the message that home waits for the FORGET of a node, which must therefore not be delayed."""
 _NUMBER: Final = struct.Struct("=Q")

@@ -121,6 +121,8 @@ class ServedConnection:
         self.max_message = limit
         self._view = buffer(REQUESTS_AHEAD * limit)
         self._used = 0
+        self._earlier = b""
+        """What is sent before `_view`: invalidations, which may not fit there, and the replies before them."""
         self._has_revealed = False
         self._operations = _OPERATIONS
         self._compilers: CompilerOperations | None = None
@@ -144,7 +146,7 @@ class ServedConnection:
         pushed = b"" if self._compilers is None else self._compilers.pushes.after_replies()
         if self._has_revealed:
             self._amend_dir_leases()
-        messages = self._dir_lease_messages()
+        messages, self._earlier = self._dir_lease_messages() + self._earlier, b""
         return memoryview(messages + replies + pushed) if messages or pushed else replies
 
     def _amend_dir_leases(self) -> None:
@@ -303,8 +305,8 @@ class ServedConnection:
                 raise OSError(errno.ENOSYS, "not an operation of this server")
             if opcode in UNANSWERED or header.unique == NO_ANSWER:
                 return True
-            if session.directory_prefetch_budget and opcode in MAKES_OR_REMOVES_NAMES and header.uid != REPLAY_UID:
-                prefetch_directory(session, header.nodeid)
+            if opcode in MAKES_OR_REMOVES_NAMES and header.uid != REPLAY_UID:
+                self._after_naming(header, body)
             if session.ahead:
                 self._add_messages(session.ahead)
             size = len(answer)
@@ -324,6 +326,18 @@ class ServedConnection:
             return False
         return True
 
+    def _after_naming(self, header: Header, body: memoryview) -> None:
+        """A new name may be a lock file, so the changes at home must reach the host before the reply does."""
+        session = self.session
+        if session.directory_prefetch_budget:
+            prefetch_directory(session, header.nodeid)
+        if session.watch is None or self._compilers is not None:
+            return
+        if invalidations := session.watch.named(header.nodeid, changed_names(header.opcode, body)):
+            self._add_messages(session.ahead)
+            self._earlier += bytes(self._view[: self._used]) + invalidations
+            self._used = 0
+
     def _fail(self, header: Header, error: int) -> None:
         if header.opcode not in UNANSWERED and header.unique != NO_ANSWER:
             self._reply(header, 0, -error)
@@ -341,6 +355,8 @@ class ServedConnection:
         offer = parse_init(body)
         self.session.tags_devices = options.may_tag_devices and asks_for_tags(body)
         self.session.nodes.keeps_mounts_apart = bool(offered_extensions(body) & HOLDS_STAND_INS)
+        if self.session.watch is not None:  # that message has no bit of its own, and is older than this one
+            self.session.watch.knows_stale_pages = bool(offered_extensions(body) & HOLDS_STAND_INS)
         if not offered_extensions(body) & HAS_COPIES:
             self.session.offers = None
         if options.is_standing:

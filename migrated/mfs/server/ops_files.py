@@ -49,6 +49,7 @@ from migrated.mfs.protocol.fuse_wire import ENTRY_BYTES, invalidate_attributes, 
 from migrated.mfs.protocol.inode import Inode
 from migrated.mfs.protocol.write_behind import ANSWERED
 from migrated.mfs.server.caching.data_files import DataFiles
+from migrated.mfs.server.caching.refresh import note_write
 from migrated.mfs.server.open_file import ServedFile
 from migrated.mfs.server.ops_attributes import kill_suidgid
 from migrated.mfs.server.session import REGULAR, AnsweredLater, FuseOperation, ServerSession, checked_name
@@ -108,13 +109,16 @@ def _opened(session: ServerSession, fd: int, node: Inode, flags: int) -> bytes:
         session.ahead += session.offers.offer(fd, node, status) if is_large else session.offers.withdrawal(status)
     node.handles += 1
     node.used_fd = fd
+    is_direct = _bypasses_cache(session, file, flags, is_mapped=data_files is not None and data_files.is_mapped(node))
+    if session.watch is not None:
+        session.watch.opened(node, status, keeps_pages=keeps_pages)
     if flags & (os.O_WRONLY | os.O_RDWR | FMODE_EXEC):
         session.track(node)  # the kernel is about to ask for its capabilities
     how = OpenReply.KEEP_CACHE if keeps_pages and session.options.cache_s else 0
     if flags & os.O_ACCMODE == os.O_RDONLY and not session.close_reports_errors and session.locks is None:
         how |= OpenReply.NOFLUSH  # otherwise any close of the file releases its owner's record locks
     may_lease = keeps_pages and not (session.locks is not None and session.locks.is_held_by_deputy(node.key))
-    if _bypasses_cache(session, file, flags, is_mapped=data_files is not None and data_files.is_mapped(node)):
+    if is_direct:
         how |= OpenReply.DIRECT_IO
     elif may_lease and standing is not None and standing.grants_lease(fd, node, status, flags, len(session.files)):
         how |= OpenReply.NOFLUSH  # a placed job is recalled before a record lock that would need it
@@ -139,12 +143,13 @@ def _bypasses_cache(session: ServerSession, file: ServedFile, flags: int, *, is_
     """
     node, access = file.node, flags & os.O_ACCMODE
     if node.handles == 1:
-        node.is_uncached = node.is_read_cached = False
+        node.is_uncached = node.is_read_cached = node.may_use_pages = False
     needs_home = (is_mapped or (access != os.O_RDONLY and bool(flags & os.O_APPEND))) and not node.is_read_cached
     may = access == os.O_WRONLY or session.maps_uncached
     bypasses = file.log is not None or (may and (needs_home or node.is_uncached))
     node.is_uncached |= bypasses
     node.is_read_cached |= not bypasses and access != os.O_WRONLY
+    node.may_use_pages |= not bypasses or access != os.O_WRONLY
     return bypasses
 
 
@@ -211,6 +216,8 @@ def open_(session: ServerSession, header: Header, body: memoryview) -> bytes:
         return _open_kernel_file(session, node, flags)
     if node is not None and node.is_inherited and session.inherited is not None:
         return _open_inherited(session, session.inherited, node, flags)
+    if node is not None and session.watch is not None:
+        session.watch.check_name(node)
     if node is not None and node.kind == REGULAR and not flags & os.O_TRUNC:
         quickly = session.nodes.open_file(header.nodeid, flags)
         if quickly is not None:
@@ -300,7 +307,9 @@ def read_into(session: ServerSession, body: memoryview, room: memoryview) -> int
     args = READ_IN.unpack(body)
     if args.size > len(room):
         raise WireError("a read larger than agreed")
-    return os.preadv(session.file(args.fh).fd, [room[: args.size]], args.offset)
+    file = session.file(args.fh)
+    file.node.emptied_at = ()
+    return os.preadv(file.fd, [room[: args.size]], args.offset)
 
 
 def _data_of(args: WriteIn, body: memoryview) -> memoryview:
@@ -338,6 +347,7 @@ def write_answered(session: ServerSession, header: Header, body: memoryview) -> 
         file.late_error = error.errno or errno.EIO
     except OverflowError:
         file.late_error = errno.EFBIG
+    note_write(file.node, args.size)
     if file.late_error:
         session.write_failed(job_of(session, header, body), file.late_error)
     return True
@@ -371,6 +381,7 @@ def write(session: ServerSession, header: Header, body: memoryview) -> bytes:
         written = file.write(data, args.offset, how)
     if args.write_flags & WRITE_KILL_SUIDGID:
         kill_suidgid(session, file.fd)
+    note_write(file.node, written)
     _grant_credit(session, args.fh, file)
     return WRITE_OUT.pack(written)
 

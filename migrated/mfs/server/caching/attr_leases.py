@@ -42,8 +42,10 @@ def is_settled(status: os.stat_result) -> bool:
 
 
 facts_of: Final[Callable[[os.stat_result], Facts]] = operator.attrgetter(
-    "st_ctime_ns", "st_mtime_ns", "st_atime_ns", "st_size", "st_blocks"
+    "st_ctime_ns", "st_mtime_ns", "st_size", "st_blocks", "st_atime_ns"
 )
+version_of: Final[Callable[[os.stat_result], Facts]] = operator.attrgetter("st_ctime_ns", "st_mtime_ns", "st_size")
+"""The first of the facts: those that a read leaves as they are."""
 
 
 def slot_of(node: Inode) -> Slot:
@@ -104,6 +106,11 @@ class AttrLeases:
         """Like `record`, for a reply with attributes only. The attributes get a lease only if the name has one."""
         slot = slot_of(node)
         return self.node_at(slot) == node.id and self.record(node, status, slot, now)
+
+    def dropped(self, node: Inode) -> None:
+        """The kernel has dropped the attributes of this open file, which must not be invalidated once more."""
+        if (lease := self._leases.get(slot_of(node))) is not None and lease.node is node:
+            lease.facts = ()
 
     def node_at(self, slot: Slot) -> int | None:
         """The node id that the kernel may have cached for this name under a lease."""

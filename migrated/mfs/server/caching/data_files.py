@@ -14,9 +14,8 @@ import contextlib
 import os
 
 from migrated.linux.disks.file_systems import file_system_of
-from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
-from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.probe.file_users import is_data_file, is_installed
 from migrated.probe.paths import read_path
@@ -60,26 +59,26 @@ class DataFiles:
             self._mapped.want_search()
         return node.keeps_pages(status, now, shows_changes=is_safe)
 
-    def check(self) -> bytes:
-        """The invalidations for the open files that may have changed. Blocks as long as stat(2) does."""
+    def check(self) -> list[Inode]:
+        """The open files that may have changed. Blocks as long as stat(2) does."""
         self._mapped.update()
-        invalidations = bytearray()
+        changed = []
         for node in list(self._open.values()):
             if node.used_fd < 0:
                 del self._open[node.id]
-            elif not node.is_uncached:
-                invalidations += self._compare(node)
+            elif not node.is_uncached and self._may_have_changed(node):
+                changed.append(node)
         self._order.set_reading(is_reading=bool(self._open))
-        return bytes(invalidations)
+        return changed
 
-    def _compare(self, node: Inode) -> bytes:
+    def _may_have_changed(self, node: Inode) -> bool:
         version = UNKNOWN_CTIME
         with contextlib.suppress(OSError):  # the job's own read will get the error
             is_safe = self._mapped.is_safe(status := os.fstat(node.used_fd))
             if is_safe and file_system_of(node.used_fd).times_show_stores:
                 version = status.st_ctime_ns
         if version == node.pages[0] != UNKNOWN_CTIME:
-            return b""
+            return False
         self._mapped.want_search()
         node.pages = version, node.pages[1]
-        return invalidate_attributes(node.id) + stale_pages(node.id)
+        return True

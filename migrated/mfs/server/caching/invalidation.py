@@ -13,7 +13,7 @@ import logging
 import os
 import time
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from migrated.linux import fs_syscalls
@@ -22,10 +22,11 @@ from migrated.linux.limits.notify_account import inotify_instance
 from migrated.linux.limits.shortage import is_shortage
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes, invalidate_pages
 from migrated.mfs.protocol.inode import Inode
-from migrated.mfs.protocol.invalidation_order import InvalidationOrder
-from migrated.mfs.server.caching.attr_leases import MISSING, slot_of
+from migrated.mfs.protocol.invalidation_order import InvalidationOrder, stale_pages
+from migrated.mfs.server.caching.attr_leases import MISSING, Slot, slot_of, version_of
 from migrated.mfs.server.caching.data_files import DataFiles
 from migrated.mfs.server.caching.dir_lease_table import DirLeaseTable
+from migrated.mfs.server.caching.refresh import refresh
 from migrated.mfs.server.caching.removed_nodes import RemovedNodes
 from migrated.mfs.server.inotify_log import CLOSE_WRITE
 from migrated.mfs.server.standing.leases import Leases, StandingLeases
@@ -36,7 +37,7 @@ from migrated.mfs.server.standing.reported_names import ReportedNames
 _log = logging.getLogger(__name__)
 MAX_DIRECTORIES: Final = 1 << 16
 MAX_CHANGED_FILES: Final = 4096
-"""Limit on the files remembered as changed since the last lock, whose cached pages the next lock drops."""
+"""Limit on the open files remembered as changed since the last lock, whose cached pages the next lock drops."""
 _RENAMED: Final = 0x40000080  # IN_ISDIR, IN_MOVED_TO
 _RENAMED_MAX: Final = 64
 _IGNORED: Final = 0x8000
@@ -64,7 +65,11 @@ class Invalidator:
         self._prefetched_until = 0.0
         self._rotated_at = time.monotonic()
         self._written: set[int] = set()
-        self._changed: set[int] = set()
+        self._changed: set[Inode] = set()
+        self._open: dict[Slot, Inode] = {}  # their names may have left the kernel's cache
+        self._displaced: set[int] = set()  # the nodes of which a process at home has removed or replaced a name
+        self.knows_stale_pages = True
+        """False if the proxy may be too old for that message."""
         self._invalidations = bytearray()
         self.order: InvalidationOrder | None = None
         self.dir_leases: DirLeaseTable | None = None
@@ -103,7 +108,7 @@ class Invalidator:
         if self._standing is not None:
             self.poll_leases()
         if self.data_files is not None and order.takes_announcement():
-            self._add_invalidations(self.data_files.check())
+            self._refresh(self.data_files.check(), stale_pages)
         self._invalidations += order.answer(question)
 
     def wait_s(self, now: float) -> float | None:
@@ -182,6 +187,25 @@ class Invalidator:
         """
         self._written.add(node_id)
         self._mark_changed(node_id)
+        self._dropped(node_id)
+
+    def opened(self, node: Inode, status: os.stat_result, *, keeps_pages: bool) -> None:
+        """Record an open of a regular file, before its reply."""
+        self._open[slot_of(node)] = node
+        if node.handles == 1:
+            lacks_size = node.id in self._written or (self._standing is not None and not node.told)
+            node.emptied_at = version_of(status) if lacks_size and not (keeps_pages or node.is_uncached) else ()
+
+    def check_name(self, node: Inode) -> None:
+        """Raises ESTALE if the kernel may have reached a file by a name that it has lost. The kernel then retries once.
+
+        The invalidation of a name waits for its directory, so a job that makes a lock file there can overtake it.
+        """
+        nodes, slot = self._attr_leases.nodes, slot_of(node)
+        if node.id in self._displaced and slot not in nodes.contested and nodes.status_at(*slot, node) is None:
+            self._displaced.remove(node.id)
+            nodes.contested.append(slot)
+            raise OSError(errno.ESTALE, "the file has moved")
 
     def skip_own_writes(self, node_id: int) -> None:
         """Call this before reading the attributes of a file for a reply.
@@ -221,6 +245,8 @@ class Invalidator:
                 self._standing.changed_in(directory, name, is_invalidated=not is_own)
             if not name:
                 continue
+            if mask & MODIFY and (opened := self._open.get((directory, name))) is not None:
+                self._mark_changed(opened.id)
             if is_own:
                 self._mark_changed(node_id)  # a process at home may have changed it too
                 continue
@@ -235,9 +261,13 @@ class Invalidator:
                 if node_id is not None:
                     self._invalidations += self._attr_leases.expiry.message(directory, name, node_id)
                     stale.add(node_id)
+                    if node_id in self._known:
+                        self._displaced.add(node_id)
             elif node_id is not None and (mask & ATTRIB or node_id not in self._written):
                 stale.add(node_id)
         self._invalidations += b"".join(map(invalidate_attributes, stale))
+        for node_id in stale:
+            self._dropped(node_id)
         if lost:
             self.removed.lost(lost)
         if self._standing is not None:
@@ -281,6 +311,7 @@ class Invalidator:
         """The kernel has forgotten the node, which needs no watch any more."""
         self._known.discard(node_id)
         self._lacking.discard(node_id)
+        self._displaced.discard(node_id)
         if self._standing is not None:
             self._standing.uncover(node_id)
         if (number := self._watched.pop(node_id, 0)) and self._directories.get(number) == node_id:
@@ -296,13 +327,43 @@ class Invalidator:
     def gained(self, node_id: int) -> bytes:
         """Return the invalidations to send before the guest learns that it has acquired a lock on this file.
 
-        They drop the host's cached pages of this file, and of other changed files that the lock may protect, so that
-        the guest reads what was written at home.
+        They drop the host's cached pages of this file, and of other open files that the lock may protect, so that
+        the guest reads what was written at home. The last message makes the reply wait for all earlier ones.
         """
         self.poll()
-        invalidations = self.take() + b"".join(map(invalidate_pages, {*self._changed, node_id}))
-        self._changed.clear()
-        return invalidations
+        locked = self._attr_leases.nodes.known(node_id)
+        self._refresh(filter(None, self._take_changed() | {locked}), invalidate_pages)
+        return self.take() + invalidate_pages(MISSING)
+
+    def named(self, directory: int, names: Collection[bytes]) -> bytes:
+        """Like `gained`, before the guest learns that it has made or removed these names, as of a lock file."""
+        self.poll(directory, names)
+        self._refresh(self._take_changed(), stale_pages)
+        return self.take()
+
+    def _take_changed(self) -> set[Inode]:
+        """The pages of a closed file are checked when it is opened."""
+        changed, self._changed = self._changed, set()
+        return {node for node in changed if node.handles}
+
+    def _refresh(self, nodes: Iterable[Inode], drop_pages: Callable[[int], bytes]) -> None:
+        for node in nodes:
+            if messages := refresh(node, drop_pages):
+                self._add_invalidations(messages)
+                self._dropped(node.id)
+            if drop_pages is stale_pages and not self.knows_stale_pages:
+                node.emptied_at = ()
+                self._mark_changed(node.id)
+        if self._standing is not None:
+            self._add_invalidations(self._standing.take())
+
+    def _dropped(self, node_id: int) -> None:
+        if (node := self._open_node(node_id)) is not None:
+            self._attr_leases.dropped(node)
+
+    def _open_node(self, node_id: int) -> Inode | None:
+        node = self._attr_leases.nodes.known(node_id)
+        return node if node is not None and node.used_fd >= 0 else None
 
     def take_renamed(self) -> list[tuple[int, bytes]]:
         """Take the new names of directories renamed at home, as pairs of parent node id and name."""
@@ -322,8 +383,8 @@ class Invalidator:
         return told or self._attr_leases.node_at(slot)
 
     def _mark_changed(self, node_id: int | None) -> None:
-        if node_id is not None and len(self._changed) < MAX_CHANGED_FILES:
-            self._changed.add(node_id)
+        if node_id is not None and len(self._changed) < MAX_CHANGED_FILES and (node := self._open_node(node_id)):
+            self._changed.add(node)
 
     def _add(self, directory: Inode) -> None:
         if directory.fd < 0:
@@ -347,6 +408,8 @@ class Invalidator:
         if now - self._rotated_at > self._cache_s:
             self._sent_before, self._sent = self._sent, {}
             self._written.clear()
+            self._open = {slot_of(node): node for node in self._open.values() if node.handles}
+            self._changed = self._take_changed()
             self._rotated_at = now
             if now > self._prefetched_until:
                 self._prefetched.clear()

@@ -17,7 +17,16 @@ from typing import Final
 
 from migrated.mfs.protocol.fuse_wire import invalidate_attributes
 from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode, Key
-from migrated.mfs.server.caching.attr_leases import MISSING, AttrLeases, NameExpiry, Slot, facts_of, is_settled, slot_of
+from migrated.mfs.server.caching.attr_leases import (
+    MISSING,
+    AttrLeases,
+    NameExpiry,
+    Slot,
+    facts_of,
+    is_settled,
+    slot_of,
+    version_of,
+)
 from migrated.mfs.server.inode_table import NodeTable
 from migrated.mfs.server.standing.mapped_files import MappedForWriting
 from migrated.mfs.server.standing.reported_names import ReportedNames
@@ -34,7 +43,7 @@ MAX_SEARCHED_DIRECTORIES, MAX_MISSING_NAMES = 1024, 1024
 RESTING_S: Final = 15.0
 """Interval of the checks while no job may be waiting for a change. They end leases."""
 _UNSETTLED: Final = (-1,)
-"""Stands for attributes that may change without a new ctime. They are equal to none."""
+"""Is appended to attributes that may change without a new ctime, so that they are equal to none."""
 
 
 class _Name:
@@ -91,13 +100,13 @@ class StandingLeases:
         self._uncovered: set[Slot] = set()
         self._suspects: set[Slot] = set()
         """The names that only the next check compares: they were reported, or may have changed before their watch."""
-        self._has_lost_events = False
+        self._has_lost_events = self._serves_compilers = False
         self._checked_s = self._expired_s = self._root_until_s = 0.0
         self._invalidations = bytearray()
 
     def serve_compilers(self) -> None:
         """A compiler waits for no change, and ignores access times, which would end a lease at a first read."""
-        self.is_resting = lambda: True
+        self.is_resting, self._serves_compilers = lambda: True, True
         self._facts_of = operator.attrgetter("st_ctime_ns", "st_mtime_ns", "st_size", "st_blocks")
 
     def record(self, node: Inode, status: os.stat_result, found_at: Slot | None, now: float) -> bool:
@@ -141,7 +150,14 @@ class StandingLeases:
         """Like `record_attributes`, for a reply that gets no lease."""
         if node.has_open_lease and node.told != self._facts_of(status):
             self._invalidate(node)
-        node.told = self._facts_of(status) if is_settled(status) else _UNSETTLED
+        node.told = self._facts_of(status) + (() if is_settled(status) else _UNSETTLED)
+
+    def dropped(self, node: Inode) -> None:
+        """The kernel has dropped the attributes of this open file, which must not be invalidated once more."""
+        if node.has_open_lease:
+            self._invalidate(node)
+        elif self._is_open(node):
+            node.told = ()
 
     def record_missing(self, directory: Inode, name: bytes, now: float) -> int:
         """Record a failed lookup. Returns for how many seconds the kernel may cache it."""
@@ -186,7 +202,8 @@ class StandingLeases:
         """The file may have changed without a new ctime: have the next open drop its cached pages."""
         if (node := self.nodes.known(node_id)) is not None and node.pages[0] > 0:
             node.pages = UNKNOWN_CTIME, node.pages[1]
-            self._invalidate(node)
+            if not self._is_open(node):
+                self._invalidate(node)
 
     def changed_in(self, directory: int, name: bytes, *, is_invalidated: bool) -> None:
         """inotify has reported `name`, or with an empty one the directory itself.
@@ -323,6 +340,8 @@ class StandingLeases:
                 self.on_change(node.key)
             if not node.told or node.told == self._facts_of(status):
                 return True
+            if self._is_open(node) and node.told[: len(version := version_of(status))] == version:
+                return True
             if node.kind == stat.S_IFDIR or not self.expiry.has_expire_only:
                 self._invalidate(node)
                 return True
@@ -357,6 +376,10 @@ class StandingLeases:
                 return
         self._missing[slot[0]].names.discard(slot[1])
         self._invalidations += self.expiry.message(*slot, MISSING)
+
+    def _is_open(self, node: Inode) -> bool:
+        """Whether a job has the file open, so that only a change may invalidate it (see caching/refresh)."""
+        return node.used_fd >= 0 and not (node.has_open_lease or self._serves_compilers)
 
     def _leased_name(self, node: Inode) -> _Name | None:
         name = self._names.get(slot_of(node))

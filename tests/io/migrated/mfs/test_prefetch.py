@@ -264,7 +264,7 @@ def test_a_change_at_home_invalidates_when_the_guest_changes_a_name_with_the_sam
         connection.answer(memoryview(request(Opcode.LOOKUP, 1, 1, b"file\0")))
         (tmp_path / "file").unlink()
         connection.answer(memoryview(request(Opcode.UNLINK, 2, 1, b"makefile\0")))
-        news = connection.late()
+        news = bytes(connection.take()) + connection.late()
         assert b"file\0" in news
         assert b"makefile" not in news
         session.close()

@@ -1,0 +1,49 @@
+"""Makes the host's kernel drop what it has cached of an open file, at most once for each change of that file.
+
+A repeated invalidation is not harmless. The kernel ignores the reply to a GETATTR if an invalidation arrives between
+the request and the moment at which the caller runs again (fuse_change_attributes in fs/fuse/inode.c). The caller then
+goes on with the old size: lseek(2) finds the wrong end, and read(2) stops early.
+
+So `Inode.emptied_at` has the version of the file at which the kernel dropped its pages and attributes, until it gets
+pages again. By then it knows the size, since it asks for the attributes before it reads.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable
+
+from migrated.mfs.protocol.fuse_init import PAGE_BYTES
+from migrated.mfs.protocol.fuse_wire import extend_file, invalidate_attributes
+from migrated.mfs.protocol.inode import UNKNOWN_CTIME, Inode
+from migrated.mfs.server.caching.attr_leases import Facts, version_of
+
+
+def refresh(node: Inode, drop_pages: Callable[[int], bytes]) -> bytes:
+    """The messages after which the host sees the file as it is now; empty if it does already. Blocks like stat(2)."""
+    status = _status(node)
+    if status is not None and node.emptied_at == version_of(status):
+        return b""
+    node.emptied_at = _version(status)
+    messages = invalidate_attributes(node.id) + drop_pages(node.id)
+    if status is not None and status.st_size and not node.may_use_pages:
+        # An append sets the offset from the kernel's size, without asking. A later reader must not get the page.
+        messages, node.pages = extend_file(node.id, status.st_size) + messages, (UNKNOWN_CTIME, 0.0)
+    return messages
+
+
+def note_write(node: Inode, size_bytes: int) -> None:
+    """The job has written to the file. Its kernel drops the attributes by itself, and keeps only whole pages."""
+    if node.emptied_at:
+        node.emptied_at = _version(_status(node)) if size_bytes < PAGE_BYTES or not node.may_use_pages else ()
+
+
+def _status(node: Inode) -> os.stat_result | None:
+    with contextlib.suppress(OSError):  # it is not open, or the job's own call will get the error
+        return os.fstat(node.used_fd)
+    return None
+
+
+def _version(status: os.stat_result | None) -> Facts:
+    return () if status is None else version_of(status)
