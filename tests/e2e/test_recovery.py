@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from omlab.process import PIPE, TERMINAL, NodeProcess
-from tests.e2e.conftest import PROGRAMS, start
+from tests.e2e.conftest import PROGRAMS, read_line, start
 from tests.e2e.conftest import ask as ask_process
 from tests.support.clusters import ask
 from tests.support.disks import RECOVERABLE, cover_tmp, shared_out
@@ -466,6 +466,57 @@ def test_a_worker_stops_if_a_repeated_task_gives_another_result(lab: FaultLab) -
 
         lab.home.wait_for(has_gone_on, "the end of the pool")
         assert b"True done" in _read_until(pool.terminal, b"done")
+
+
+def test_a_worker_says_so_if_it_ends_before_it_has_repeated_its_tasks(lab: FaultLab) -> None:
+    with _pool_with_workers_away(lab, "pool", *AS_IF_WIDE, results="equal") as (pool, workers):
+        _until_tasks_are_logged(lab, workers)
+        with held(lab.home, "home-restoring") as reached:
+            crash_guests(lab.host)
+            reached()
+            for pid in workers:
+                lab.home.path_of(f"/tmp/stop-{pid}").touch()
+        assert b"has ended before it had repeated its tasks" in _read_until(pool.terminal, b"check the results")
+        os.killpg(pool.host_pid, signal.SIGKILL)
+
+
+CONSUMER = """
+import multiprocessing, os, sys, time
+
+def consume():
+    with open("/tmp/consumed", "w", buffering=1) as out:
+        while not os.path.exists("/tmp/consumer-stop"):
+            print(items.get(), file=out)
+
+items = multiprocessing.Queue(1)
+worker = multiprocessing.get_context("fork").Process(target=consume)
+worker.start()
+print(worker.pid, flush=True)
+for line in sys.stdin:
+    items.put(line.strip())
+    while items.qsize():
+        time.sleep(0.01)
+    print("taken", flush=True)
+worker.kill()
+"""
+
+
+def test_a_recovery_takes_back_no_item_of_a_programs_own_consumer(lab: FaultLab) -> None:
+    """Such a loop may end on a stop file, and so would never ask for the items again."""
+    with lab.home.popen([*AS_IF_WIDE, PYTHON, "-c", CONSUMER], user="om", stdin=PIPE, stdout=PIPE) as parent:
+        worker = int(read_line(parent))
+        ask(lab.home, "migrate", pid=worker, to=2)
+        for item in "abc":
+            assert ask_process(parent, item) == "taken"
+            lab.home.wait_for(lambda: not outlook(lab.home, worker)["why_lost"], "its point")
+        for item in "defgh":
+            assert ask_process(parent, item) == "taken"
+        with held(lab.home, "home-recovering"):
+            crash_guests(lab.host)
+            lab.home.path_of("/tmp/consumer-stop").touch()
+        lab.home.wait_for(lambda: re.search(rf"process\.(lost|recovered) pid={worker} ", lab.home.log()), "the outcome")
+        assert lab.home.path_of("/tmp/consumed").read_text().split()[:7] == list("abcdefg")
+        parent.communicate(b"")
 
 
 def _until_tasks_are_logged(lab: FaultLab, workers: list[int]) -> None:

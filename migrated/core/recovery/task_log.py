@@ -33,7 +33,7 @@ class QueueTransfer(NamedTuple):
 
 
 class TaskLog:
-    """All times are seconds on one clock of home."""
+    """A worker's tasks and results since its recovery point.  Times are seconds on one clock of home."""
 
     def __init__(self) -> None:
         self.mailbox = 0

@@ -3,13 +3,14 @@
 The library's own methods take a lock, use a pipe and release the lock.  Away from home, each of these steps crosses the
 network while the whole pool waits.  The methods here describe the queue to the guest shim in one system call instead.
 They call the library's methods at home, and whenever the shims do not serve the call.
-A worker that is recovered after the loss of its host first repeats the calls that it has made since its recovery point.
+A pool's worker that is recovered after the loss of its host first repeats its calls since the recovery point.
 
 The other half is migrated/resources/semaphores/queue_requests.py; see also docs/dev/resources.md.
 """
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import ctypes
 import functools
@@ -18,17 +19,18 @@ import mmap
 import os
 import signal
 import struct
+import sys
 from collections import defaultdict, deque
 from multiprocessing.connection import Connection
 from multiprocessing.reduction import ForkingPickler
 from queue import Empty
 from time import monotonic
-from types import ModuleType, SimpleNamespace
+from types import FrameType, ModuleType, SimpleNamespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
+    from typing import Any, NoReturn
 
 SEMAPHORE_PID = 0x7F4D4F54
 GET, TRY_GET, PUT = 16, 17, 18
@@ -46,6 +48,13 @@ _DIFFERENT = (
     " It is stopped, and its whole pool is stuck. To go on with the delivered results: kill -CONT {pid}."
     " To end the pool: kill -9 -{group}\n"
 )
+_UNFINISHED = (
+    "openMosix: process {pid} has ended before it had repeated its tasks after the loss of its host. The last task that"
+    " it had taken may be missing, so check the results. mps --recovery names the files that were rolled back.\n"
+)
+_WORKER_LOOPS = ("multiprocessing.pool", "concurrent.futures.process", "loky.process_executor")
+"""The modules whose workers take tasks until they are told to end.  A program's own loop may end for any reason, such
+as a stop file or the time of day, and would then drop what it had taken.  So its calls are never repeated."""
 
 _libc = ctypes.CDLL(None)
 _word_at = ctypes.c_uint32.from_address
@@ -65,14 +74,24 @@ class _Repeats:
     def __init__(self) -> None:
         self.mailbox = (ctypes.c_uint64 * 2)(0x6F4D5461736B4C67, 0)
         self._read_up_to = 0
-        self._may_differ = False
+        self._may_differ = self._checks_end = False
         self._messages: dict[tuple[int, bool, int], deque[bytes]] = defaultdict(deque)
+
+    def offer(self) -> int:
+        """The address of the mailbox if a recovery may repeat the current call, otherwise 0."""
+        frame: FrameType | None = sys._getframe()
+        while frame is not None and _module_of(frame).endswith("queues"):
+            frame = frame.f_back
+        if frame is None or not _module_of(frame).endswith(_WORKER_LOOPS):
+            return 0
+        if not self._checks_end:
+            self._checks_end = True
+            _call_at_exit(self._check_end)
+        return ctypes.addressof(self.mailbox)
 
     def take(self, is_result: bool, connection: Any) -> bytes | None:
         """The next logged task or result of this queue, if any."""
-        if (latest := self.mailbox[1]) != self._read_up_to:
-            self._read(latest)
-            self._read_up_to = latest
+        self._read_new()
         if not self._messages or type(connection) is not Connection or connection.closed:
             return None
         messages = self._messages.get((os.getpid(), is_result, connection.fileno()))
@@ -82,11 +101,21 @@ class _Repeats:
         """Whether this result was delivered before the recovery.  Stops the process if that was another result."""
         delivered = self.take(True, writer)
         if delivered is not None and delivered != payload and not self._may_differ:
-            with contextlib.suppress(OSError):
-                os.write(2, _DIFFERENT.format(pid=os.getpid(), group=os.getpgrp()).encode())
+            _tell(_DIFFERENT)
             os.kill(os.getpid(), signal.SIGSTOP)
             self._may_differ = True
         return delivered is not None
+
+    def _check_end(self) -> None:
+        self._read_new()
+        if any(left for (pid, *_), left in self._messages.items() if pid == os.getpid()):
+            self._messages.clear()
+            _tell(_UNFINISHED)
+
+    def _read_new(self) -> None:
+        if (latest := self.mailbox[1]) != self._read_up_to:
+            self._read(latest)
+            self._read_up_to = latest
 
     def _read(self, address: int) -> None:
         previous, size, pid, self._may_differ = self._HEAD.unpack(ctypes.string_at(address, self._HEAD.size))
@@ -99,6 +128,29 @@ class _Repeats:
 
 
 _repeats = _Repeats()
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _tell(notice: str) -> None:
+    with contextlib.suppress(OSError):  # standard error is closed
+        os.write(2, notice.format(pid=os.getpid(), group=os.getpgrp()).encode())
+
+
+def _call_at_exit(function: Callable[[], None]) -> None:
+    """A forked worker ends by os._exit, which runs no handlers."""
+    original = os._exit
+
+    @functools.wraps(original)
+    def end(status: int) -> NoReturn:
+        function()
+        original(status)
+
+    end.__module__ = "os"  # where pickle looks for it
+    os._exit = end
+    atexit.register(function)
 
 
 def adapt(module: ModuleType) -> None:
@@ -255,7 +307,7 @@ def _receive_rest(reader: Any, beginning: bytes) -> bytes:
 def _ask(operation: int, lock: Any, request: _Request, buffer: bytearray | mmap.mmap) -> None:
     """At home, and on a host of an earlier release, the call fails and leaves the outcome UNSERVED."""
     request.buffer = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
-    addresses = lock._semlock.handle, ctypes.addressof(request), ctypes.addressof(_repeats.mailbox)
+    addresses = lock._semlock.handle, ctypes.addressof(request), _repeats.offer()
     _system_call(_GETSID, SEMAPHORE_PID, operation, *addresses)
 
 

@@ -1,7 +1,7 @@
 """A pool that runs tasks of 10 ms from one line of input to the next.
 
 The arguments are "pool", "executor" or "joblib", and "equal" or "random" for the results.  It prints the workers' PIDs,
-and in the end whether each task has been answered once, and rightly.
+and in the end whether each task has been answered once, and rightly.  A worker ends on the file /tmp/stop-PID.
 """
 
 import itertools
@@ -16,6 +16,8 @@ from long_task import submitter, use_all_workers
 def task(number, results):
     done = vars(sys).setdefault("tasks_done", itertools.count(1))  # joblib would copy a global for each task
     time.sleep(0.01)
+    if os.path.exists(f"/tmp/stop-{os.getpid()}"):
+        sys.exit()
     return number * number, os.getpid(), next(done), os.urandom(8) if results == "random" else b""
 
 
