@@ -318,6 +318,22 @@ def silent_host(lab: FaultLab) -> Iterator[None]:
     lab.wait_for_map()
 
 
+def test_a_job_whose_output_its_shell_continues_is_recovered(rare: FaultLab) -> None:
+    """The body dies with its shim, and the FUSE proxy may still pass on the close of that file."""
+    script = 'echo head; sh -c "$0" <&3 3<&- & exec 3<&-; wait $!; echo tail $?'
+    job = "echo $$ >&2; read line; echo job; read line"
+    command = ["sh", "-c", f"exec 2>&1 3<&0 <&- > /tmp/continued; {script}", job]
+    out = rare.home.path_of("/tmp/continued")
+    for _ in range(4):
+        with rare.home.popen(command, user="om", stdin=PIPE, stdout=PIPE) as shell:
+            ask(rare.home, "migrate", pid=int(read_line(shell)), to=2)
+            shell.stdin.write(b"\n")
+            rare.home.wait_for(lambda: out.stat().st_size > len("head\n"), "its line")
+            crash_guests(rare.host)
+            shell.communicate(b"\n")
+        assert out.read_text() == "head\njob\ntail 0\n"
+
+
 def test_the_user_finds_what_a_recovery_has_taken_away(rare: FaultLab) -> None:
     with packing(rare, "kept-files") as (process, directory):
         with silent_host(rare):

@@ -414,7 +414,8 @@ def release(session: ServerSession, header: Header, body: memoryview) -> bytes:
         os.close(file.fd)
         file.node.handles -= 1
         is_last_close = not file.node.handles and session.locks is not None and not session.locks.is_arriving
-        if is_last_close and (common := session.common.pop(file.node.key, None)):
+        # A shared log stays open: a rollback sets its offset back, and a body that dies with its shim closes it.
+        if is_last_close and (common := session.common.pop(file.node.key, None)) and common.next_offset is None:
             os.close(common.fd)
         if file.node.used_fd == file.fd:
             others = session.files.values() if file.node.handles else ()

@@ -73,7 +73,8 @@ class Rollback:
         """Raises CannotUndo unless the plan still holds."""
         if any(file.stays for file in self._undone):
             raise CannotUndo(NotUndone.UNDO_USED_BY_OTHERS)
-        if any(file.log is not None and file.log.served not in open_files for file in self._log.files.values()):
+        logs = (file.log.served for file in self._log.files.values() if file.log is not None)
+        if any(served.is_inherited and served not in open_files for served in logs):  # its offset is out of reach
             raise CannotUndo(NotUndone.UNDO_UNSUPPORTED)
 
     def link(self) -> None:
