@@ -1,8 +1,9 @@
 """CRIU's cache of kernel features, `/run/criu.kdat`.
 
 Probing the kernel takes CRIU longer than a small dump, so the cache must exist beforehand. CRIU writes it only when
-/run is a tmpfs; where it is not, the cache is built in a private mount namespace and copied from there. A cache
-older than the last boot or the CRIU binary is rebuilt. Blocks for up to a second.
+/run is a tmpfs; where it is not, the cache is built in a private mount namespace and copied from there. Every build
+of CRIU uses that path, and replaces the cache of another build. So ours is marked by its modification time, and any
+other is rebuilt, as is one from before the last boot or the CRIU binary. Blocks for up to a second.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ def ensure_kdat(place: CriuInstallation) -> None:
     Needs real root.  Raises MosixError("no-criu") if CRIU cannot build one.
     """
     if not _usable(place):
-        _store(_probe(place))
+        _store(_probe(place), _mark_ns(place))
 
 
-def _store(content: bytes) -> None:
+def _store(content: bytes, mark_ns: int) -> None:
     """Rewrite the file in place. Every jail of this node's processes has a mount on it, and replacing the file
     would detach those mounts: CRIU there would lose its cache, and with it the ability to dump.
     """
@@ -35,6 +36,7 @@ def _store(content: bytes) -> None:
         os.fchown(fd, 0, 0)
         file.write(content)
         file.truncate()
+        os.utime(fd, ns=(mark_ns, mark_ns))
 
 
 def _usable(place: CriuInstallation) -> bool:
@@ -42,11 +44,12 @@ def _usable(place: CriuInstallation) -> bool:
         status = os.stat(KDAT_PATH, follow_symlinks=False)
     except OSError:
         return False
-    return (
-        status.st_uid == 0
-        and status.st_size > 0
-        and status.st_mtime > max(_boot_time(), os.stat(place.binary).st_ctime)
-    )
+    return status.st_uid == 0 and status.st_size > 0 and status.st_mtime_ns == _mark_ns(place)
+
+
+def _mark_ns(place: CriuInstallation) -> int:
+    """The first whole second after both events, so that the shims of earlier releases accept the cache too."""
+    return (int(max(_boot_time(), os.stat(place.binary).st_ctime)) + 1) * 10**9
 
 
 def _boot_time() -> float:
@@ -68,7 +71,7 @@ def _probe(place: CriuInstallation) -> bytes:
         content = file.read()
     os.waitpid(pid, 0)
     if not content:
-        raise MosixError("no-criu", f"{place.binary} could not find out what this kernel offers; try `criu check`.")
+        raise MosixError("no-criu", f"CRIU could not find out what this kernel offers; try `{place.binary} check`.")
     return content
 
 

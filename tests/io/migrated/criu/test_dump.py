@@ -155,6 +155,17 @@ def test_the_kernel_feature_cache_is_made_once(tmp_path: Path) -> None:
     assert Path(KDAT_PATH).stat().st_ino == before.st_ino
 
 
+def test_only_the_cache_of_another_criu_is_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cache, probes = tmp_path / "criu.kdat", [b"second", b"first"]
+    monkeypatch.setattr(kdat, "KDAT_PATH", str(cache))
+    monkeypatch.setattr(kdat, "_probe", lambda _place: probes.pop())
+    for expected in (b"first", b"second"):
+        ensure_kdat(find_criu())
+        ensure_kdat(find_criu())
+        assert cache.read_bytes() == expected
+        cache.write_bytes(b"from the distribution's CRIU")
+
+
 def test_an_outdated_kernel_feature_cache_is_renewed_in_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Jails have a mount on this file, which a new file under its name would detach."""
     cache = tmp_path / "criu.kdat"
