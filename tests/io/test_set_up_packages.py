@@ -42,6 +42,11 @@ def test_a_missing_command_is_named_by_its_package_there(tmp_path):
     assert "as root: dnf install iproute procps-ng\n" in done.stderr
 
 
+def test_the_advice_names_only_what_brings_the_missing_file(tmp_path):
+    script = 'install_missing a /no=vim-tiny; install_missing b "/no=build-essential /no=bsdutils"'
+    assert "as root: dnf install gcc gcc-c++ make /usr/bin/script\n" in run_with(tmp_path, {"dnf": ""}, script).stderr
+
+
 @pytest.mark.parametrize(("version", "is_taken"), [("4.2", True), ("4.1.1", False)])
 def test_a_criu_of_the_tested_minor_version_that_is_already_there_is_taken(tmp_path, version, is_taken):
     (library := tmp_path / "libcriu.so.2").touch()
