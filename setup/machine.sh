@@ -15,6 +15,13 @@ kernel_obstacle() {
 require_kernel() {
     [ -z "$(kernel_obstacle)" ] || [ "${ANY_KERNEL:-}" = 1 ] ||
         fail "openMosix $(kernel_obstacle)" "nothing was built; set ANY_KERNEL=1 to build for another kernel"
+    [ -z "$(filter_obstacle)" ] || say "this machine can build openMosix, but a node $(filter_obstacle)"
+}
+
+# No process with a seccomp filter can move, and every process inherits that of its parent.
+filter_obstacle() {
+    ! grep -qs '^Seccomp:.2' /proc/self/status ||
+        echo "needs processes without a seccomp filter, which a container or WSL2's networkingMode=mirrored gives to all: use a virtual machine"
 }
 
 # Root in a container usually lacks the capabilities, so the uid alone says little.
@@ -41,6 +48,7 @@ lab_obstacle() {
     {
         kernel_obstacle
         root_obstacle
+        filter_obstacle
         device_obstacle /dev/fuse fuse
         device_obstacle /dev/net/tun tun
         grep -Eq '^[^ ]+ [^ ]+ cgroup2? rw' /proc/self/mounts || echo "needs cgroups: mount /sys/fs/cgroup writable"

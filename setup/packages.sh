@@ -24,7 +24,9 @@ groff-base groff-base groff
 python3-venv python3 python
 criu criu criu
 libcriu2 criu-libs -
-build-essential gcc,make gcc,make
+build-essential gcc,gcc-c++,make gcc,make
+bsdutils /usr/bin/script util-linux
+vim-tiny - -
 pkg-config pkgconf-pkg-config pkgconf
 xz-utils xz xz
 libprotobuf-dev protobuf-devel protobuf
@@ -89,8 +91,10 @@ apt_install() {
     shift
     # shellcheck disable=SC2046
     set -- $(local_names "$@")
+    [ $# != 0 ] || return 0
     case $(package_manager) in
-    dnf) fail "missing for $purpose: $*" "run again after this, as root: dnf install $*" ;;
+    dnf) fail "missing for $purpose: $*" "on Alma and Rocky, first: dnf install epel-release && crb enable" \
+        "run again after this, as root: dnf install $*" ;;
     pacman) fail "missing for $purpose: $*" "run again after this, as root: pacman -S --needed $*" ;;
     "") fail "missing for $purpose: $*" "these are Debian's names; install their equivalents and run again" ;;
     esac

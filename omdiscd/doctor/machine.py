@@ -6,6 +6,7 @@ nothing, and blocks on files, the name service and one `criu --version`.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 from collections.abc import Callable
@@ -15,9 +16,11 @@ import msgspec
 
 from migrated.clusterfs.entry_link import unlisted_mount_point
 from migrated.core.compatibility import dotted
+from migrated.core.errors import ProcessGone
 from migrated.criu.locate import MINIMUM_VERSION, find_criu
 from migrated.linux import kernel_features
 from migrated.mfs.mount_point import mounted_here
+from migrated.probe.maps import read_status
 from migrated.ptrace.freezer import hierarchies
 from omdiscd.configuration.settings import DaemonSettings, Options, load_settings
 from omdiscd.doctor.abilities import check_abilities
@@ -50,11 +53,22 @@ def _kernel() -> list[Finding]:
     if system.machine != "x86_64":
         problems.append(f"processes migrate on x86-64 only, and this machine is {system.machine}; use another")
     devices = [problem for problem in problems if problem.startswith("/dev/")]
-    problems += fuse_timeouts(Path("/proc/sys/fs/fuse"))
+    problems += fuse_timeouts(Path("/proc/sys/fs/fuse")) + inherited_filter()
     return [
         *judged("kernel", [problem for problem in problems if problem not in devices], f"Linux {system.release}"),
         *judged("devices", devices, "/dev/fuse, /dev/net/tun"),
     ]
+
+
+def inherited_filter() -> list[str]:
+    """A problem if the first process has a seccomp filter, which all others inherit."""
+    with contextlib.suppress(ProcessGone, PermissionError):  # /proc hides it from this user
+        if read_status(1).get("Seccomp", "0") != "0":
+            return [
+                "every process here has a seccomp filter, as in a container or under WSL2's networkingMode=mirrored, "
+                "so this machine cannot take part; use a virtual machine with a bridged network"
+            ]
+    return []
 
 
 def fuse_timeouts(sysctls: Path) -> list[str]:
