@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import shutil
+import signal
 import socket
 import ssl
 import stat
@@ -31,6 +33,7 @@ from openmosixview.web_app import make_app
 
 PORT = 8334
 """The default port. If it is in use, any free port is taken."""
+_BACKGROUND_POLL_S = 0.5
 CLOSE_S = 2.0
 SUMMARIES = {
     "openmosixview": ("/", "See and steer the cluster in a browser."),
@@ -149,7 +152,18 @@ def _on_hangup(loop: asyncio.AbstractEventLoop, ended: asyncio.Event) -> None:
 
 
 def _on_enter(loop: asyncio.AbstractEventLoop, address: Callable[[], str]) -> None:
-    if os.read(0, 4096):
+    """In the background, the input is another job's.  With SIGTTIN blocked, the read then fails and stops nothing."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])
+    try:
+        typed = os.read(0, 4096)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        typed = b""
+        loop.call_later(_BACKGROUND_POLL_S, loop.add_reader, 0, _on_enter, loop, address)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+    if typed:
         print(address(), flush=True)
     else:
         loop.remove_reader(0)

@@ -27,7 +27,7 @@ MAX_RUNNING = 256
 MAX_KEPT = 256
 END_S = 5.0
 """How long a program may take to end after SIGTERM."""
-PLACES = {"free": ["-l"], "home": ["-h"], "nomig": ["-L"], "keep": ["-k"]}
+PLACES = {"free": ["-l"], "wide": ["--wide"], "home": ["-h"], "nomig": ["-L"], "keep": ["-k"]}
 DECAYS = {"": [], "cpu": ["-c"], "io": ["-i"], "none": ["-n"], "slow": ["-s"], "fast": ["-f"]}
 AFTER_EXEC = {"": [], "ends": ["-e"], "stays": ["-E"]}
 FOR_CHILDREN = {"": [], "no": ["-r"], "yes": ["-R"]}
@@ -41,8 +41,9 @@ def mosrun_words(order: Mapping[str, Any]) -> list[str]:
     Fields of the request:
     command: the command line, with shell quoting but no expansion.
     argv0: replaces the program's argv[0].
-    place: free, home, nomig, keep (inherit the server's lock setting) or nodes.
+    place: free, wide, home, nomig, keep (inherit the server's lock setting) or nodes.
     nodes, force, unlock: for place "nodes", a list such as 1-3,7; run even if none is available; allow later moves.
+    checkpoint, every: a file to which the program is saved, and how often, such as 10m.
     decay: "", cpu, io, none, slow, fast or own (keep `rate` thousandths every `interval_s` seconds).
     exec: "", ends or stays; what happens to the decay setting at the program's next exec.
     children: "", no or yes; whether children inherit the decay setting.
@@ -64,13 +65,13 @@ def mosrun_words(order: Mapping[str, Any]) -> list[str]:
     elif place in PLACES:
         words = list(PLACES[str(place)])
     else:
-        raise bad("Where shall it run: free, home, nomig, keep or nodes?")
+        raise bad("Where shall it run: free, wide, home, nomig, keep or nodes?")
     argv0 = order.get("argv0", "")
     if not isinstance(argv0, str) or len(argv0) > 200 or "\0" in argv0:
         raise bad("What the program is called is a short text.")
     if argv0:
         words, program = [*words, "-z"], [program[0], argv0, *program[1:]]
-    return [*words, *_decay(order), "--", *program]
+    return [*words, *_decay(order), *_checkpoint(order), "--", *program]
 
 
 def parallel_words(
@@ -82,6 +83,8 @@ def parallel_words(
     to its node. Raises MosixError `bad-request` (also for an empty selection), or `node-down` if no selected node is
     up.
     """
+    if order.get("checkpoint"):
+        raise bad("Programs on several nodes cannot share one checkpoint file.")
     first, last = (whole(dict(order), name, 1, MAX_NODE) for name in ("first", "last"))
     if first > last:
         raise bad(f"The first node, {first}, is behind the last one, {last}.")
@@ -95,6 +98,16 @@ def parallel_words(
         raise MosixError("node-down", message, EXIT_FAILED)
     one = dict(order) | {"place": "nodes", "force": False, "unlock": False}
     return {row["node"]: mosrun_words(one | {"nodes": row["node"]}) for row in meant if row["up"]}, down
+
+
+def _checkpoint(order: Mapping[str, Any]) -> list[str]:
+    words = []
+    for name in "checkpoint", "every":
+        value = order.get(name, "")
+        if not isinstance(value, str) or len(value) > 4096 or "\0" in value:
+            raise bad("The file of a checkpoint and the time between two saves are short texts.")
+        words += [f"--{name}", os.path.expanduser(value)] if value else []
+    return words
 
 
 def _decay(order: Mapping[str, Any]) -> list[str]:

@@ -8,6 +8,7 @@ import { openWindow } from "./window.js";
 
 const PLACES = [
   ["free", "Free to migrate"],
+  ["wide", "Whole cluster (--wide)"],
   ["nomig", "No migration"],
   ["keep", "As this view"],
   ["home", "Run home"],
@@ -26,13 +27,15 @@ const DECAYS = [
 const AFTER_EXEC = [["", "as it is usual"], ["ends", "ends there"], ["stays", "stays"]];
 const CHILDREN = [["", "as it is usual"], ["yes", "yes"], ["no", "no"]];
 
-let lastOrder = { command: "", place: "free", decay: "", nodes: "", force: false, unlock: false, rate: 975, interval_s: 2, exec: "", children: "", argv0: "", first: 1, last: 0, inverse: false };
+let lastOrder = { command: "", place: "free", decay: "", nodes: "", force: false, unlock: false, rate: 975, interval_s: 2, exec: "", children: "", argv0: "", checkpoint: "", every: "", first: 1, last: 0, inverse: false };
 
 export function openRunWindow() {
   const made = openWindow("Run a program on the cluster", { onclose: () => outputs.end() });
   const command = h("input", { type: "text", value: lastOrder.command, placeholder: "for example: /usr/bin/make -j8", spellcheck: "false", autocomplete: "off", name: "command" });
   const nodes = h("input", { type: "text", value: lastOrder.nodes, placeholder: "for example 2 or 1-3,7", autocomplete: "off", name: "nodes" });
   const called = h("input", { type: "text", value: lastOrder.argv0, placeholder: "its path", spellcheck: "false", autocomplete: "off", name: "argv0" });
+  const checkpoint = h("input", { type: "text", value: lastOrder.checkpoint, placeholder: "none", spellcheck: "false", autocomplete: "off", name: "checkpoint" });
+  const every = h("input", { type: "text", value: lastOrder.every, placeholder: "1h", autocomplete: "off", name: "every" });
   const [force, unlock, inverse] = ["force", "unlock", "inverse"].map((name) => {
     const box = h("input", { type: "checkbox" });
     box.checked = lastOrder[name];
@@ -85,6 +88,7 @@ export function openRunWindow() {
   made.body.append(
     h("div", { class: "command-line" }, h("label", { class: "field" }, h("span", {}, "Command line"), command), h("label", { class: "field" }, h("span", {}, "Called (argv[0])"), called)),
     h("fieldset", { class: "card pad group" }, h("legend", {}, "Where"), places, onNodes, inParallel),
+    h("div", { class: "command-line" }, h("label", { class: "field" }, h("span", {}, "Checkpoint file (--checkpoint)"), checkpoint), h("label", { class: "field" }, h("span", {}, "Saved every"), every)),
     h("fieldset", { class: "card pad group" }, h("legend", {}, "Statistics for the balancer"), decays, onDecay),
     h("div", { class: "group" }, h("h3", {}, "Output"), state, list),
   );
@@ -113,6 +117,8 @@ export function openRunWindow() {
       exec: afterExec.value,
       children: children.value,
       argv0: called.value,
+      checkpoint: checkpoint.value,
+      every: checkpoint.value && every.value,
       first: Number(first.value),
       last: Number(last.value),
       inverse: inverse.checked,

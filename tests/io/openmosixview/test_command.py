@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import os
+import signal
 import ssl
 import subprocess
 import sys
@@ -130,6 +131,29 @@ def test_under_ssh_it_answers_enter_and_ends_with_the_connection(tmp_path: Path)
             assert process.wait(WAIT_S) == 0
         finally:
             process.kill()
+
+
+def test_in_the_background_it_leaves_the_terminal_alone_until_fg(tmp_path: Path) -> None:
+    os.mkfifo(gate := tmp_path / "gate")
+    view = f"{sys.executable} -m openmosixview --no-browser --port 0 --collector-directory {tmp_path}"
+    shell = ["setsid", "-c", "bash", "-mc", f"{view} & echo $!; read <{gate}; fg >/dev/null"]
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, b"typed ahead\n")
+    streams = {"stdin": terminal, "stdout": subprocess.PIPE, "stderr": terminal}
+    with subprocess.Popen(shell, **streams, text=True, env={"OPENMOSIX_RUN_DIR": str(tmp_path)}) as process:
+        pid = int(process.stdout.readline())
+        try:
+            base = process.stdout.readline().split()[-1].partition("?")[0]
+            assert process.stdout.readline().startswith("Press Enter")
+            with pytest.raises(urllib.error.HTTPError, match="401"):
+                urllib.request.urlopen(f"{base}api/runs", timeout=WAIT_S)
+            gate.write_text("\n")
+            assert process.stdout.readline().startswith(f"{base}?token=")
+        finally:
+            os.kill(pid, signal.SIGKILL)
+            process.kill()
+            os.close(keyboard)
+            os.close(terminal)
 
 
 def test_metrics_are_served_without_a_view(tmp_path: Path) -> None:

@@ -169,6 +169,10 @@ def test_metrics_have_base_units_and_no_pids() -> None:
             ["-j2", "-l", "-z", "-s", "-e", "-R", "--", "x", "worker"],
         ),
         ({"command": "x", "decay": "own", "rate": 900, "interval_s": 5}, ["-l", "-d900", "-t5", "--", "x"]),
+        (
+            {"command": "x", "place": "wide", "checkpoint": "a b", "every": "10m"},
+            ["--wide", "--checkpoint", "a b", "--every", "10m", "--", "x"],
+        ),
     ],
 )
 def test_orders_become_arguments_of_mosrun(order: dict[str, object], words: list[str]) -> None:
@@ -190,6 +194,7 @@ def test_orders_become_arguments_of_mosrun(order: dict[str, object], words: list
         {"command": "x", "decay": "own"},
         {"command": "x", "decay": "slow", "exec": ["ends"]},
         {"command": "x", "argv0": 7},
+        {"command": "x", "checkpoint": 7},
         {"command": "x", "decay": "own", "rate": 1001, "interval_s": 1},
         {"command": ["x"]},
     ],
