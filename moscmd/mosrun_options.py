@@ -6,9 +6,12 @@ attached or separate (`-d900`, `-d 900`). The program begins at the first argume
 
 from __future__ import annotations
 
+import itertools
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from omprotocol.durations import in_seconds
 from omprotocol.errors import MosixError
 from omprotocol.node_names import is_host, parse_number
 
@@ -144,6 +147,14 @@ def parse_wishes(arguments: list[str]) -> Wishes:
     return result
 
 
+def with_action_first(arguments: Sequence[str]) -> list[str]:
+    """Move the switches that stand before --restart, --inspect or --list to the end."""
+    switches = list(itertools.takewhile(("--force", "--new-input", "--json").__contains__, arguments))
+    rest = list(arguments[len(switches) :])
+    is_complete = rest[:1] == ["--list"] or (len(rest) > 1 and rest[0] in ("--restart", "--inspect"))
+    return rest + switches if is_complete else list(arguments)
+
+
 def node_list(text: str) -> list[int]:
     """Expand a node list such as "1-3,7". Raises MosixError `usage`."""
     nodes: list[int] = []
@@ -159,7 +170,7 @@ def node_list(text: str) -> list[int]:
 
 def interval(text: str) -> int:
     """The value of --every, in seconds. Raises MosixError `usage`."""
-    return _number(text, "--every", 1, 999_999)
+    return _duration(text, "--every", 999_999)
 
 
 def usage(why: str) -> MosixError:
@@ -213,7 +224,7 @@ def _custom_decay(result: Wishes, letter: str, text: str) -> None:
     if letter == "d":
         result.rate = _number(text, "-d", 0, 1000)
     else:
-        result.interval_s = _number(text, "-t", 1, 65535)
+        result.interval_s = _duration(text, "-t", 65535)
 
 
 def _lock(result: Wishes, letter: str | None) -> bool | None:
@@ -224,6 +235,13 @@ def _lock(result: Wishes, letter: str | None) -> bool | None:
         return False
     # As in openMosix: lock the process if a placement is given, or if no decay option is given.
     return True if result.is_home or result.names_a_node or result.decay is None else None
+
+
+def _duration(text: str, what: str, longest_s: int) -> int:
+    try:
+        return _number(in_seconds(text), what, 1, longest_s)
+    except MosixError:
+        raise usage(f"{what}: {text[:40]!r} is not within 1-{longest_s} seconds; write 90, 10m or 2h") from None
 
 
 def _number(text: str, what: str, low: int, high: int) -> int:

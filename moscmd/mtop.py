@@ -22,6 +22,7 @@ from moscmd.process_table import SORTS, Process, ProcessReader
 from moscmd.processor_use import ProcessorUse
 from omprotocol.at_home import require_home
 from omprotocol.control import request
+from omprotocol.durations import in_seconds
 from omprotocol.errors import EXIT_USAGE, MosixError
 from omprotocol.timeouts import scaled
 
@@ -56,6 +57,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return run("mtop", _mtop, arguments)
 
 
+def duration(text: str) -> float:
+    """The seconds of a delay such as 0.5 or 2m. Raises ValueError."""
+    return float(in_seconds(text))
+
+
 def parser() -> CommandParser:
     """Build the argument parser of mtop."""
     arg_parser = CommandParser(
@@ -65,7 +71,7 @@ def parser() -> CommandParser:
            mtop -u alice -o node   alice's processes, those away first
            mtop --once             one look, as text""",
     )
-    arg_parser.add_argument("-d", "--delay", metavar="S", type=float, default=3.0, help="seconds between refreshes")
+    arg_parser.add_argument("-d", "--delay", metavar="S", type=duration, default=3.0, help="seconds between refreshes")
     arg_parser.add_argument("-n", "--iterations", metavar="N", type=int, default=0, help="stop after N refreshes")
     arg_parser.add_argument("-b", "--batch", action="store_true", help="text without a screen, once per refresh")
     arg_parser.add_argument("--once", action="store_true", help="one look, as text")
@@ -271,7 +277,7 @@ class _Screen:
 
     def _order(self, key: str) -> str:
         if key == "s":
-            self._delay_s = min(3600.0, max(0.1, float(self._ask("Seconds per refresh: "))))
+            self._delay_s = min(3600.0, max(0.1, duration(self._ask("Seconds per refresh: "))))
             return ""
         if key == "W":
             chosen_now = {"sort": self._choice.sort, "reverse": self._choice.is_reversed, "user": self._choice.user}

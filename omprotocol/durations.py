@@ -1,6 +1,19 @@
-"""Durations in the words that messages use.  Pure."""
+"""Durations as users type them, and in the words that messages use.  Pure."""
 
 from __future__ import annotations
+
+import re
+from typing import Final
+
+_UNITS_S: Final = {"d": 86400, "h": 3600, "m": 60, "s": 1}
+
+
+def in_seconds(text: str) -> str:
+    """Rewrite a duration such as 90s, 10m, 1h30m or 2d as a number of seconds.  Any other text stays as it is."""
+    found = re.fullmatch("".join(f"(?:([0-9]{{1,6}}){unit})?" for unit in _UNITS_S), text)
+    if not text or found is None:
+        return text
+    return str(sum(int(count) * unit_s for count, unit_s in zip(found.groups("0"), _UNITS_S.values(), strict=True)))
 
 
 def rough_duration(seconds: float) -> str:

@@ -168,18 +168,29 @@ SUBCOMMANDS: dict[str, Subcommand] = {
     "key": Subcommand("init|show", 1, 1, "make or check the cluster key", lambda i: _key(i)),
 }  # fmt: skip
 ALIASES = {alias: name for name, subcommand in SUBCOMMANDS.items() for alias in subcommand.aliases}
+_BY_TASK = {
+    "every day": "status doctor explain nproc report recover",
+    "set up the cluster": "invite join remove accounts key config slurm-config slurm-update",
+    "take a node out of service": "drain undrain stop start expel bring",
+    "choose what may move": "block noblock stay nostay lstay nolstay quiet noquiet mfs nomfs",
+    "ask about a node": "whois isup getload getspeed getmem getfree getutil",
+    "tune the balancer": "decisions setspeed getyard setyard getdecay setdecay gettune",
+}
 
 
 class _MosctlParser(CommandParser):
-    """Adds the list of commands to the help."""
+    """Puts the commands, by task, between the usage and the options."""
 
     def format_help(self) -> str:
         rows = []
-        for name, subcommand in SUBCOMMANDS.items():
-            also = f" (also {', '.join(subcommand.aliases)})" if subcommand.aliases else ""
-            words = f"{name} {subcommand.arguments}".strip()
-            rows.append(f"  {words:<28s} {subcommand.summary}{also}\n")
-        return f"{super().format_help()}\ncommands:\n{''.join(rows)}"
+        for task, names in _BY_TASK.items():
+            rows.append(f"\n{task}:\n")
+            for name in names.split():
+                subcommand = SUBCOMMANDS[name]
+                also = f" (also {', '.join(subcommand.aliases)})" if subcommand.aliases else ""
+                words = f"{name} {subcommand.arguments}".strip()
+                rows.append(f"  {words:<28s} {subcommand.summary}{also}\n")
+        return super().format_help().replace(usage := self.format_usage(), usage + "".join(rows), 1)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -202,7 +213,7 @@ def parser() -> CommandParser:
            mosctl whois             the number of this node""",
     )
     arg_parser.usage = "mosctl [--json] [--node NODE] COMMAND [ARGUMENT ...]"
-    arg_parser.add_argument("command", help="one of the commands below")
+    arg_parser.add_argument("command", help="one of the listed commands")
     arg_parser.add_argument("arguments", nargs="*", help="its arguments")
     arg_parser.add_argument("--node", metavar="NODE", help=f"act on another node, given by {FORMS}")
     arg_parser.add_argument("--origin", action="store_true", help="with config show: where each value comes from")

@@ -7,7 +7,6 @@ the new node sees the inviting node.
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 import time
@@ -20,6 +19,7 @@ from moscmd.mosctl.restarted_daemon import restarted_status
 from moscmd.setpe_daemon import STARTING_S, is_running, start_daemon
 from omprotocol import cluster_key
 from omprotocol.control import request
+from omprotocol.durations import in_seconds
 from omprotocol.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, EXIT_USAGE, MosixError
 from omprotocol.join_token import JoinToken
 from omprotocol.paths import Paths
@@ -30,15 +30,13 @@ DEFAULT_VALIDITY = "15m"
 MEETING_S = scaled(8.0)
 """How long the restarted daemon may take to see the inviting node."""
 LOOK_S = 0.1
-_UNITS_S = {"s": 1, "m": 60, "h": 3600}
 
 
 def invite(validity: str, as_json: bool) -> int:
     """Print the `mosctl join` command to run on a new machine. Raises MosixError."""
-    given = re.fullmatch(r"([0-9]{1,6})([smh])", validity)
-    if given is None:
+    if (seconds := in_seconds(validity)) == validity:
         raise MosixError("usage", f"'{validity[:40]}' is not a duration such as 90s, 15m or 2h.", EXIT_USAGE)
-    answer = request("cluster.invite", {"valid_s": int(given[1]) * _UNITS_S[given[2]]})
+    answer = request("cluster.invite", {"valid_s": int(seconds)})
     if as_json:
         print_json("invite", answer)
         return EXIT_OK

@@ -11,6 +11,7 @@ from moscmd.command import print_json
 from moscmd.mosctl.processor_speeds import SPEEDS, speed_of
 from moscmd.mosctl.queries import yardstick_guess
 from moscmd.mosctl.request import admin_request, set_value, whole_number
+from omprotocol.durations import in_seconds
 from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_USAGE, MosixError
 
 
@@ -66,6 +67,7 @@ def setyard(text: str | None, node: int, as_json: bool) -> int:
 def setdecay(words: list[str], node: int, as_json: bool) -> int:
     """Set the decay interval in seconds, and the thousandths that slow and fast decay keep. Raises MosixError."""
     names = ("the interval (1-65535)", "slow (1-1000)", "fast (1-1000)")
+    words = [in_seconds(words[0]), *words[1:]]
     interval, slow, fast = (whole_number(word, name) for word, name in zip(words, names, strict=True))
     try:
         answer = admin_request("admin.decay", node, interval=interval, slow=slow, fast=fast)

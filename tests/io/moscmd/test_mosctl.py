@@ -160,7 +160,7 @@ async def test_setters(bench: CommandBench) -> None:
     listed = await bench.say(mosctl.main, "setyard")
     assert listed.status == 1
     assert "PIII/1000" in listed.err
-    assert (await bench.say(mosctl.main, "setdecay", "5", "900", "800")).status == 0
+    assert (await bench.say(mosctl.main, "setdecay", "5s", "900", "800")).status == 0
     assert bench.service.settings.decayinterval == 5
     assert (await bench.say(mosctl.main, "setspeed", "auto")).out == "Speed set back to the measured one, 9967.\n"
     assert bench.service.settings.speed is None
@@ -224,7 +224,8 @@ def test_help_begins_with_examples_and_names_every_word(capsys: pytest.CaptureFi
     assert mosctl.main(["--help"]) == 0
     text = capsys.readouterr().out
     assert text.index("Examples:") < text.index("usage:")
-    assert all(name in text for name in mosctl.SUBCOMMANDS)
+    assert all(text.count(f"\n  {name} ") == 1 for name in mosctl.SUBCOMMANDS)
+    assert text.index("every day:") < text.index("\n  doctor ") < text.index("\n  stay ") < text.index("\n  --node ")
 
 
 def test_imports_stay_light() -> None:

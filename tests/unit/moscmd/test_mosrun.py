@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from moscmd.mosrun_options import node_list, parse_wishes
+from moscmd.mosrun_options import node_list, parse_wishes, with_action_first
 from omprotocol.errors import MosixError
 
 
@@ -107,3 +107,21 @@ def test_checkpoints_go_with_the_other_options() -> None:
 def test_incomplete_options_for_checkpoints_are_refused(words: str) -> None:
     with pytest.raises(MosixError, match="mosrun --help"):
         parse_wishes(words.split())
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("90", 90), ("90s", 90), ("10m", 600), ("1h30m", 5400)])
+def test_a_duration_may_have_units(text: str, seconds: int) -> None:
+    wishes = parse_wishes(["--checkpoint", "file", "--every", text, "-t", text, "prog"])
+    assert (wishes.every_s, wishes.interval_s) == (seconds, seconds)
+
+
+@pytest.mark.parametrize("text", ["", "m", "0m", "10x", "1m1h", "-1m", "12d"])
+def test_a_bad_duration_is_refused_with_examples(text: str) -> None:
+    with pytest.raises(MosixError, match="10m or 2h"):
+        parse_wishes(["--checkpoint", "file", "--every", text, "prog"])
+
+
+def test_switches_may_stand_before_restart() -> None:
+    assert with_action_first(["--force", "--restart", "file"]) == ["--restart", "file", "--force"]
+    for unchanged in ["--force", "--restart"], ["--json", "prog", "--restart", "file"], []:
+        assert with_action_first(unchanged) == unchanged
