@@ -26,7 +26,8 @@ def usage_of(pid: int, members: Mapping[int, int]) -> UsageReport:
     """
     cpu_s, rss_bytes = _use(pid)
     uses = {inner: _use(outer) for inner, outer in members.items()}
-    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=_run_delay_s(pid), members=uses)
+    run_delay_s = sum(map(_run_delay_s, [pid, *members.values()][:_THREADS_MAX]))
+    return UsageReport(cpu_s=cpu_s, rss_bytes=rss_bytes, run_delay_s=run_delay_s, members=uses)
 
 
 def ids_of(pids: Iterable[int]) -> set[int]:

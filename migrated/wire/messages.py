@@ -291,7 +291,7 @@ class BodyContinued(Message, tag="BodyContinued"):
 
 
 class UsageReport(Message, tag="Usage"):
-    """From the host: the root's CPU time, resident memory and run queue delay.
+    """From the host: the root's CPU time and resident memory, and the run queue delay of the whole tree.
 
     `members`: the CPU seconds and resident bytes of each descendant, by PID.  `threads`: the ids of the tree's other
     threads, and of the descendants that `members` lacks.  `last_id`: the newest id in the jail; 0 from a host that does
