@@ -353,7 +353,7 @@ class Migration:
             recall = msgspec.structs.replace(recall, was_placed=True)
         if recall is not None:  # already now: other runs may be about to leave, and this one may end once it is back
             for pid in {facts.pid, recall.pid}:
-                self.recalls.note_program(program_of(pid), recall, time.monotonic())
+                self.recalls.note_program(program_of(pid), recall, time.monotonic(), pid)
         try:
             with self._cancellable(facts.pid):
                 if recall is not None and recall.cause == Cause.MEMORY:

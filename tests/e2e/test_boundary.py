@@ -319,6 +319,13 @@ def test_a_process_finds_the_start_time_of_its_child_unchanged(home):
         ask(process, "os.kill(child, 9)")
 
 
+def test_a_recall_for_a_child_that_inspects_processes_names_its_program(home):
+    with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
+        migrate(home, process, 2)
+        assert ask(process, "os.system(f'ps -o etime= -p {os.getppid()} >/dev/null')") == "0"
+        assert "because it was about to inspect processes with ps" in why_it_came(home, process)
+
+
 def test_a_process_comes_home_with_a_file_that_was_read_from_there(home):
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)

@@ -43,6 +43,7 @@ _NUMBERED: Final = re.compile(r"/(proc|dev/pts)/\d+")
 _PROCESS_FILE: Final = re.compile(rf"(/proc/\d+(?:/task/\d+)?)/(?:{'|'.join(PROCESS_FILES)})")
 _NETWORK: Final = re.compile(r"/proc(/\d+(/task/\d+)?)?/net")
 _WITH_NUMBERS: Final = re.compile(rb"/proc/(\d+|self(?=/stat))/(stat|fd)/?")
+_OF_PROCESSES: Final = re.compile(rb"/proc(/\d+(/\w+)?)?/?")
 _DESCRIPTOR: Final = re.compile(rb"/proc/(\d+)/fd/(\d+)")
 _ALIASES: Final = f"/{KERNEL_DIRECTORY}/"
 _AT_SYMLINK_NOFOLLOW: Final = 0x100
@@ -90,7 +91,12 @@ def examine(call: InterceptedCall, originals: Container[int], *, is_local: bool)
         if is_local and has_other_user_namespace(call.tid):
             return None  # a sandbox, which has other processes than home's
         lookup = _decode(call)
-        return _need_of_numbers(lookup, originals) or _need_of_socket(lookup) or _examine(lookup, is_local=is_local)
+        need = _need_of_numbers(lookup, originals) or _need_of_socket(lookup) or _examine(lookup, is_local=is_local)
+        if isinstance(need, HomeNeed) and _OF_PROCESSES.fullmatch(lookup.path):
+            status = read_status(call.tid)
+            if own_id(status, "NStgid") not in originals:  # its user knows the child's name, but not these numbers
+                return need._replace(action=f"inspect processes with {status['Name']}")
+        return need
     except (OSError, OverflowError, KeyError, ProcessGone):
         return None  # the kernel reports the error
 
