@@ -124,5 +124,13 @@ def is_member(pid: int, mid: str) -> bool:
         return False
 
 
+def is_guest(pid: int) -> bool:
+    """Like `is_member`, for any guest."""
+    try:
+        return any(os.path.basename(path).startswith(_PREFIX) for path in cgroup_paths(pid).values())
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 def _parents() -> list[str]:
     return [group.path for group in groups_of() if group.version == 2 or "freezer" in group.controllers]

@@ -8,6 +8,7 @@ import signal
 from collections.abc import Collection, Container
 
 from migrated.core.reasons.staying import Why
+from migrated.core.refusals import of_child
 from migrated.linux.libc import libc
 from migrated.probe.status import (
     EXIT_SIGNAL,
@@ -49,7 +50,8 @@ def tree_reasons(root: ProcessStatus, members: list[ProcessStatus]) -> list[Reas
         if one.sid not in (tree | {root.sid}) or one.pgid in staying:
             reasons.append(Why.CHILD_IN_OTHER_GROUP(member=one.pid))
         if one.ppid in parents and in_vfork(one.ppid, one.pid):
-            reasons.append(IN_VFORK)
+            is_proxy = one.comm == PROXY_CHILD_NAME  # it shares the memory of its deputy
+            reasons.append(of_child(one.pid, Why.PROXY_CHILD(parent=one.ppid)) if is_proxy else IN_VFORK)
         elif reason := exit_signal_reason(one.pid):
             reasons.append(reason)
     return reasons

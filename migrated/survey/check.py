@@ -14,6 +14,7 @@ from functools import partial
 from migrated.core.reasons.staying import Why
 from migrated.core.refusals import distinct, of_child
 from migrated.linux import syscalls
+from migrated.linux.guest_cgroup import is_guest
 from migrated.linux.process_title import is_debugger, is_helper
 from migrated.linux.procfs import read_mount_ids
 from migrated.memory.check import mapping_reasons
@@ -86,6 +87,8 @@ def survey(pid: int, *, for_move: bool = False) -> Survey:
     reasons += limit_reasons({*tables, *zombies}, pid)
     reasons += filter(None, [reserved_reason(tables)])
     reasons += [reason for check in checks for reason in check.tree_reasons(found)]
+    if facts.seccomp and is_guest(pid):  # the filter and the namespaces are the jail's
+        reasons = [Why.PART_OF_GUEST()]
     return Survey(
         facts=facts,
         descriptors=tables[pid],

@@ -32,6 +32,10 @@ class Why(Catalog):
     MAIN_THREAD_ENDED = "its main thread has ended", _START_THERE
     NAMED_MAIN_THREAD_ENDED = "the main thread of {name} has ended", _LATER
     PROXY_CHILD = "it only stands for children that are away with process {parent}", "They move with process {parent}."
+    PART_OF_GUEST = (
+        "it runs in a jail of openMosix, and moves only with its whole job",
+        "Name the job's first process, by its PID at home.",
+    )
     TRACED = "traced by process {tracer}", _DETACH
     TRACED_AWAY = "{name} is traced", _DETACH
     REAL_TIME = (
