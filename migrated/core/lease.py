@@ -20,12 +20,13 @@ RENEW_S = 2.0
 
 @dataclass(frozen=True)
 class LeaseTerms:
-    """Home's settings for both sides: lease time, grace time, whether CPU time is carried along, and recovery."""
+    """Home's settings for its shims.  See section [migration] of openmosix.toml(5)."""
 
     lease_s: float = LEASE_S
     grace_s: float = GRACE_S
     carry_cpu_time: bool = True
     recovery: RecoveryTerms = NO_RECOVERY
+    pause_for_ids: bool = True
 
 
 class LeaseAction(StrEnum):

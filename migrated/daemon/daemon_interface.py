@@ -85,6 +85,7 @@ def home_spec(node: LocalNode, terms: LeaseTerms, facts: ProcessStatus) -> HomeS
         profile=node.profile,
         waived=node.waived,
         recovery=terms.recovery,
+        pause_for_ids=terms.pause_for_ids,
     )
 
 
@@ -102,4 +103,5 @@ def placer_spec(node: LocalNode, terms: LeaseTerms, owner: JobOwner) -> PlacerSp
         profile=node.profile,
         waived=node.waived,
         recovery=terms.recovery,
+        pause_for_ids=terms.pause_for_ids,
     )

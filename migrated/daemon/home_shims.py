@@ -195,7 +195,7 @@ class HomeShims:
         """Have the process's shim move it, and note where it is then.  Raises ShimExited or another MosixError."""
         pid, key = facts.pid, (facts.pid, facts.start_ticks)
         report = await self._request(pid, request, progress)
-        moves = self._moves[key] = self._moves.get(key, 0) + 1
+        moves = self._moves[key] = self._moves.get(key, 0) + report.has_moved
         to = request.destination.node if isinstance(request, MoveRequest) else self._node.number
         if report.in_place and to == self._node.number:
             self._away.pop(pid, None)

@@ -150,7 +150,7 @@ class MigrationService:
             raise
         if report is None:
             return {"pid": self.root_of(pid), "origin": to, "target": to, "already": True}
-        return as_json(report)
+        return as_json(report) | ({} if report.has_moved else {"already": True})
 
     async def recover(
         self, pid: int, progress: Callable[[dict[str, Any]], Awaitable[None]], *, may_be_inexact: bool = False

@@ -37,6 +37,7 @@ from migrated.home.return_plan import forked_on_host, plan_restore
 from migrated.home.state import HomeState, HostSession
 from migrated.inplace.attachments import Attachments
 from migrated.inplace.deputy_memory import DeputyMemory
+from migrated.inplace.id_counter import PauseRule
 from migrated.inplace.new_children import NewChildren
 from migrated.inplace.restore_tree import TreeRestore
 from migrated.memory.node_memory import free_bytes
@@ -44,6 +45,7 @@ from migrated.probe.sched_attributes import sync_attributes
 from migrated.ptrace.process_state import BodyState, decode_state
 from migrated.resources.interface.errors import NotInPlace
 from migrated.resources.interface.return_side import Return, ReturnSide
+from migrated.wire.fault_points import is_failing
 from migrated.wire.link import LinkLost
 from migrated.wire.memory_messages import AttachmentData
 from migrated.wire.messages import Capture, Captured, Finish
@@ -109,17 +111,12 @@ class PlannedReturn:
 
 
 async def migrate_back(
-    home: HomeState,
-    dispatcher: HomeDispatcher,
-    memory: DeputyMemory,
-    progress: ReportProgress,
-    *,
-    with_new_children: bool,
+    home: HomeState, dispatcher: HomeDispatcher, memory: DeputyMemory, progress: ReportProgress
 ) -> MoveReport:
     """Restore the body into its deputy.  On success the process runs at home, and the state is HOME.
 
-    `memory` holds what the rounds have sent.  `with_new_children`: proceed even if children forked on the host are
-    still alive.  Raises NotInPlace or another MosixError, and the body then keeps running on its host.
+    `memory` holds what the rounds have sent.  Raises NotInPlace or another MosixError, and the body then keeps running
+    on its host.
     """
     session = home.session
     assert session is not None
@@ -140,7 +137,7 @@ async def migrate_back(
             raise NotInPlace(home.pid, [WhyNotBack.ROOT_ENDING()])
         if home.points.is_holding:
             home.points.void(WhyLost.VOID_MOVE())
-        with planned_return(home, back, with_new_children=with_new_children) as planned:
+        with planned_return(home, back, memory.areas) as planned:
             await deliver_output(home)
             await progress(MoveProgress("copy"))
             await home.at("home-captured")
@@ -200,10 +197,12 @@ async def deliver_output(home: HomeState) -> None:
 
 
 @contextlib.contextmanager
-def planned_return(home: HomeState, back: Return, *, with_new_children: bool) -> Iterator[PlannedReturn]:
+def planned_return(
+    home: HomeState, back: Return, precopied: Mapping[int, Sequence[Run]] | None = None
+) -> Iterator[PlannedReturn]:
     """Plan the restore of `back`.  Unless that is committed in the context, the processes are deputies again after it.
 
-    Raises NotInPlace, another MosixError or OSError.
+    `precopied`: by PID, where the deputies have pages of the rounds.  Raises NotInPlace, another MosixError or OSError.
     """
     home.ids_away.close()
     new_children = NewChildren()
@@ -211,11 +210,12 @@ def planned_return(home: HomeState, back: Return, *, with_new_children: bool) ->
         new_children.ancestors[home.originals.deputy.pid] = home.pid
     restore: TreeRestore | None = None
     back.is_last_way = not _has_other_way(home, back)
-    with contextlib.closing(KindContexts()) as returning:
+    pauses = PauseRule(is_allowed=home.spec.pause_for_ids, is_optional=not (back.is_last_way or home.is_recalled))
+    with contextlib.closing(KindContexts()) as returning, pauses.applied(home.pid):
         try:
             sides = returning.enter(kind.returning(back) for kind in home.kinds)
-            born = _new_children(home, back, are_allowed=with_new_children)
-            new_children.create_deputies(born, back.states[0].kin, home.deputies)
+            born = _new_children(home, back)
+            new_children.create_deputies(born, back.states[0].kin, home.deputies, precopied)
             restore = _plan(home, back, sides, new_children)
             yield PlannedReturn(home, back, sides, restore, new_children)
         finally:
@@ -229,7 +229,7 @@ def rehearse_return(home: HomeState, back: Return) -> None:
     """Raise like `planned_return`, but fork no deputies: a tree with new children is checked only in part."""
     with contextlib.closing(KindContexts()) as returning:
         sides = returning.enter(kind.returning(back) for kind in home.kinds)
-        if not _new_children(home, back, are_allowed=True):
+        if not _new_children(home, back):
             _plan(home, back, sides, NewChildren())
 
 
@@ -240,14 +240,13 @@ def _plan(home: HomeState, back: Return, sides: list[ReturnSide], new_children: 
     return restore
 
 
-def _new_children(home: HomeState, back: Return, *, are_allowed: bool) -> list[int]:
+def _new_children(home: HomeState, back: Return) -> list[int]:
     """The children forked on the host.  Raises NotInPlace if the tree is known not to be restorable in place."""
     born = forked_on_host(home, back)
     reasons = [*back.reasons, *register_reasons(back.states)]
-    has_other_way = _has_other_way(home, back)
-    if born and not are_allowed and has_other_way:
-        reasons.insert(0, WhyNotBack.FORKED_AWAY(count=len(born)))
-    if back.states[0].forked.would_multiply and has_other_way:
+    if is_failing(home.run_dir, f"home-in-place-{home.pid}"):
+        reasons.append(WhyNotBack.RESTORE_FAILED(error="a fault point is set"))
+    if back.states[0].forked.would_multiply and _has_other_way(home, back):
         reasons.append(WhyNotBack.FORKED_MEMORY_AWAY())
     if reasons:
         raise NotInPlace(home.pid, reasons)

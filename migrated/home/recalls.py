@@ -293,7 +293,12 @@ async def _ask_daemon(
     With `needs`, the process goes to another node if home's processor lacks these features.
     """
     recall = {"why": why, "pid": caller, "cause": cause, "name": name[:_NAME_CHARACTERS]}
-    order = {"pid": home.pid, "to": "home", "recall": recall, "needs": list(needs)}
+    return await request_return(home, recall=recall, needs=list(needs))
+
+
+async def request_return(home: HomeState, **details: object) -> MosixError | None:
+    """Call the daemon's verb `migrate` for a move home, with these further arguments.  Returns the failure."""
+    order = {"pid": home.pid, "to": "home", **details}
     try:
         await asyncio.to_thread(control.request, "migrate", order, None, REQUEST_TIMEOUT_S, Paths(run_dir=home.run_dir))
     except MosixError as error:

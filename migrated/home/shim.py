@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 
 import msgspec
@@ -18,6 +18,7 @@ import msgspec
 from migrated.core.commit_states import State
 from migrated.core.compatibility import PROTOCOL
 from migrated.core.errors import ProcessGone
+from migrated.home.local_guest import retry_in_place
 from migrated.home.recalls import HomeRecalls
 from migrated.home.remote_session import clear_directory, close_session
 from migrated.home.requests.moves import HomeMoves
@@ -64,6 +65,7 @@ class HomeShim:
         self._over = asyncio.Event()
         self._moves = HomeMoves(home, tasks, self._over)
         self._recalls = HomeRecalls(home, self._busy)
+        self._helpers: set[asyncio.Task[None]] = set()
         self._requests = 0
         self._clients: dict[asyncio.Task[None] | None, asyncio.StreamWriter] = {}
 
@@ -72,23 +74,25 @@ class HomeShim:
         socket_path.unlink(missing_ok=True)
         server = await asyncio.start_unix_server(self._serve, socket_path, limit=_REQUEST_BYTES)
         socket_path.chmod(0o600)
-        helpers = [
-            self._tasks.create_task(self._end_when_idle(), name="idle"),
-            self._tasks.create_task(self._recalls.run(), name="recalls"),
-        ]
+        self._start_helper(self._end_when_idle(), "idle")
+        self._start_helper(self._recalls.run(), "recalls")
         try:
             on_ready()
             await self._over.wait()
         finally:
             server.close()
             socket_path.unlink(missing_ok=True)
-            for helper in helpers:
+            for helper in self._helpers:
                 helper.cancel()
         await self._shut_down()
         for writer in self._clients.values():
             writer.close()
         if clients := [client for client in self._clients if client is not None]:
             await asyncio.wait(clients, timeout=_CLOSE_TIMEOUT_S)
+
+    def _start_helper(self, work: Coroutine[None, None, None], name: str) -> None:
+        self._helpers.add(task := self._tasks.create_task(work, name=name))
+        task.add_done_callback(self._helpers.discard)
 
     async def _shut_down(self) -> None:
         await self._home.at("home-over")
@@ -199,11 +203,13 @@ class HomeShim:
         if isinstance(request, MoveRequest) and self._is_leaving:
             raise MosixError("busy", "Process was already sent elsewhere.", 255)
         async with self._busy:
-            self._is_leaving = isinstance(request, MoveRequest)
+            self._is_leaving, before = isinstance(request, MoveRequest), self._home.session
             try:
                 return await self._moves.carry_out(request, progress, is_recall=self._recalls.is_under_way)
             finally:
                 self._is_leaving = False
+                if self._home.session is not before and not self._over.is_set():
+                    self._start_helper(retry_in_place(self._home, self._busy), "local guest")
 
     def _shut_out(self, request: ShutOutRequest) -> None:
         """A recovery needs the file server for its undo, and then ends it."""

@@ -98,6 +98,7 @@ class HomeSpec(msgspec.Struct):
     profile: Profile = Profile()
     waived: tuple[str, ...] = ()
     recovery: RecoveryTerms = NO_RECOVERY
+    pause_for_ids: bool = True
 
 
 @dataclass(eq=False)

@@ -1,7 +1,8 @@
 """Sets the kernel's id counter for one fork or new thread, so that no other process gets the id instead.
 
 A deputy lacks the capability for `set_tid` of clone(2), so it can get a chosen id only from the counter, which the
-whole machine shares.  A fork takes no lock on it, so all other processes are paused while it is set.
+whole machine shares.  A fork takes no lock on it, so all other processes are paused while it is set, unless the
+PauseRule says otherwise.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ import logging
 import os
 import time
 from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Final
 
 from migrated.inplace.machine_pause import PRIORITY_TO_RUN, MachinePause
-from migrated.inplace.reserve_pids import realtime_priority
+from migrated.inplace.reserve_pids import read_counter, realtime_priority
 from migrated.linux.fork_with_pid import open_counter
 from omprotocol.timeouts import scaled
 
@@ -27,7 +30,43 @@ _WITHOUT_PAUSES_S: Final = 60.0
 """After pauses have failed, they are not tried for so long."""
 _LOCK_TIMEOUT_S, _LOCK_POLL_S = scaled(0.5), 0.002
 _PID_MAX_LIMIT, _TEXT_BYTES = 1 << 22, 16
+_QUIET_S: Final = 0.02
 _pauses_resume_at_s = 0.0
+
+
+@dataclass
+class PauseRule:
+    """Decides for one restore whether the machine is paused.
+
+    `is_allowed`: the setting `pause_for_ids`.  `is_optional`: the tree can become a local guest if it loses an id, so
+    that there is no pause while no other process forks.
+    """
+
+    is_allowed: bool = True
+    is_optional: bool = False
+    pauses: int = 0
+    _quiet_counter: int | None = None
+
+    @contextlib.contextmanager
+    def applied(self, pid: int) -> Iterator[None]:
+        """Follow this rule within the block, and log the pauses for the tree `pid` after it."""
+        token = _RULE.set(self)
+        try:
+            yield
+        finally:
+            _RULE.reset(token)
+            if self.pauses:
+                _log.info("home.machine_paused", extra={"pid": pid, "times": self.pauses})
+
+    def wants_pause(self) -> bool:
+        """Whether the next attempt gets one.  May watch the counter for a moment; our own attempts put that back."""
+        if self.is_allowed and self.is_optional and (counter := read_counter()[0]) != self._quiet_counter:
+            time.sleep(_QUIET_S)
+            self._quiet_counter, self.is_optional = counter, read_counter()[0] == counter
+        return self.is_allowed and not self.is_optional
+
+
+_RULE: ContextVar[PauseRule] = ContextVar("_RULE")
 
 
 def attempts(wanted: int, forker: int) -> Iterator[contextlib.AbstractContextManager[None]]:
@@ -35,10 +74,13 @@ def attempts(wanted: int, forker: int) -> Iterator[contextlib.AbstractContextMan
 
     An attempt whose pause runs out gives the task another id, and leaves `wanted` free for the next attempt.
     """
+    rule = _RULE.get(PauseRule())
+    if not rule.wants_pause():
+        yield _counter_with_priority(wanted, forker)
     for limit_s in _PAUSE_LIMITS_S:
-        if time.monotonic() < _pauses_resume_at_s:
+        if not rule.is_allowed or time.monotonic() < _pauses_resume_at_s:
             break
-        yield _counter_during_pause(wanted, forker, limit_s)
+        yield _counter_during_pause(wanted, forker, limit_s, rule)
     else:
         _do_without_pauses("every pause of the other processes reached its deadline")
     for _ in range(ATTEMPTS_WITHOUT_PAUSE):
@@ -54,7 +96,14 @@ def counter_below(wanted: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _counter_during_pause(wanted: int, forker: int, limit_s: float) -> Iterator[None]:
+def _counter_with_priority(wanted: int, forker: int) -> Iterator[None]:
+    """Like `counter_below`.  Waiting for a processor would leave the counter set for much longer."""
+    with realtime_priority(forker), realtime_priority(0), counter_below(wanted):
+        yield
+
+
+@contextlib.contextmanager
+def _counter_during_pause(wanted: int, forker: int, limit_s: float, rule: PauseRule) -> Iterator[None]:
     with _locked_counter() as counter, contextlib.ExitStack() as undo:
         pause = MachinePause()
         try:
@@ -69,6 +118,7 @@ def _counter_during_pause(wanted: int, forker: int, limit_s: float) -> Iterator[
             undo.enter_context(_put_back(counter, wanted))
             os.pwrite(counter, b"%d" % (wanted - 1), 0)
         else:
+            rule.pauses += 1
             pause.write(counter, b"%d" % (wanted - 1), b"%d" % undo.enter_context(_put_back(counter, wanted)))
         yield
 

@@ -13,20 +13,25 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from msgspec.structs import replace
 
 from migrated.core.errors import InPlaceRestoreFailed
+from migrated.core.page_runs import Run
+from migrated.core.x86 import Call
 from migrated.deputy.create import Deputy
 from migrated.deputy.remote_calls import run_in_deputy
 from migrated.deputy.stops import repeat_sigcont
 from migrated.inplace.fork_deputy import ANY_PID, fork_child_deputy, kill_child_deputy, outlive_parent
 from migrated.inplace.reserve_pids import ReservedPids
 from migrated.inplace.sessions import has_group, join_group_or_session, parent_reasons, session_reasons
+from migrated.probe.status import state_of
 from migrated.ptrace.process_state import ProcessRelations
 from migrated.ptrace.tracee import Tracee
+
+_MADV_WIPEONFORK, _MADV_KEEPONFORK = 18, 19
 
 
 class NewChildren:
@@ -47,19 +52,53 @@ class NewChildren:
         self._reserved = ReservedPids(())
 
     def create_deputies(
-        self, pids: Iterable[int], kin: Mapping[int, ProcessRelations], originals: Mapping[int, Deputy]
+        self,
+        pids: Iterable[int],
+        kin: Mapping[int, ProcessRelations],
+        originals: Mapping[int, Deputy],
+        precopied: Mapping[int, Sequence[Run]] | None = None,
     ) -> None:
-        """Create the deputies of `pids`, in a few milliseconds each. Raises InPlaceRestoreFailed, ProcessGone."""
+        """Create the deputies of `pids`, in a few milliseconds each. Raises InPlaceRestoreFailed, ProcessGone.
+
+        `precopied`: by PID, the ranges in which `originals` have pages of their own bodies already.
+        """
         self._kin, self._all, wanted = kin, dict(originals), sorted(pids)
         if killed := [pid for pid in wanted if pid not in kin]:
             raise InPlaceRestoreFailed(killed[0], f"process {killed[0]} has ended")
-        with contextlib.closing(ReservedPids(wanted)) as self._reserved:
+        with (
+            contextlib.closing(ReservedPids(wanted)) as self._reserved,
+            self._not_inherited(precopied if wanted and precopied else {}),
+        ):
             # A parent that has begun a session must first fork the children that it has left in the old one.
-            for pid in sorted(wanted, key=lambda pid: kin[pid].session in kin):
+            for pid in (*sorted(wanted, key=lambda pid: kin[pid].session in kin), *(originals.keys() & kin.keys())):
                 try:
-                    self._deputy_of(pid)
+                    if pid in originals:
+                        self._join_leaderless_group(pid)
+                    else:
+                        self._deputy_of(pid)
                 except (OSError, TimeoutError) as error:
                     raise InPlaceRestoreFailed(pid, str(error)) from error
+
+    @contextlib.contextmanager
+    def _not_inherited(self, ranges: Mapping[int, Sequence[Run]]) -> Iterator[None]:
+        """A deputy that is forked within the block has zeros in these ranges of its ancestor."""
+        try:
+            self._advise(ranges, _MADV_WIPEONFORK)
+            yield
+        finally:
+            self._advise(ranges, _MADV_KEEPONFORK)
+
+    def _advise(self, ranges: Mapping[int, Sequence[Run]], advice: int) -> None:
+        def advise(runs: Sequence[Run], main: Tracee) -> None:
+            for run in runs:
+                main.call(Call.MADVISE, *run, advice)
+
+        for pid, deputy in self._all.items():
+            try:
+                if runs := ranges.get(self.ancestors.get(pid, pid)):
+                    run_in_deputy(pid, deputy, partial(advise, runs))
+            except OSError as error:
+                raise InPlaceRestoreFailed(pid, str(error)) from error
 
     def send(self, signals: Sequence[int], group: int) -> None:
         """Send the new deputies in process group `group` the `signals` that the group got before they existed."""
@@ -118,6 +157,16 @@ class NewChildren:
         self._reserved.release(pid)
         self.deputies[pid] = self._fork(parent, pid, body)
         return self.deputies[pid]
+
+    def _join_leaderless_group(self, pid: int) -> None:
+        """An original descendant may have joined a group whose leader has ended, and that needs a stand-in."""
+        body, deputy = self._kin[pid], self._all[pid]
+        if body.parent not in self._kin or body.group in self._kin or state_of(pid) in "ZX":
+            return
+        if body.group != os.getpgid(pid) and body.session == os.getsid(pid):
+            if not has_group(body.group):
+                self._lead(body.group, body.session, deputy)
+            run_in_deputy(pid, deputy, partial(join_group_or_session, body=body))
 
     def _parent_for_orphan(self, pid: int, first: Deputy) -> Deputy:
         """A stand-in whose child can be in the session of the orphan `pid`.  `first` forks a missing leader."""

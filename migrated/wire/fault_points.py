@@ -3,6 +3,7 @@
 They are off unless the run directory contains `fault-points`, which only root can create and openMosix never does.  A
 shim that reaches step S while the file `fault-points/S` exists writes its PID into `S.reached`, and waits until S is
 removed, for at most HOLD_LIMIT_S.  Meanwhile the test can kill processes, cut links or send signals.
+A step that asks `is_failing` fails while the file `S.fails` exists.
 """
 
 from __future__ import annotations
@@ -37,6 +38,11 @@ def fault_point_blocking(run_dir: str | Path, step: str) -> None:
     deadline = time.monotonic() + HOLD_LIMIT_S
     while hold_file.exists() and time.monotonic() < deadline:
         time.sleep(_POLL_S)
+
+
+def is_failing(run_dir: str | Path, step: str) -> bool:
+    """Whether a test wants `step` to fail."""
+    return os.path.exists(f"{run_dir}/{_DIRECTORY}/{step}.fails")
 
 
 def _reach(run_dir: str | Path, step: str) -> Path | None:

@@ -150,6 +150,11 @@ class MoveReport(msgspec.Struct):
     repeated_s: float | None = None
     notices: list[str] = []
 
+    @property
+    def has_moved(self) -> bool:
+        """False for a local guest that has stayed one."""
+        return self.in_place or self.origin != self.target or self.bytes > 0
+
 
 class ShimStatus(msgspec.Struct):
     """Where a tree is, and what it uses there.  The fields without a default suffice to adopt the shim.

@@ -27,6 +27,7 @@ class PlacerSpec(msgspec.Struct, frozen=True, kw_only=True):
     profile: Profile = Profile()
     waived: tuple[str, ...] = ()
     recovery: RecoveryTerms = NO_RECOVERY
+    pause_for_ids: bool = True
 
 
 class LinkRequest(msgspec.Struct, frozen=True, tag_field="op", tag="link"):
@@ -77,6 +78,7 @@ class SettingsRequest(msgspec.Struct, frozen=True, tag_field="op", tag="settings
     profile: Profile
     waived: tuple[str, ...]
     recovery: RecoveryTerms
+    pause_for_ids: bool = True
 
 
 PlacerRequest = LinkRequest | JobHomeRequest | JobStatusRequest | LinksRequest | SettingsRequest | ShutOutRequest

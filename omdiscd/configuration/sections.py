@@ -55,6 +55,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     time they used elsewhere. `waive_cpu_features`: the CPU features in which a host may differ from this node.
     `unequal_processors`: whether processes move to and from processors that differ in other features too.
     `accept_other_accounts`: whether a guest's uid may belong to another account here, or between which names.
+    `pause_for_ids`: whether the machine may be paused while a returning child or thread gets its id.
     For the other keys, see RecoveryTerms.
     """
 
@@ -75,6 +76,7 @@ class MigrationForm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     unequal_processors: bool = True
     accept_other_accounts: AcceptedAccounts = False
     recover_inexact: bool = _RECOVERY.may_be_inexact
+    pause_for_ids: bool = True
 
     @property
     def recovery(self) -> RecoveryTerms:

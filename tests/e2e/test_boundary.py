@@ -18,6 +18,7 @@ from tests.e2e.test_job_limits import scope  # noqa: F401
 from tests.e2e.test_recall import where, why_it_came
 from tests.support.clusters import ask as request
 from tests.support.clusters import configure, own_cluster, start_daemons, stay, wait_for_map
+from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.placed_lab import PLACING, is_placed, wait_until_placing
 from tests.support.tiers import slow
 
@@ -86,8 +87,7 @@ def with_links(home, other, command):
 def local_guest(home):
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)
-        ask(process, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
-        migrate(home, process, "home")
+        bring_home_as_local_guest(home, process.pid)
         yield process
 
 
@@ -213,8 +213,7 @@ def test_the_parent_and_the_session_leader_are_the_real_ones(home, way):
         if way != "placed":
             home.run(["migrate", pid, "2"])
         if way == "local":
-            ask(top, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
-            home.run(["migrate", pid, "home"])
+            bring_home_as_local_guest(home, pid)
         for ancestor in ancestors:
             facts = "stat -c %U P; head -qn1 P/comm P/status; cut -d ' ' -f2-7 P/stat; wc -c <P/cmdline"
             facts = facts.replace("P", f"/proc/{ancestor}")

@@ -267,7 +267,7 @@ CASES = {
     ],
     "local-guest-proc": [
         "(device := os.stat('/proc').st_dev)",
-        CHILD,
+        BARRED,
         "$ migrate PID home",
         "os.stat('/proc').st_dev == device",
     ],

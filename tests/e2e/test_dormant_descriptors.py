@@ -7,6 +7,7 @@ import pytest
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, start
 from tests.e2e.test_shared_descriptors import IS_AWAY, family
+from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -119,7 +120,7 @@ def test_a_local_guest_is_restored_in_place_for_a_use(home: Node) -> None:
     with family(home, "tcp", EVENT_LOOP) as job:
         assert not job.move("2")
         job.ask("ours, its = socket.socketpair(); os.fork() or (its.recv(1), os._exit(os.eventfd_read(counter)))")
-        assert not job.move("home")
+        bring_home_as_local_guest(home, job.pid)
         assert job.is_away
         assert job.ask("os.eventfd_write(counter, 1); ours.send(b'x'); os.wait()[1] >> 8") == "6"
         assert not job.is_away

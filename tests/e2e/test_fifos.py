@@ -8,6 +8,7 @@ import pytest
 
 from omlab.node import Node
 from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
+from tests.support.local_guests import bring_home_as_local_guest
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -27,7 +28,7 @@ def test_a_fifo_connects_to_home_from_every_node(home: Node) -> None:
             migrate(home, process, 2, "om")
             assert tell("check") == "ok"
             assert tell("child") == "started"
-            migrate(home, process, "home", "om")  # as a local guest, since a child was forked on the host
+            bring_home_as_local_guest(home, process.pid)
             assert tell("child-says hello") == "hello"
             migrate(home, process, 3, "om")
             assert tell("child-says again") == "again"
@@ -45,7 +46,7 @@ def test_a_script_with_a_fifo_of_its_own_loses_nothing(home: Node) -> None:
     script = f"mkfifo /tmp/between; ({writer}) & awk '{{sum += $1}} END {{print sum}}' </tmp/between; wait"
     with home.popen(["bash", "-c", script], user="om", directory="/tmp", stdout="pipe") as shell:
         home.wait_for(home.path_of("/tmp/between").exists, "the FIFO")
-        for node in (2, "home", 3, "home"):  # as a local guest: there is always a child forked on the host
+        for node in (2, "home", 3, "home"):
             migrate(home, shell, node, "om")
         assert read_line(shell) == "45150"
         assert shell.wait() == 0
@@ -80,7 +81,7 @@ def test_a_local_guest_leaves_only_when_it_has_read_a_fifo_of_home(home: Node) -
     with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
         migrate(home, job, 2)
         ask(job, "ends = os.pipe(); os.fork() or (os.close(ends[1]), os.read(ends[0], 1), os._exit(0))")
-        migrate(home, job, "home")  # as a local guest, since a child was forked on the host
+        bring_home_as_local_guest(home, job.pid)
         with open(os.open(path := home.path_of("/tmp/once"), os.O_RDONLY | os.O_NONBLOCK), "rb"):
             ask(job, "fd = os.open('/tmp/once', os.O_RDONLY | os.O_NONBLOCK); fd")
             path.write_text("words")

@@ -96,6 +96,21 @@ def test_a_process_that_has_started_another_program_returns_with_precopy(home, h
     assert ask(process, "check") == ask(process, "heap 8") == "ok"
 
 
+def test_a_child_that_was_forked_away_gets_none_of_its_parents_precopied_pages(home):
+    child = "os.read(ends[0], 1), os._exit(memory[:] != bytes(len(memory)) or is_wiped())"
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as process:
+        ask(process, "import mmap; memory, ends = mmap.mmap(-1, 48 << 20, mmap.MAP_PRIVATE), os.pipe(); 0")
+        ask(process, "is_wiped = lambda: ' wf ' in open('/proc/self/smaps').read(); 0")
+        move(home, process, 2)
+        ask(process, f"os.fork() or ({child}); memory.write(b'x' * len(memory))")
+        report = move(home, process, "home")
+        assert (report["in_place"], report["stop_and_copy"]) == (True, "")
+        assert (
+            ask(process, "os.write(ends[1], b'x'); os.wait()[1], memory.find(bytes(1), 0), is_wiped()")
+            == "(0, -1, False)"
+        )
+
+
 def test_precopied_pages_are_sent_again_if_the_deputy_must_execute_another_file(home):
     with start(home, "sh", "-c", f"echo ready; read go; exec {PYTHON} /tmp/memory.py", user="om") as process:
         move(home, process, 2)

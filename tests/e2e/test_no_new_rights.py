@@ -10,6 +10,7 @@ from omlab.node import Node
 from omprotocol.errors import MosixError
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.support.fault_lab import Mover, barring, held
+from tests.support.local_guests import bring_home_as_local_guest, failing_in_place
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
@@ -30,7 +31,7 @@ def test_a_copy_that_got_another_file_never_runs(home: Node, kind: str, make: st
         before = ask(process, "report")
         migrate(home, process, 2)
         ask(process, "begin")
-        with held(home, "guest-made") as restored:
+        with failing_in_place(home, process.pid), held(home, "guest-made") as restored:
             with held(home, "guest-prepare") as dumped:
                 mover = Mover(home, process, "home")
                 dumped()
@@ -106,7 +107,7 @@ def test_a_local_guest_is_restored_in_place_before_it_enters_a_sandbox(home: Nod
     with start(home, PYTHON, "/tmp/recalled.py", user="om") as process:
         migrate(home, process, 2)
         assert ask(process, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
-        migrate(home, process, "home")
+        bring_home_as_local_guest(home, process.pid)
         assert [ask(process, one) for one in (IS_IN_JAIL, SANDBOXES[reason], IS_IN_JAIL)] == ["True", "0", "False"]
         with pytest.raises(MosixError, match=reason):
             migrate(home, process, 2)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 
 import pytest
@@ -9,6 +10,8 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, read_line, start
+from tests.support.fault_lab import held
+from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
@@ -46,13 +49,58 @@ def test_a_process_migrates_on_from_host_to_host(home: Node, cluster: Cluster, u
         assert process.wait() == 5
 
 
+def test_a_child_that_was_forked_away_comes_home_in_place_and_can_leave_alone(home: Node) -> None:
+    with start(home, "sh", "-c", f"{PYTHON} /tmp/answers.py; exit", user="om") as shell:
+        parent = home.run(["pgrep", "-P", str(shell.pid)]).stdout.strip()
+        home.run(["migrate", parent, "2"])
+        assert ask(shell, "child") == "started"
+        home.wait_for(lambda: home.run(["pgrep", "-P", parent, "om-children"], check=False).stdout, "the proxy child")
+        explained = home.run(["mosctl", "explain", str(shell.pid)]).stdout
+        assert "vfork" not in explained
+        home.run(["migrate", parent, "home"])
+        child = home.run(["pgrep", "-P", parent]).stdout.strip()
+        home.run(["migrate", child, "3"])
+        assert (where(home, int(parent)), where(home, int(child))) == (0, 3)
+        assert ask(shell, "child-says hello") == "hello"
+        assert ask(shell, "child-ends") == "4"
+
+
+def test_a_recall_arrives_after_a_child_has_joined_a_group_whose_leader_has_ended(home: Node) -> None:
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        ask(job, "leader, member = (os.fork() or (libc.prctl(1, 9), libc.pause()) for _ in 'ab'); 0")
+        migrate(home, job, 2)
+        ask(job, "os.setpgid(leader, leader), os.setpgid(member, leader), os.kill(leader, 9), os.wait()")
+        assert ask(job, "os.getpriority(os.PRIO_USER, 0); os.getpgid(member) == leader") == "True"
+        assert ask(job, "os.killpg(leader, 15); os.wait() == (member, 15)") == "True"
+
+
+def test_a_local_guest_is_restored_in_place_once_its_obstacle_is_gone(home: Node) -> None:
+    namespace = "os.readlink('/proc/self/ns/pid')"
+    with start(home, PYTHON, "/tmp/evaluator.py", user="om") as job:
+        at_home = ask(job, namespace)
+        migrate(home, job, 2)
+        ask(job, "ends = connected_pair('127.0.0.1'); ends[0].send(b'unread')")
+        with held(home, f"home-retrying-{job.pid}"):
+            for _ in range(2):
+                migrate(home, job, "home")
+                assert ask(job, namespace) != at_home
+            assert ask(job, "ends[1].recv(9), ends[0].close(), ends[1].close()") == "(b'unread', None, None)"
+        home.wait_for(lambda: ask(job, namespace) == at_home, "the restore in place")
+        moves = ["cat", f"/run/openmosix/hpc/pid/{job.pid}/nmigs"]
+        home.wait_for(lambda: not home.path_of(f"/run/openmosix/away/{job.pid}").exists(), "the end of the shim")
+        home.wait_for(lambda: home.run(moves).stdout.strip() == "3", "a count without the failed attempt")
+
+
 def test_a_process_tree_comes_home_as_a_local_guest(home: Node) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         identity = ask(process, "identity")
         migrate(home, process, 2, "om")
         assert ask(process, "child") == "started"
-        migrate(home, process, "home", "om")
+        bring_home_as_local_guest(home, process.pid)
         assert where(home, process.pid) == 0
+        (record,) = home.path_of("/run/openmosix/guests").glob("*/guest.json")
+        child = home.run(["pgrep", "-P", str(json.loads(record.read_text())["host_pid"])]).stdout.strip()
+        assert "moves only with its whole job" in home.run(["migrate", child, "2"], check=False).stderr
         assert ask(process, "identity") == identity
         assert ask(process, "check") == "ok"
         assert ask(process, "child-says hello") == "hello"

@@ -10,11 +10,13 @@ import pytest
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, read_line, start
+from tests.support.local_guests import bring_home_as_local_guest, hold_retries
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 
 
 def _move(home: Node, child: str, to: int | str) -> None:
+    hold_retries(home, child)
     home.run(["migrate", child, str(to)], user="om")
 
 
@@ -48,6 +50,7 @@ def test_a_local_guest_passes_descriptors_and_stays_while_it_shares_one(home: No
         child = read_line(parent)
         _move(home, child, 2)
         assert ask(parent, "settle") == "done"
+        bring_home_as_local_guest(home, child)
         assert [ask(parent, word) for word in ("receive", "send", "call")] == ["through"] * 3
         assert ask(parent, "where") == "guest"
         assert ask(parent, "lend") == "done"
@@ -64,7 +67,7 @@ def test_a_local_guest_stays_while_a_descriptor_is_in_flight_to_its_own_listener
     with start(home, PYTHON, "/tmp/own_client.py", path, user="om") as job:
         _move(home, str(job.pid), 2)
         assert ask(job, "settle") == "done"
-        _move(home, str(job.pid), "home")
+        bring_home_as_local_guest(home, job.pid)
         assert ask(job, "send") == "waiting"
         shim = _home_shim(home, job.pid)
         home.run(["kill", "-STOP", shim])  # so that the connection is not accepted yet when the descriptor is sent
@@ -127,6 +130,9 @@ def test_moves_keep_flags_options_and_names(home: Node) -> None:
             ("open", 3),
         ):
             assert ask(parent, word) == "[]", f"before the move to {place}"
-            _move(home, child, place)
+            if word == "settle":
+                bring_home_as_local_guest(home, child)
+            else:
+                _move(home, child, place)
         assert ask(parent, "look") == "[]"
         _end(parent)

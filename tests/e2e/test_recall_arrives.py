@@ -22,6 +22,7 @@ from tests.e2e.conftest import PROGRAMS, PYTHON, ask, migrate, read_line, start
 from tests.e2e.test_placed_jobs import ANSWERS, USER, WHERE, home, jobs, lab  # noqa: F401
 from tests.support.clusters import stay
 from tests.support.fault_lab import barring, held
+from tests.support.local_guests import bring_home_as_local_guest
 from tests.support.placed_lab import processes_named
 from tests.support.tiers import slow
 
@@ -309,7 +310,7 @@ def test_a_job_comes_home_with_the_very_files_that_it_uses(lab: Cluster, home: N
                 lab.nodes[2].run(["mosctl", "block"])
             else:
                 assert ask(shell, "sleep 999 & echo started") == "started"
-                migrate(home, shell, "home")
+                bring_home_as_local_guest(home, shell.pid)
         assert ask(shell, IS_FILTERED) == "2"
         assert ask(shell, f"ionice -p 1 > /dev/null; {IS_FILTERED}") == "0", home.log()
         links = f"cd /proc/{shell.pid}; stat -Lc%i exe map_files/$(grep -m1 libm.so maps | cut -d' ' -f1) fd/3"
@@ -333,7 +334,7 @@ def test_a_local_guest_is_restored_in_place_as_a_precaution(home: Node, call: st
         namespace = ask(job, "os.readlink('/proc/self/ns/pid')")
         migrate(home, job, 2)
         assert ask(job, "bool(child := subprocess.Popen('cat', stdin=subprocess.PIPE))") == "True"
-        migrate(home, job, "home")
+        bring_home_as_local_guest(home, job.pid)
         assert ask(job, "'Seccomp:\\t2' in open('/proc/self/status').read()") == "True"
         assert ask(job, call.replace("SEMAPHORES", semaphores)) in ("0", "(0, 0)")
         assert ask(job, "os.readlink('/proc/self/ns/pid')") == namespace
@@ -344,7 +345,7 @@ def test_the_orphans_of_a_local_guest_are_restored_in_place(home: Node) -> None:
     with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
         migrate(home, shell, 2)
         assert ask(shell, orphan) == "started"
-        migrate(home, shell, "home")
+        bring_home_as_local_guest(home, shell.pid)
         assert ask(shell, IS_FILTERED) == "2"
         assert ask(shell, "echo ends; exit 3") == "ends"
         assert shell.wait(30) == 3
@@ -357,7 +358,7 @@ def test_a_job_that_ends_while_it_moves_on_is_no_fault(home: Node) -> None:
     with start(home, "sh", "-c", ANSWERS, user=USER) as shell:
         migrate(home, shell, 2)
         assert ask(shell, "sleep 999 & echo started") == "started"
-        migrate(home, shell, "home")
+        bring_home_as_local_guest(home, shell.pid)
         assert ask(shell, "kill $!; wait; echo alone") == "alone"
         (record,) = home.path_of("/run/openmosix/guests").glob("*/guest.json")
         body = json.loads(record.read_text())["host_pid"]
@@ -381,7 +382,7 @@ def test_a_local_guest_comes_home_with_a_file_that_was_deleted_in_flight(home: N
         ask(job, f"{in_flight('/tmp/sent')}, os.write(fd, b'ab'), os.close(fd)")
         migrate(home, job, 2)
         ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
-        migrate(home, job, "home")
+        bring_home_as_local_guest(home, job.pid)
         is_filtered = "'Seccomp:\\t2' in open('/proc/self/status').read()"
         assert ask(job, f"{is_filtered}, os.remove('/tmp/sent')") == "(True, None)"
         assert ask(job, f"libc.unshare(0x1000_0000), {is_filtered}") == "(0, False)"
@@ -404,7 +405,7 @@ def test_a_local_guest_keeps_a_lock_that_it_leaves_in_flight(home: Node) -> None
         ask(job, in_flight("/tmp/left"))
         migrate(home, job, 2)
         ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
-        migrate(home, job, "home")
+        bring_home_as_local_guest(home, job.pid)
         assert ask(job, "libc.flock(fd, 2), os.close(fd), libc.unshare(0x1000_0000)") == "(0, None, 0)"
         assert home.run(["flock", "-n", "/tmp/left", "true"], check=False).returncode == 1
 
@@ -420,7 +421,7 @@ def test_a_local_guest_runs_a_program_that_it_has_written_and_closed(home: Node,
             ask(job, f"os.fchmod(3, {0o644 if way == 'shared' else 0o444})")
             migrate(home, job, 2)
         ask(job, "(child := subprocess.Popen('cat', stdin=subprocess.PIPE))")
-        migrate(home, job, "home")
+        bring_home_as_local_guest(home, job.pid)
         assert ask(job, f"os.system('/bin/true'), {is_filtered}") == "(0, True)"
         assert ask(job, f"os.fchmod(3, 0o555), os.close(3), os.system('{path}')") == "(None, None, 0)"
 

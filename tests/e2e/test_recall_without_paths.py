@@ -13,6 +13,7 @@ from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
 from tests.e2e.test_placed_jobs import USER, home, lab  # noqa: F401
 from tests.e2e.test_recall_arrives import obstacles, outcome, overlay  # noqa: F401
+from tests.support.local_guests import bring_home_as_local_guest
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.slow]
 STATES = [
@@ -59,7 +60,7 @@ def test_it_is_restored_in_place(home: Node, state: str, way: str) -> None:
 
 def become_local_guest(home: Node, job: NodeProcess) -> None:
     ask(job, "fork()")
-    migrate(home, job, "home")
+    bring_home_as_local_guest(home, job.pid)
     assert f"behind_the_deputy pid={job.pid} " in home.log()
 
 
@@ -132,7 +133,7 @@ def test_a_shared_log_that_all_have_closed_runs(home: Node, way: str) -> None:
             home.run(["migrate", pid, "2"])
         if way == "guest":
             ask(shell, "fork()")
-            home.run(["migrate", pid, "home"])
+            bring_home_as_local_guest(home, pid)
             ask(shell, "os.kill(child, 9), os.wait()")
         assert ask(shell, f"os.close(3), {IS_FILTERED}") == "(None, True)"
         home.run(["sh", "-c", f"echo > {path}.go"], user=USER)

@@ -64,7 +64,7 @@ def test_open_kernel_files_are_read_at_home(home: Node, groups: dict[int, str]) 
         assert ask(process, statfs) == str(SYSFS_MAGIC)
         assert ask(process, "os.open(f'/proc/self/fd/{address}', os.O_WRONLY)") == "EACCES"
         ask(process, "(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE))")
-        visit("home", 3)  # as a local guest, because of the child
+        visit("home", 3)
         assert ask(process, links) == before
         assert home.run(["ls", "/run/openmosix/hpc/remote"]).stdout
         visit(3, 4)

@@ -12,6 +12,7 @@ import pytest
 from omlab.cluster import Cluster
 from omlab.node import Node
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.local_guests import failing_in_place
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 UNDO = "/var/lib/openmosix/undo-at-start"
@@ -36,10 +37,11 @@ def host(cluster: Cluster) -> Iterator[Node]:
 def test_a_guest_leaves_even_for_a_home_that_takes_no_guests(home: Node, host: Node) -> None:
     with start(home, PYTHON, "/tmp/answers.py", user="om") as process:
         migrate(home, process, 2, "om")
-        assert ask(process, "child") == "started"  # so it comes home as a local guest
+        assert ask(process, "child") == "started"
         home.run(["mosctl", "block"])
         host.run(["mosctl", "lstay"])
-        host.run(["omdiscd", "--evacuate"])
+        with failing_in_place(home, process.pid):
+            host.run(["omdiscd", "--evacuate"])
         assert not list(host.path_of("/run/openmosix/guests").glob("*/guest.json"))
         assert ask(process, "child-says hello") == "hello"
         assert home.run(["migrate", str(process.pid), "2"], user="om", check=False).returncode != 0

@@ -51,7 +51,7 @@ def test_limits_hold_behind_the_deputy(pair: Pair) -> None:
     job = one.start(f"{IN_SCOPE} {LIMITED}")
     job.goes_on()
     job.migrate(two.number)
-    job.signal("USR2")  # A child that was started away cannot come home in place.
+    job.signal("USR2")  # It starts a child, and connects to itself.
     job.wait_for_line("child")
     job.migrate("home")
     assert report_of(job) == "threads=10 score=0"

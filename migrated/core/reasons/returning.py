@@ -12,7 +12,6 @@ class WhyNotBack(Catalog):
     """The reasons against a restore in place."""
 
     # Its processes.
-    FORKED_AWAY = "{count} of its child processes were born away"
     FORKED_MEMORY_AWAY = "its processes share memory since their fork, of which each would get a copy"
     ROOT_ENDING = "its first process is about to end"
     ADOPTED = "process {member} was adopted while away"

@@ -124,7 +124,7 @@ class SavedPoint(RecoveryPoint):
             received = [one.raw for one in channel.receive() if not is_ours(one)]
             for state in back.states:
                 state.pending += received if state.pid == channel.pid else []
-        with planned_return(self._home, back, with_new_children=True) as planned:
+        with planned_return(self._home, back) as planned:
             planned.begin({})
             await self._home.at("home-restoring")
             await self._write_pages(planned.restore, self.tree.pages)

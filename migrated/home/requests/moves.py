@@ -126,7 +126,7 @@ class HomeMoves:
             request = RejoinRequest()
         if isinstance(request, RejoinRequest) or (isinstance(request, HomeRequest) and request.hints.with_children):
             retries = Retries(_MUST_BE_IN_PLACE, *_RULES)
-            return await retries.run(lambda: self._in_place(progress, with_new_children=True))
+            return await retries.run(lambda: self._in_place(progress))
         home.request.hints, destination = request.hints, request.destination
         if isinstance(request, HomeRequest):
             retries = Retries(_MUST_BE_IN_PLACE, *_RULES) if is_recall else Retries(*_RULES)
@@ -165,14 +165,14 @@ class HomeMoves:
         """Restore in place.  If that is impossible and not to be retried, make the body a local guest."""
         home = self._home
         try:
-            return await self._in_place(progress, with_new_children=home.is_recalled)
+            return await self._in_place(progress)
         except NotInPlace as obstacle:
             dispatcher = self._current_dispatcher()
             if retries.rule_for(obstacle) is _MUST_BE_IN_PLACE or dispatcher.has_orphans or dispatcher.has_body_ended:
                 raise
             needs_own_files = home.is_recalled and home.session is not None and home.session.has_file_server
             if home.record.node == here.node and not needs_own_files:  # already a local guest
-                return MoveReport(home.pid, here.node, here.node, in_place=False)
+                return self._stays_here(here)
             _log.info("home.behind_the_deputy", extra={"pid": home.pid, "why": obstacle.message})
             return await self._as_local_guest(here, progress)
 
@@ -185,13 +185,13 @@ class HomeMoves:
                 raise
             self._home.request.is_undumpable = True
             try:
-                return await self._in_place(progress, with_new_children=True)
+                return await self._in_place(progress)
             except NotInPlace:
                 raise failure from None
             finally:
                 self._home.request.is_undumpable = False
 
-    async def _in_place(self, progress: ReportProgress, *, with_new_children: bool) -> MoveReport:
+    async def _in_place(self, progress: ReportProgress) -> MoveReport:
         home, dispatcher = self._home, self._current_dispatcher()
         with DeputyMemory(home.originals.inherited) as memory:
             async with resuming_on_failure(dispatcher):
@@ -199,7 +199,7 @@ class HomeMoves:
                 self._current_dispatcher()  # the process may have ended meanwhile
             await self._stop_supervisor()
             try:
-                report = await migrate_back(home, dispatcher, memory, progress, with_new_children=with_new_children)
+                report = await migrate_back(home, dispatcher, memory, progress)
             except BaseException as error:
                 self._start_supervisor()
                 if isinstance(error, GuestFailed) and Why.ALL_ENDED.is_among(error.causes):
@@ -230,8 +230,12 @@ class HomeMoves:
     async def _home_as_guest(self, here: Destination, progress: ReportProgress) -> MoveReport:
         """Move the body to the home node as an ordinary guest, which still gets its files from a file server."""
         if self._home.record.node == here.node:
-            return MoveReport(self._home.pid, here.node, here.node, in_place=False)
+            return self._stays_here(here)
         return await self._move_on(here, progress)
+
+    def _stays_here(self, here: Destination) -> MoveReport:
+        members = self._home.originals.descendants.start_ticks
+        return MoveReport(self._home.pid, here.node, here.node, in_place=False, members=members)
 
     def _current_dispatcher(self) -> HomeDispatcher:
         if self._home.state is not State.AWAY or self._dispatcher is None:

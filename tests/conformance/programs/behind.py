@@ -1,4 +1,4 @@
-"""Rows of other groups, run by a program that forks a child on each node and so comes home as a local guest."""
+"""Rows of other groups, run by a program that forks a child on each node and comes home as a local guest."""
 
 import fcntl
 import importlib
@@ -7,7 +7,7 @@ import subprocess
 import threading
 
 import steps
-from steps import main, row, turns
+from steps import bar_restore_in_place, main, row, turns
 
 
 def with_children(group: str, name: str) -> None:
@@ -16,6 +16,7 @@ def with_children(group: str, name: str) -> None:
 
     def go_on_with_another() -> bool:
         is_wanted = go_on()
+        bar_restore_in_place()
         children.append(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
         return is_wanted
 
@@ -52,6 +53,7 @@ def abstract_names() -> None:
 def locked() -> None:
     children = []
     for _ in turns():
+        bar_restore_in_place()
         children.append(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
         if len(children) == 2:
             lock = os.open("lock", os.O_RDWR | os.O_CREAT)

@@ -255,7 +255,7 @@ static int by_epoll(void) {
     int fd = epoll_create1(0), got = epoll_wait(fd, &event, 1, 3000);
     return close(fd), got;
 }
-static int by_sleep_with_child(void) { /* forked away, so it comes home as a local guest */
+static int by_sleep_with_child(void) { /* forked away */
     pid_t child = fork();
     if (!child) _exit(pause());
     int got = by_sleep();

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from steps import calm, equal, eventually, main, row, say_failure, turns
+from steps import bar_restore_in_place, calm, equal, eventually, main, row, say_failure, turns
 
 Check = Callable[[], None]
 CHILDS_NODE = os.environ.get("CONFORMANCE_CHILDS_NODE", "3")
@@ -30,8 +30,10 @@ def with_child_away(begin: Callable[[], Check], *places: str) -> None:
     equal(os.read(answers, 1), b"1", "the child's answer")
     for place in places[1:]:
         calm(f"migrate {child} {place}")
-    list(turns())
     os.write(order, b"2")
+    equal(os.read(answers, 1), b"2", "the child's answer")
+    list(turns())
+    os.write(order, b"3")
     equal(os.waitpid(child, 0)[1], 0, "the child's status")
 
 
@@ -40,7 +42,12 @@ def serve(begin: Callable[[], Check], orders: int, answer: int) -> None:
     try:
         os.read(orders, 1)
         check = begin()
+        obstacle = bar_restore_in_place()
         os.write(answer, b"1")
+        os.read(orders, 1)
+        for fd in obstacle:
+            os.close(fd)
+        os.write(answer, b"2")
         os.read(orders, 1)
         check()
         status = 0

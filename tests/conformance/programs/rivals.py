@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from steps import equal, main, row, turns, with_peer
+from steps import bar_restore_in_place, equal, main, row, turns, with_peer
 
 ROUNDS = 400
 
@@ -103,6 +103,7 @@ def take_turns(log: int, read: Callable[[], bytes], *, stays_behind: bool) -> No
         children = []
         for _ in turns():
             if stays_behind:
+                bar_restore_in_place()
                 children.append(subprocess.Popen("cat", stdin=subprocess.PIPE))
             away.sendall(b"w")
             away.recv(1)
@@ -125,7 +126,7 @@ def take_turns(log: int, read: Callable[[], bytes], *, stays_behind: bool) -> No
 
 @row("the same for children forked away, and for what they copy there", "forks")
 def children_by_one_offset() -> None:
-    take_turns(os.open("log", os.O_WRONLY | os.O_CREAT), Path("log").read_bytes, stays_behind=True)
+    take_turns(os.open("log", os.O_WRONLY | os.O_CREAT, 0o644), Path("log").read_bytes, stays_behind=True)
 
 
 @row("its errors go to a file without a name, which its parent reads", "forks")

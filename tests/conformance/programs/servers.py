@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from steps import calm, during, equal, main, row, say, step, turns, with_peer
+from steps import bar_restore_in_place, calm, during, equal, main, row, say, step, turns, with_peer
 
 
 def ask_on(name: tuple[str, int], gate: int) -> None:
@@ -114,8 +114,9 @@ def begun_everywhere() -> None:
             server.listen()
             time.sleep(0.01)
             call(name)
-        if not (child := child or os.fork()):  # forked on the host, it makes the process come home as a local guest
+        if not (child := child or os.fork()):
             signal.pause()
+        bar_restore_in_place()
         for name in servers:
             call(name)
     os.kill(child, signal.SIGKILL)

@@ -118,7 +118,7 @@ def server():
 
 
 def _with_child_born_away(report):
-    """At "begin" it forks a child, which makes it come home as a local guest."""
+    """At "begin" it forks a child."""
 
     def either(line):
         if line == "begin":

@@ -37,6 +37,6 @@ for line in sys.stdin:
             print("taken", flush=True)
         case ["score"]:
             print(Path("/proc/self/oom_score_adj").read_text().strip(), flush=True)
-        case ["child"]:  # a child forked on the host makes it come home as a local guest
+        case ["child"]:
             kept.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
             print("started", flush=True)

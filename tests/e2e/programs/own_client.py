@@ -1,6 +1,6 @@
 """Passes a pipe to its own listener, as the client of a fork server does.  own_client.py PATH
 
-Obeys one command per line.  After "settle" it has a child, and so `migrate` brings it home as a local guest.
+Obeys one command per line.  After "settle" it has a child.
 After "send" it waits for the file PATH.go, sends, and creates PATH.sent.
 """
 

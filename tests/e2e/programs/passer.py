@@ -1,7 +1,6 @@
 """Passes descriptors to and from a parent that stays at home.  passer.py STREAM|DGRAM|SEQPACKET
 
-The child prints its PID, and then obeys one command per line.  After "settle" it has a child of its own,
-and so `migrate` brings it home as a local guest.
+The child prints its PID, and then obeys one command per line.  After "settle" it has a child of its own.
 """
 
 import os

@@ -2,7 +2,7 @@
 
 Its parent stays at home and holds the other ends.  The child prints its PID, and then answers each line with the list
 of what differs from its record.  After "set" and "unset" it changes all settings, and after "open" it makes more
-descriptors.  After "settle" it has a child of its own, and so `migrate` brings it home as a local guest.
+descriptors.  After "settle" it has a child of its own.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Calls itself over TCP twice a second, and says whether it can have IPv6 sockets.  SIGUSR2: start a child."""
+"""Calls itself over TCP twice a second, and says whether it can have IPv6.  SIGUSR2: bar a restore in place."""
 
 import signal
 import socket
@@ -10,6 +10,8 @@ children: list[subprocess.Popen[bytes]] = []
 
 def start_child(*_: object) -> None:
     children.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        socket.create_connection(own.getsockname()).detach(), own.accept()[0].detach()
 
 
 def family() -> socket.AddressFamily:

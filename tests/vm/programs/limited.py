@@ -2,6 +2,7 @@
 
 import mmap
 import signal
+import socket
 import subprocess
 import threading
 import time
@@ -40,6 +41,8 @@ while True:
             print("taken", flush=True)
         case signal.SIGUSR2:
             kept.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
+            with socket.create_server(("127.0.0.1", 0)) as server:  # it rules out a restore in place
+                kept += socket.create_connection(server.getsockname()), server.accept()[0]
             print("child", flush=True)
         case signal.SIGHUP:
             kept.append(mmap.mmap(-1, RESERVED_BYTES, mmap.MAP_PRIVATE, mmap.PROT_READ))
