@@ -92,7 +92,7 @@ class Hosting:
         if (
             not spec.migration_id.isalnum()
             or spec.root not in ("mfs", "local")
-            or (spec.root == "local" and home != own["node"])
+            or (spec.is_local_guest and home != own["node"])
         ):
             raise MosixError("bad-request", "The offer is not one.", 255)
         directory = paths.run_dir / "guests" / spec.migration_id

@@ -131,7 +131,7 @@ class GuestSupervisor:
     async def _leave_when_short_of_memory(self) -> None:
         """Ask for a recall before the kernel would kill a process, and keep the tree frozen until it has left."""
         guest, short_since_s = self._guest, None
-        if self._spec.root != "mfs" or guest.home_revision < MEMORY_REVISION:
+        if self._spec.is_local_guest or guest.home_revision < MEMORY_REVISION:
             return
         with contextlib.suppress(ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError):  # it has ended
             while True:

@@ -75,7 +75,7 @@ class GuestCalls:
         if jail.spec.root == "mfs":
             ancestors = ancestors_of(jail.spec) if self._guest.home_revision >= PATHS_REVISION else {}
             await self._kernel.cover_proc(jail.init_pid, ancestors)
-        elif jail.spec.root == "local":
+        elif jail.spec.is_local_guest:
             await show_real_ancestors(jail.init_pid, jail.spec)
 
     def begin_recalls(self) -> None:
@@ -143,7 +143,7 @@ class GuestCalls:
             self.close()
 
     async def _examine_lookup(self, call: InterceptedCall) -> None:
-        is_local = self._guest.spec.root == "local"
+        is_local = self._guest.spec.is_local_guest
         need = await asyncio.to_thread(examine, call, self._guest.jail.spec.start_ticks, is_local=is_local)
         if isinstance(need, OwnStat):
             need = await self._cover_stat(need)

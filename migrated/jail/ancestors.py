@@ -120,7 +120,7 @@ def _run_init(
     os.chdir("/")
     os.umask(0o022)
     syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET)
-    if spec.root != "local":
+    if not spec.is_local_guest:
         syscalls.unshare(syscalls.CLONE_NEWIPC | syscalls.CLONE_NEWUTS)
     if spec.sid != 0:
         os.setsid()
@@ -130,7 +130,7 @@ def _run_init(
     chain.counter_fd = open_counter()
     if spec.tty_index is not None:
         chain.tty_master, chain.tty_fd = make_terminal(spec.tty_index, spec.uid)
-    if spec.root != "local":
+    if not spec.is_local_guest:
         disable_imports()
         set_host_names(spec)
     _loopback_up()

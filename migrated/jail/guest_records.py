@@ -182,3 +182,8 @@ class GuestSpec(msgspec.Struct):
     """Home's node ID, if it has one."""
     has_other_account: bool = False
     """A uid of the guest is another user's here.  So it does not get this node's /mfs, which has that user's rights."""
+
+    @property
+    def is_local_guest(self) -> bool:
+        """Whether the guest runs on its home node, with that node's own files."""
+        return self.root == "local"

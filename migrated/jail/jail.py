@@ -84,12 +84,12 @@ class Jail:
         spec.check()
         place = place or find_criu()
         os.makedirs(os.path.join(spec.work_dir, "root"), 0o700, exist_ok=True)
-        limits = GuestLimits.create(spec.mid, spec.limits, is_guest=spec.root != "local")
+        limits = GuestLimits.create(spec.mid, spec.limits, is_guest=not spec.is_local_guest)
         cgroup = _cgroup_of(spec, limits.freezer_parent)
         if cgroup is not None:
             spec = msgspec.structs.replace(spec, freezer_dir=cgroup.path)
         runtime_dir = None
-        if spec.root == "local":
+        if spec.is_local_guest:
             ensure_kdat(place)
         else:
             run_dir = str(Paths.from_environment().run_dir)

@@ -133,7 +133,7 @@ def launch(
         future_pids = range(
             max((pid + 1 for pid in calling if pid in future_pids), default=future_pids.start), future_pids.stop
         )
-        is_at_home = spec.root == "local"
+        is_at_home = spec.is_local_guest
         intercepted = filter_program(
             members, future_pids, stats=stats, polls=polls, is_at_home=is_at_home, may_exec=spec.may_exec
         )

@@ -39,7 +39,7 @@ def build(spec: JailSpec, fuse_fd: int | None, runtime_dir: str | None, on_mount
 
     Without `runtime_dir` the jail has no CRIU, and none of the files in JAIL_DIR.  Closes `fuse_fd`.  Raises OSError.
     """
-    if spec.root == "local":
+    if spec.is_local_guest:
         syscalls.mount("none", "/", None, syscalls.MS_REC | syscalls.MS_SLAVE)
         syscalls.mount("proc", "/proc", "proc", _SAFE_FLAGS | syscalls.MS_NOEXEC)
         # The kernel lets a sandbox in the guest mount its own /proc only if a /proc with nothing covered exists.

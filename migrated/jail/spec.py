@@ -59,6 +59,11 @@ class JailSpec(msgspec.Struct, kw_only=True):
     may_exec: bool = True  # false if home, of release c0c5855f, could not restore it in place after an execve(2)
 
     @property
+    def is_local_guest(self) -> bool:
+        """Whether the guest runs on its home node, with that node's own files."""
+        return self.root == "local"
+
+    @property
     def leads_terminal(self) -> bool:
         """Whether the guest leads the session of its terminal."""
         return self.ctty and self.sid == self.pid

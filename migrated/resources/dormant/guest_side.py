@@ -87,7 +87,7 @@ class GuestDormant(GuestSide):
             return False
         if (recall := self._examine(call)) is not None:
             self.guest.recall(listener, call, *recall)
-        elif _is_intercepted_anyway(call, is_local=self.guest.spec.root == "local"):
+        elif _is_intercepted_anyway(call, is_local=self.guest.spec.is_local_guest):
             return False
         else:
             answer(listener, call, None)

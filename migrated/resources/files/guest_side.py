@@ -37,10 +37,10 @@ class GuestFiles(GuestSide):
         plan = arrival.prepare.section(FilePlan)
         self._file_systems.kinds, self._file_systems.facts = plan.file_systems, plan.mount_facts
         arrival.needs.tracked = plan.tracked
-        self._written = plan.written if guest.spec.root == "local" else []
+        self._written = plan.written if guest.spec.is_local_guest else []
 
     async def before_body(self, arrival: Arrival) -> None:
-        is_at_home = self.guest.spec.root == "local"
+        is_at_home = self.guest.spec.is_local_guest
         for spec in arrival.prepare.relays:
             if spec.kind == "file":
                 self.guest.relays.by_number[spec.relay] = GuestRelay.of_file(spec, is_at_home=is_at_home)
@@ -62,7 +62,7 @@ class GuestFiles(GuestSide):
             self.guest.recall(listener, call, Cause.PRECAUTION, "start a program that it may have written")
         elif call.number == FSTATFS:
             self._file_systems.take(listener, call)
-        elif self.guest.spec.root != "mfs":
+        elif self.guest.spec.is_local_guest:
             return False
         elif watches_mounts(call):
             self.guest.recall(listener, call, Cause.SYSTEM_CALL, "watch the mount table")

@@ -108,7 +108,7 @@ class GuestIdentity(GuestSide):
 
     @property
     def _is_local(self) -> bool:
-        return self.guest.spec.root == "local"
+        return self.guest.spec.is_local_guest
 
     @property
     def _root(self) -> str:

@@ -110,7 +110,7 @@ class GuestInet(GuestSide):
 
     def _uncarried(self, pids: Iterable[int]) -> list[Reason]:
         """Why a local guest's sockets cannot move.  On a host, setting such an option causes a recall."""
-        return [] if self.guest.spec.root == "mfs" else uncarried_reasons(pids)
+        return uncarried_reasons(pids) if self.guest.spec.is_local_guest else []
 
     async def obstacles(self, pids: list[int], *, for_dump: bool) -> list[Obstacle]:
         network, found = self._network, []

@@ -24,7 +24,7 @@ class GuestInotify(GuestSide):
     def __init__(self, guest: Guest, arrival: Arrival) -> None:
         super().__init__(guest, arrival)
         self._watches = guest.cleanup.enter_context(contextlib.closing(GuestWatches()))
-        self._is_served = guest.spec.root == "mfs"
+        self._is_served = not guest.spec.is_local_guest
 
     def at_barrier(self, arrival: Arrival) -> None:
         """A local guest's new instances lack the events that were unread, and those of the move."""

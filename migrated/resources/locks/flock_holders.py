@@ -19,7 +19,7 @@ from migrated.resources.locks.messages import IN_FLIGHT, WithoutFlock
 
 def add_unlocked(guest: Guest, departure: Departure) -> None:
     """Add to the answer what the file server says of each file that is open twice, mapped too, or only in flight."""
-    if departure.states is None or guest.spec.root != "mfs" or guest.home_revision < ORPHANS_REVISION:
+    if departure.states is None or guest.spec.is_local_guest or guest.home_revision < ORPHANS_REVISION:
         return
     files = [(pid, file) for pid, opened in departure.files.items() for file in opened if file.kind == "file"]
     descriptions: dict[int, set[tuple[int, int]]] = defaultdict(set)

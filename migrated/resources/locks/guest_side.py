@@ -42,7 +42,7 @@ class GuestLocks(GuestSide):
         self._any_locked = arrival.locked_inodes
         arrival.locked_inodes.update(inodes.any_locked)
         if arrival.prepare.section(LocksAtHome).record_locks:
-            if self.guest.spec.root != "local":  # only then is the sender a shim of this node
+            if not self.guest.spec.is_local_guest:  # only then is the sender a shim of this node
                 raise ValueError("only a local guest can take over locks")
             arrival.needs.adjusting = True
 
@@ -57,14 +57,14 @@ class GuestLocks(GuestSide):
 
     def _target_for_deputy(self, call: InterceptedCall) -> LockTarget | None:
         """None unless the call takes a record lock on a file of the tree's file server, and home can serve that."""
-        can_serve = self.guest.spec.root == "mfs" and self.guest.home_revision >= DEPUTY_ACTS_REVISION
+        can_serve = not self.guest.spec.is_local_guest and self.guest.home_revision >= DEPUTY_ACTS_REVISION
         if can_serve and call.number == Call.FCNTL and call.integer(1) in CHANGES:
             with contextlib.suppress(OSError):  # closed meanwhile
                 return target_of(call)
         return None
 
     def _needs_home(self, call: InterceptedCall) -> bool:
-        is_local = self.guest.spec.root == "local"
+        is_local = self.guest.spec.is_local_guest
         with contextlib.suppress(OSError, OverflowError):  # a bad argument, which the kernel reports
             if call.number == Call.FLOCK:
                 inode = stat_cached(f"/proc/{call.tid}/fd/{call.integer(0)}").st_ino

@@ -110,7 +110,7 @@ class GuestFifos(PendingSyscalls):
 
         `are_opens_intercepted`: the tree gets no FIFO open unnoticed, so only full scans look at its descriptors.
         """
-        self._post, self._is_at_home = post, jail.spec.root == "local"
+        self._post, self._is_at_home = post, jail.spec.is_local_guest
         activity, loop = Activity(), asyncio.get_running_loop()
         every_s = _INTERCEPTED_POLL_S if are_opens_intercepted else BEAT_S
         await asyncio.sleep(every_s if are_opens_intercepted else 0)  # most placed jobs have ended by then

@@ -62,7 +62,7 @@ class _Namespace:
 
     def __init__(self, guest: Guest, channel: DescriptorChannel | None) -> None:
         self._relays, self._post = guest.relays.by_number, guest.post_output
-        jail_pid, is_at_home = guest.jail.init_pid, guest.spec.root == "local"
+        jail_pid, is_at_home = guest.jail.init_pid, guest.spec.is_local_guest
         self._tree_pids = guest.jail.pids
         self.sockets = JailSockets(jail_pid, channel)
         self.proxies = GuestProxies(jail_pid, self.sockets, self._relays, self._post, is_at_home=is_at_home)
@@ -157,11 +157,11 @@ class GuestUnix(GuestSide):
         self._copies = guest.cleanup.enter_context(contextlib.ExitStack())
         self._peers = PeerEmulation(guest.link.post)
         self._bindings = BindEmulation()
-        self._bindings.is_at_home = guest.spec.root == "local"
+        self._bindings.is_at_home = guest.spec.is_local_guest
         self._bindings.checks_streams = arrival.prepare.revision >= LISTENERS_REVISION
         self.emulators += [self._bindings, self._peers]
         offer = arrival.prepare.section(ChannelOffered).descriptor_channel
-        if offer is not None and self.guest.spec.root == "local":
+        if offer is not None and self.guest.spec.is_local_guest:
             self._channel = DescriptorChannel(copy_socket(*offer))
             guest.cleanup.callback(self._channel.close)
             self._channel.send([])
@@ -281,13 +281,13 @@ class GuestUnix(GuestSide):
                 return True
             self._passed.sent(call.tid, sent.fds, pids)
             return False
-        if self.guest.spec.root == "local":  # of an older home shim: only its own connections carry descriptors
+        if self.guest.spec.is_local_guest:  # of an older home shim: only its own connections carry descriptors
             return False
         self.guest.recall(listener, call, Cause.DESCRIPTOR)
         return True
 
     def _holds_internal_send(self, listener: int, call: InterceptedCall, fds: list[int]) -> bool:
-        has_file_server = self.guest.spec.root == "mfs"
+        has_file_server = not self.guest.spec.is_local_guest
         pipes = {relay.identity for relay in self.guest.relays if relay.spec.kind == "pipe"}
         locked = self._locked_inodes
         if all(can_return_in_flight(call.tid, fd, pipes, locked, has_file_server=has_file_server) for fd in fds):
