@@ -17,7 +17,7 @@ from typing import Any
 
 from moscmd.command import CommandParser, run
 from moscmd.mosctl.request import problems_of_nodes
-from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes
+from moscmd.mosrun_options import EXIT_OWN_FAULT, Wishes, parse_wishes, with_action_first
 from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
@@ -60,65 +60,34 @@ def parser() -> CommandParser:
         "Run a program with openMosix settings. Its exit status is the program's; 125 to 127 are mosrun's own.",
         """mosrun --wide ninja        with as many jobs as the cluster can take
            mosrun -l make -j8         free to migrate
-           mosrun -3 simulate         on node 3, locked there
-           mosrun -j1-4,7 simulate    on one of nodes 1, 2, 3, 4 and 7
-           mosrun -c -l simulate      a CPU job, free to migrate
-           mosrun -h ./daemon         at home, locked
            mosrun --checkpoint a sim  saved to the file a every hour; outlives a reboot
-           mosrun --restart a         go on from that file""",
+           mosrun --restart a         continue from that file
+           mosrun -3 simulate         on node 3, locked there
+           mosrun -j1-4,7 simulate    on one of nodes 1, 2, 3, 4 and 7""",
         has_json=False,
     )
     arg_parser.usage = (
-        "mosrun [-h|-NODE|--node NODE|-jLIST] [-F] [-l|-L|-k] [DECAY] [-e|-E] [-r|-R] [-z] [--mpi] [--no-io-uring] "
-        "[--no-recovery|--inexact-recovery] [--portable] [--wide] [--checkpoint FILE [--every SECONDS] [--json]] "
-        "PROGRAM [ARG ...]\n"
-        "       mosrun --restart FILE [--force] [--new-input] [--every SECONDS] [--json]\n"
+        "mosrun [--wide|-l|-NODE] [--checkpoint FILE [--every DURATION]] [OPTION ...] PROGRAM [ARG ...]\n"
+        "       mosrun --restart FILE [--force] [--new-input] [--every DURATION] [--json]\n"
         "       mosrun --inspect FILE [--json]\n"
         "       mosrun --list [--json]"
     )
     arg_parser.conflict_handler = "resolve"  # as in openMosix, -h means "home", not "help"
-    place = arg_parser.add_argument_group("where (at most one)")
-    place.add_argument("-h", action="store_true", help="start on the home node")
-    place.add_argument("-NODE", action="store_true", help="start on this node; fails when it is down, unless -F")
-    place.add_argument("--node", metavar="NODE", help=f"the same; NODE is a {FORMS}")
-    place.add_argument("-j", metavar="LIST", help="start on one of a list such as -j1-3,7,alpha, chosen at random")
-    other = arg_parser.add_argument_group("settings")
-    other.add_argument("-F", action="store_true", help="when the node is unavailable, warn and run at home")
-    other.add_argument("-l", action="store_true", help="unlock: may migrate automatically")
-    other.add_argument("-L", action="store_true", help="lock: does not migrate automatically")
-    other.add_argument("-k", action="store_true", help="keep the caller's lock")
-    other.add_argument("-c", action="store_true", help="a CPU job: the balancer ignores its I/O")
-    other.add_argument("-i", action="store_true", help="an I/O job: the balancer ignores its CPU use")
-    other.add_argument("-n", action="store_true", help="no decay: the balancer never forgets past CPU and I/O use")
-    other.add_argument("-s", action="store_true", help="slow decay: for a program that behaves steadily")
-    other.add_argument("-f", action="store_true", help="fast decay: for a program that changes its behaviour often")
-    other.add_argument("-d", metavar="RATE", help="custom decay: keep RATE thousandths (0-1000) every -t seconds")
-    other.add_argument("-t", metavar="SECONDS", help="custom decay: its interval (1-65535)")
-    other.add_argument("-e", action="store_true", help="the decay setting ends when the program execs another")
-    other.add_argument("-E", action="store_true", help="the decay setting survives every exec")
-    other.add_argument("-r", action="store_true", help="children do not inherit the decay setting")
-    other.add_argument("-R", action="store_true", help="children inherit the decay setting")
-    other.add_argument("-z", action="store_true", help="the argument after program becomes its argv[0]")
-    other.add_argument("--mpi", action="store_true", help="for mpirun: let its ranks migrate separately; implies -l")
-    other.add_argument(
-        "--no-io-uring", action="store_true", help="let Node.js and Julia migrate; implies -l unless a node is given"
+    spread = arg_parser.add_argument_group(
+        "use the cluster", "Plain mosrun, and --checkpoint without -l or --wide, lock the program where it starts."
     )
-    other.add_argument("--no-recovery", action="store_true", help="take no recovery points, and never hold its output")
-    other.add_argument(
-        "--inexact-recovery", action="store_true", help="recover it even if lines come twice, or others have read them"
-    )
-    other.add_argument(
-        "--portable", action="store_true", help="hide AVX-512, to use more nodes; implies -l unless a node is given"
-    )
-    other.add_argument(
+    spread.add_argument(
         "--wide", action="store_true", help="let nproc, ninja, process pools and the like count the cluster; implies -l"
     )
-    saving = arg_parser.add_argument_group("checkpoints")
+    spread.add_argument("-l", action="store_true", help="unlock: may migrate automatically")
+    spread.add_argument("-L", action="store_true", help="lock: does not migrate automatically")
+    spread.add_argument("-k", action="store_true", help="keep the caller's lock")
+    saving = arg_parser.add_argument_group("save and restart")
     saving.add_argument(
         "--checkpoint", metavar="FILE", help="save the program to this new file, periodically and at a shutdown"
     )
     saving.add_argument(
-        "--every", metavar="SECONDS", help="the time between two saves; with --checkpoint, 3600 by default"
+        "--every", metavar="DURATION", help="the time between two saves, such as 600 or 10m; 1h by default"
     )
     saving.add_argument("--restart", metavar="FILE", help="go on from a checkpoint, if that is exact")
     saving.add_argument(
@@ -130,6 +99,38 @@ def parser() -> CommandParser:
     )
     saving.add_argument("--list", action="store_true", help="list your jobs of --checkpoint, also interrupted ones")
     saving.add_argument("--json", action="store_true", help="answer in JSON; on standard error for saves and restarts")
+    place = arg_parser.add_argument_group("choose a node (in at most one way)")
+    place.add_argument("-NODE", action="store_true", help="start on this node; fails when it is down, unless -F")
+    place.add_argument("--node", metavar="NODE", help=f"the same; NODE is a {FORMS}")
+    place.add_argument("-j", metavar="LIST", help="start on one of a list such as -j1-3,7,alpha, chosen at random")
+    place.add_argument("-h", action="store_true", help="start on the home node")
+    place.add_argument("-F", action="store_true", help="when the node is unavailable, warn and run at home")
+    more = arg_parser.add_argument_group("let more programs move")
+    more.add_argument("--mpi", action="store_true", help="for mpirun: let its ranks migrate separately; implies -l")
+    more.add_argument(
+        "--no-io-uring", action="store_true", help="let Node.js and Julia migrate; implies -l unless a node is given"
+    )
+    more.add_argument(
+        "--portable", action="store_true", help="hide AVX-512, to use more nodes; implies -l unless a node is given"
+    )
+    loss = arg_parser.add_argument_group("if a host is lost")
+    loss.add_argument("--no-recovery", action="store_true", help="take no recovery points, and never hold its output")
+    loss.add_argument(
+        "--inexact-recovery", action="store_true", help="recover it even if lines come twice, or others have read them"
+    )
+    other = arg_parser.add_argument_group("rarely needed")
+    other.add_argument("-c", action="store_true", help="a CPU job: the balancer ignores its I/O")
+    other.add_argument("-i", action="store_true", help="an I/O job: the balancer ignores its CPU use")
+    other.add_argument("-n", action="store_true", help="no decay: the balancer never forgets past CPU and I/O use")
+    other.add_argument("-s", action="store_true", help="slow decay: for a program that behaves steadily")
+    other.add_argument("-f", action="store_true", help="fast decay: for a program that changes its behaviour often")
+    other.add_argument("-d", metavar="RATE", help="custom decay: keep RATE thousandths (0-1000) every -t seconds")
+    other.add_argument("-t", metavar="DURATION", help="custom decay: its interval (1-65535 s)")
+    other.add_argument("-e", action="store_true", help="the decay setting ends when the program execs another")
+    other.add_argument("-E", action="store_true", help="the decay setting survives every exec")
+    other.add_argument("-r", action="store_true", help="children do not inherit the decay setting")
+    other.add_argument("-R", action="store_true", help="children inherit the decay setting")
+    other.add_argument("-z", action="store_true", help="the argument after program becomes its argv[0]")
     return arg_parser
 
 
@@ -137,6 +138,7 @@ def _mosrun(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in ("--help", "--version"):
         parser().parse_args(arguments)
         return EXIT_OWN_FAULT
+    arguments = with_action_first(arguments)
     if arguments and arguments[0] in ("--restart", "--inspect", "--list"):
         from moscmd.checkpoints.options import list_jobs, use_checkpoint  # not at the top: that delays every job
 
