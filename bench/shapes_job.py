@@ -1,0 +1,131 @@
+"""Ordinary shapes of parallel work, for bench/shapes.py and the tests.
+
+    python3 shapes_job.py SHAPE STEPS
+
+Four jobs, or four workers of a pool, do STEPS steps in all, and the number of steps that were done is printed. A step
+takes a fixed CPU time, so the machine's drift hardly affects the result.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import mmap
+import multiprocessing
+import os
+import shlex
+import subprocess
+import sys
+import time
+from collections.abc import Callable, MutableMapping
+from concurrent.futures import ThreadPoolExecutor
+
+JOBS = 4
+STEP_S = 0.25
+_BLOCK_BYTES = 12_500_000
+_FORK = multiprocessing.get_context("fork")
+_SELF = shlex.join([sys.executable, __file__])
+_tables: list[MutableMapping[int, int]] = []
+
+
+def _compute(part: float = 1.0) -> int:
+    end_s = time.thread_time() + part * STEP_S
+    while time.thread_time() < end_s:
+        hashlib.pbkdf2_hmac("sha256", b"password", b"salt", 5000)
+    return 1
+
+
+def _plain(steps: int) -> int:
+    return sum(_compute() for _ in range(steps))
+
+
+def _threads(steps: int) -> int:
+    with ThreadPoolExecutor(2) as threads:
+        return sum(threads.map(_compute, [1.0] * steps))
+
+
+def _writing_to(command: str, rows: int, steps: int) -> int:
+    with subprocess.Popen(["sh", "-c", command], stdin=subprocess.PIPE) as child:
+        assert child.stdin is not None
+        for _ in range(steps):
+            child.stdin.write(b"row\n" * rows * _compute())
+    return 0 if child.returncode else steps
+
+
+def _loader_child(steps: int) -> int:
+    """A child prepares each batch in shared memory."""
+    batch, (near, far) = mmap.mmap(-1, 1 << 20), _FORK.Pipe()
+
+    def load() -> None:
+        while far.recv():
+            batch[0] = _compute(0.2)
+            far.send(True)
+
+    _FORK.Process(target=load).start()
+    done = 0
+    for _ in range(steps):
+        batch[0] = 0
+        near.send(True)
+        done += near.recv() * batch[0] * _compute(0.8)
+    near.send(False)
+    return done
+
+
+def _brief_children(steps: int) -> int:
+    return sum(_compute() * int(subprocess.check_output(["sh", "-c", "sleep 0.01; echo 1"])) for _ in range(steps))
+
+
+def _produce(steps: int) -> None:
+    for _ in range(steps):
+        sys.stdout.buffer.write(bytes(_BLOCK_BYTES * _compute(0.5)))
+
+
+def _consume(steps: int) -> int:
+    return sum(_compute(0.5) for _ in range(steps) if len(sys.stdin.buffer.read(_BLOCK_BYTES)) == _BLOCK_BYTES)
+
+
+def _sum_of(command: str) -> int:
+    return sum(map(int, subprocess.check_output(["sh", "-c", command]).split()))
+
+
+def _record(step: int) -> None:
+    _tables[0][step] = _compute()
+
+
+def _pool_plain(steps: int) -> int:
+    with _FORK.Pool(JOBS) as pool:
+        return sum(pool.map(_compute, [1.0] * steps, 1))
+
+
+def _pool_manager(steps: int) -> int:
+    with _FORK.Manager() as manager:
+        table = manager.dict()
+        with _FORK.Pool(JOBS, _tables.append, [table]) as pool:
+            pool.map(_record, range(steps), 1)
+        return len(table)
+
+
+_JOBS: dict[str, Callable[[int], int]] = {
+    "plain": _plain,
+    "threads": _threads,
+    "idle-child": lambda steps: _writing_to("exec cat", 0, steps),
+    "compressing-child": lambda steps: _writing_to(f"gzip >out{os.getpid()}.gz", 5000, steps),
+    "loader-child": _loader_child,
+    "brief-children": _brief_children,
+    "pipeline": lambda steps: _sum_of(f"{_SELF} produce {steps} | {_SELF} consume {steps}"),
+}
+_POOLS = {"pool-plain": _pool_plain, "pool-manager": _pool_manager}
+SHAPES = [*(f"jobs-{name}" for name in _JOBS), *_POOLS]
+
+
+def main(shape: str, steps: int) -> None:
+    """Run a shape, one of its jobs, or a stage of a pipeline."""
+    if shape == "produce":
+        _produce(steps)
+    elif shape.startswith("jobs-"):
+        print(_sum_of(f"seq {JOBS} | xargs -P{JOBS} -I@@ {_SELF} {shape.removeprefix('jobs-')} {steps // JOBS}"))
+    else:
+        print({**_JOBS, **_POOLS, "consume": _consume}[shape](steps))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], int(sys.argv[2]))
