@@ -38,7 +38,7 @@ class Departures:
         self._due_releases: list[tuple[float, ReleaseLease]] = []
 
     def __contains__(self, pid: int) -> bool:
-        return pid in self._moving
+        return pid in self._moving or any(pid in out.process.descendants for out in self._moving.values())
 
     @property
     def is_full(self) -> bool:
@@ -60,20 +60,28 @@ class Departures:
 
     def is_asking_for(self, pid: int) -> bool:
         """Whether the open lease request is for this process."""
-        return self._asking is not None and self._asking.process.pid == pid
+        return self._asking is not None and pid in (self._asking.process.pid, *self._asking.process.descendants)
 
     def pids(self) -> list[int]:
-        """The processes that are being moved."""
+        """The roots of the subtrees that are being moved."""
         return list(self._moving)
 
+    def members(self) -> list[int]:
+        """All processes that are being moved."""
+        return [pid for root, out in self._moving.items() for pid in (root, *out.process.descendants)]
+
+    def facts_of(self, pid: int) -> ProcessFacts | None:
+        """A subtree that is being moved, as the decision saw it."""
+        return self._moving[pid].process if pid in self._moving else None
+
     def process_of(self, pid: int) -> TrackedProcess | None:
-        """The last known state of a process that is being moved."""
+        """The last known state of the main process of a subtree that is being moved."""
         return self._tracked.get(pid)
 
     def load(self) -> float:
         """The load that departing processes still put on this node."""
         tracked = self._core.processes.tracked
-        return sum(tracked[pid].demand for pid in self._moving if pid in tracked)
+        return sum(tracked[pid].demand for pid in self.members() if pid in tracked)
 
     def heading_for(self) -> dict[int, float]:
         """The load that departing processes will add to each target node."""
@@ -186,14 +194,18 @@ class Departures:
     def _start(self, out: Outgoing, node: int) -> StartMove:
         process = out.process
         self._moving[process.pid] = out
-        tracked = self._tracked[process.pid] = self._core.processes.tracked[process.pid]
-        is_growing = tracked.recent_growth_per_s() >= GROWING_PER_S
-        out.is_urgent = is_growing and (bool(tracked.held_until) or not self._core.has_memory())
-        tracked.held_until = 0.0  # a move resumes it first
+        members = self._core.processes.subtree(process.pid)
+        self._tracked[process.pid] = max(members, key=lambda one: one.cpu_s)
+        is_growing = sum(one.recent_growth_per_s() for one in members) >= GROWING_PER_S
+        out.is_urgent = is_growing and (any(one.held_until for one in members) or not self._core.has_memory())
+        for tracked in members:
+            tracked.held_until = 0.0  # a move resumes it first
         self._core.ring.note(out.move, MoveOutcome("moving", f"moving to node {node}"))
         floors = self._core.peers.floors
         floors[node] = floors.get(node, 0.0) + process.demand
-        return StartMove(process.pid, node, out.ask_id, out.move.why, out.move.step, process.left, out.is_urgent)
+        return StartMove(
+            process.pid, node, out.ask_id, out.move.why, out.move.step, process.left, out.is_urgent, process.descendants
+        )
 
 
 def _outcome(event: MoveEnded) -> MoveOutcome:

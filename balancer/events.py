@@ -60,12 +60,19 @@ class ProcessSample(msgspec.Struct, gc=False):
     is_placeable_compiler: bool = False  # it is part of a compiler run, and such runs are started on other nodes
     recent_tasks: RecentTasks | None = None
     is_wide: bool = False  # it was started below `mosrun --wide`; only known if it has no vetoes
+    root: int = 0  # the ancestor with which it moves, if any; all members of a subtree have the same vetoes
+    is_idle: bool = False  # it is listed only as a member of a busy subtree
+    readers: tuple[int, ...] = ()  # the members that can read what it writes
+    piped_bytes: float = 0.0  # the part of `io_bytes` that it has exchanged with stages outside its subtree
+    is_streaming: bool = False  # see `Forest.is_streaming`
+    inherited_bytes: float = 0.0  # the part of `rss_bytes` that is counted for another member
 
 
 class AwaySample(msgspec.Struct, frozen=True, gc=False):
     """A process of this home node that runs on another node, with the CPU time and run delay its guest shim reports.
 
-    `is_known` is False until the first report.
+    The figures include its descendants.  `is_known` is False until the first report.  `has_children`: it has forked
+    away, so the figures may lack children that have come and gone.
     """
 
     pid: int
@@ -263,6 +270,7 @@ class StartMove(msgspec.Struct, frozen=True, gc=False):
     step: str
     left: tuple[tuple[int, float], ...] = ()
     is_urgent: bool = False
+    descendants: tuple[int, ...] = ()
 
 
 class StopPrecopy(msgspec.Struct, frozen=True, gc=False):

@@ -41,13 +41,17 @@ def explain(decision: Decision, pid: int, node: int | None = None, outcome: Move
     trace = Trace()
     choice = choose(decision.view, decision.seed, trace)
     view = decision.view
-    process = next((p for p in view.processes if p.pid == pid), None)
-    terms = tuple(term for term in trace.terms if term.pid in (0, pid) and (node is None or term.node in (0, node)))
+    process = next((p for p in view.processes if pid in (p.pid, *p.descendants)), None)
+    root = pid if process is None else process.pid
+    terms = tuple(term for term in trace.terms if term.pid in (0, root) and (node is None or term.node in (0, node)))
     lines = [_own_line(decision)]
     if process is None:
         lines.append(f"Process {pid} did not run on a CPU of node {view.own.node} at this decision.")
     else:
         lines.append(_process_line(process, view))
+        if process.descendants:
+            pids = ", ".join(map(str, process.descendants))
+            lines.append(f"These figures include its descendants, which move with it: {pids}.")
     for peer in view.peers:
         if node is None or peer.node == node:
             lines.append(_peer_line(peer))

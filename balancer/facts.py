@@ -30,6 +30,7 @@ class OwnFacts(msgspec.Struct, frozen=True, gc=False):
     moving_out: bool = False  # no further move may start until a lease request is answered or a move ends
     steady_s: float = 0.0  # for how long the load has not been lower than now
     topology: Topology = ALL_FAST
+    crowded_s: float = 0.0  # for how long a process has been waiting for a processor
 
 
 class PeerFacts(msgspec.Struct, frozen=True, gc=False):
@@ -57,7 +58,7 @@ def speed_at(node: OwnFacts | PeerFacts, load: float) -> float:
 
 
 class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
-    """The state of one process on the deciding node."""
+    """The state of one process on the deciding node, or of a subtree as a whole (`balancer.subtree_facts`)."""
 
     pid: int
     home: int
@@ -90,6 +91,7 @@ class ProcessFacts(msgspec.Struct, frozen=True, gc=False):
     asked_bytes: float = 0.0
     is_placeable_compiler: bool = False  # see ProcessSample, also for the next
     is_wide: bool = False
+    descendants: tuple[int, ...] = ()  # they move with it, and are included in these facts
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):

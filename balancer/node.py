@@ -8,6 +8,7 @@ it gives the same commands.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from balancer import load as node_load
@@ -58,6 +59,8 @@ from balancer.runs import Runs
 from balancer.settings import Settings
 from balancer.speed import relative_speed
 from balancer.steadiness import Steadiness
+from balancer.subtree_facts import combined
+from balancer.subtrees import LARGEST_SHARE
 from balancer.trust import TrustBook
 from balancer.vector import URGENT
 
@@ -171,6 +174,20 @@ class BalancerCore:
             return queued + started > 0.5
         return queued > 0.5 and self.steadiness.lasted_s(now) < NEW_CROWD_S
 
+    def largest_share(self) -> float:
+        """The largest part of this node's load that is worth moving as one subtree."""
+        if self.settings.draining or not self.has_memory():
+            return math.inf
+        strongest = max((entry.cpus * entry.speed for entry, _ in self.gossip.table.values()), default=0.0)
+        return LARGEST_SHARE * max(1.0, strongest / (self.settings.cpus * self.settings.speed))
+
+    def subtree_of(self, pid: int, now: float) -> ProcessFacts | None:
+        """The subtree that a process moves with, as a decision sees it; None if it has not been sampled."""
+        members = self.processes.subtree(self.processes.root_of(pid))
+        facts = [self.runs.with_forecast(found, now) for one in members if (found := one.facts(now)) is not None]
+        pipes = [(one.pid, reader) for one in members if one.sample is not None for reader in one.sample.readers]
+        return combined(facts, pipes) if facts else None
+
     def next_ask_id(self) -> int:
         """Return a new id for a lease request."""
         self._asks += 1
@@ -195,6 +212,7 @@ class BalancerCore:
             self.departures.is_full,
             self.steadiness.lasted_s(now),
             topology=settings.topology,
+            crowded_s=self.steadiness.above_s(settings.cpus, now),
         )
         usable = {process.home for process in processes}.union(*(process.also_allowed for process in processes))
         return View(
@@ -210,7 +228,7 @@ class BalancerCore:
 
     def explain(self, pid: int, node: int | None, now: float) -> Explanation:
         """Explain the decision in progress for a process or, if there is none, a dry run made now."""
-        last, tracked = self.ring.last_about(pid), self.processes.tracked.get(pid)
+        last, tracked = self.ring.last_about(self.processes.root_of(pid)), self.processes.tracked.get(pid)
         outcome = last.outcome if last is not None else None
         is_held = tracked is not None and bool(tracked.held_until) and pid not in self.pauses
         if last is not None and (is_held or (outcome is not None and outcome.state in ("asking", "moving"))):
@@ -233,7 +251,7 @@ class BalancerCore:
         self.placing.tick(now)
         self.memory.expire(now)
         running = table.load() + event.other_load
-        self.steadiness.observe(running, now)
+        self.steadiness.observe(running - table.yielding_load(), now)  # a move must not look like a new imbalance
         self.share = min(1.0, settings.cpus / max(1.0, running))
         self.are_all_brief = self.runs.are_all_brief(now)
         self.filters = node_load.step(self.filters, running, self._arrivals, elapsed)
@@ -283,16 +301,20 @@ class BalancerCore:
     def _act(self, decision: Decision, now: float) -> list[Command]:
         choice = decision.choice
         if isinstance(choice, Stay):
-            if choice.considered and (considered := self.processes.tracked.get(choice.considered)):
-                considered.considered_cpu_s = considered.cpu_s
+            self._note_considered(choice.considered)
             return []
-        tracked = self.processes.tracked[choice.pid]
         if isinstance(choice, Hold):
-            tracked.held_until = now + choice.seconds
-            return [HoldProcess(choice.pid, choice.why, choice.seconds)]
+            busy = [one for one in self.processes.subtree(choice.pid) if one.sample and not one.sample.is_idle]
+            for tracked in busy:
+                tracked.held_until = now + choice.seconds
+            return [HoldProcess(tracked.pid, choice.why, choice.seconds) for tracked in busy]
         process = next(p for p in decision.view.processes if p.pid == choice.pid)
-        tracked.considered_cpu_s = tracked.cpu_s
+        self._note_considered(choice.pid)
         return self.departures.begin(choice, process, now)
+
+    def _note_considered(self, root: int) -> None:
+        for tracked in self.processes.subtree(root):
+            tracked.considered_cpu_s = tracked.cpu_s
 
     def _decide_more(self, now: float) -> list[Command]:
         """Decide again without waiting for the tick, if this node is draining or has more load than fast cores."""
@@ -303,9 +325,11 @@ class BalancerCore:
         return self.view(now, self._staying(now))
 
     def _staying(self, now: float) -> tuple[ProcessFacts, ...]:
-        """The processes on this node, except those that are being moved away."""
-        staying = [process for process in self.processes.facts(now) if process.pid not in self.departures]
-        return tuple([self.runs.with_forecast(process, now) for process in staying])
+        """The subtrees on this node, except those with a member that is being moved away."""
+        table = self.processes
+        leaving = {table.root_of(pid) for pid in self.departures.members()}
+        roots = [pid for pid in table.tracked if table.root_of(pid) == pid and pid not in leaving]
+        return tuple([facts for pid in roots if (facts := self.subtree_of(pid, now)) is not None])
 
     def _release_held(self, now: float) -> list[Command]:
         commands: list[Command] = []
@@ -362,6 +386,7 @@ class BalancerCore:
             matters |= self.returns.ended(pid, now)
             if (tracked := self.processes.leave(pid)) is not None:
                 self.runs.record(tracked, now, has_ended=True)
+                self.returns.ended_at_home(tracked, now)
                 is_job = tracked.home != self.node or (tracked.sample is not None and bool(tracked.sample.program))
                 matters |= is_job and not self.runs.was_brief(tracked, now)
         return [TickSoon()] if matters and self.members else []
@@ -380,6 +405,8 @@ class BalancerCore:
             refuses = self.settings.allowance.refusal(self._guest_usage(), GuestUsage(ask.demand, ask.rss_bytes))
             if ask.rss_bytes > self.memory.free_for_guests() and ask.step not in ("drain", "paging"):
                 refuses = refuses or "its memory is short"
+        elif ask.step == "load" and self.returns.are_ending(ask.asker, now):
+            refuses = "it expects the process to end in a moment, as the same program has at home"
         reason = self.leases.consider(
             ask,
             now,
@@ -408,22 +435,23 @@ class BalancerCore:
         return []
 
     def _move_ended(self, event: MoveEnded, now: float) -> list[Command]:
-        left = self.departures.process_of(event.pid)
+        left, subtree = self.departures.process_of(event.pid), self.departures.facts_of(event.pid)
         commands = self.departures.ended(event, now)
         if not event.ok:
             return commands
         share = self.settings.cpus / max(1.0, self.load())
-        tracked = self.processes.leave(event.pid)
+        for pid in (event.pid, *(subtree.descendants if subtree is not None else ())):
+            if (tracked := self.processes.leave(pid)) is not None:
+                self._departed_load += tracked.demand
         if event.frozen_s >= 0:  # else it is unknown
             # Costs are predicted from the resident size, of which mapped files need not be sent.
-            size = max(event.size_bytes, left.sample.rss_bytes if left is not None and left.sample is not None else 0.0)
+            size = max(event.size_bytes, subtree.rss_bytes if subtree is not None else 0.0)
             cost_s = migration_cost.lost_s(event.frozen_s, share, event.cpu_s)
             self.move_cost = migration_cost.learn(self.move_cost, size, cost_s, event.transfer_s, share)
-        if tracked is not None:
-            self._departed_load += tracked.demand
-        if left is not None and left.home == self.node:
+        if left is not None and subtree is not None and left.home == self.node:
             self.runs.record(left, now, has_ended=False)
-            self.returns.sent(left, event.node, event.cpu_s, now)
+            self.returns.sent(left, event.node, event.cpu_s, now, subtree)
+            self.promises.sent(subtree, now)
         # The memory that the move has freed may be enough for those that are paused.
         return [TickSoon()] if self.pauses else self._decide_more(now)
 

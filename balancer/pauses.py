@@ -74,7 +74,7 @@ class Pauses:
             for pid in before:
                 self._resume(tracked[pid])
         elif is_running_out(room, growth_per_s):
-            commands += [StopPrecopy(pid) for pid in departures.pids() if pid in tracked and _grows(tracked[pid])]
+            commands += [StopPrecopy(pid) for pid in departures.pids() if any(map(_grows, core.processes.subtree(pid)))]
             for job in tracked.values():
                 if job.pid not in departures and _grows(job) and self._may_pause(job, now):
                     job.growth_per_s, job.held_until = job.recent_growth_per_s(), now + core.settings.move_timeout_s

@@ -90,6 +90,8 @@ class TrackedProcess:
         if elapsed > 0 and settled and not self.held_until:
             keep = DEMAND_KEEP if 0.9 < elapsed < 1.1 else DEMAND_KEEP ** min(elapsed, 60.0)
             self.demand = self.demand * keep + wanted / elapsed * (1 - keep)
+        if sample.is_idle:  # the assumption about a new process was wrong
+            self.demand = min(self.demand, (sample.cpu_s + sample.run_delay_s) / max(sample.age_s, 1.0))
         self.cpu_s = self.base_cpu_s + sample.cpu_s * speed
         statistics = self.statistics
         if sample.program and sample.decay.name == SLOW and self.cpu_s < STARTUP_S:
@@ -125,7 +127,7 @@ class TrackedProcess:
             self.cpu_s,
             statistics.cpu_s(self.cpu_s),
             self.demand,
-            sample.rss_bytes,
+            max(0.0, sample.rss_bytes - sample.inherited_bytes),
             here_s,
             self.base_age_s + here_s,
             sample.decay.name,
@@ -156,11 +158,27 @@ class ProcessTable:
 
     def __init__(self) -> None:
         self.tracked: dict[int, TrackedProcess] = {}
+        self._descendants: dict[int, list[int]] = {}  # by the root of their subtree
         self._awaited: set[int] = set()  # have arrived and are not in the samples yet
+
+    def root_of(self, pid: int) -> int:
+        """The process whose move takes this one along; itself if there is no other."""
+        tracked = self.tracked.get(pid)
+        return (tracked.sample.root or pid) if tracked is not None and tracked.sample is not None else pid
+
+    def subtree(self, root: int) -> list[TrackedProcess]:
+        """A process, and then those that move with it; empty if it is not tracked."""
+        if root not in self.tracked:
+            return []
+        return [self.tracked[pid] for pid in (root, *self._descendants.get(root, ())) if pid in self.tracked]
 
     def load(self) -> float:
         """The summed CPU demand of all processes that are not suspended."""
         return sum([t.demand for t in self.tracked.values() if not t.held_until])
+
+    def yielding_load(self) -> float:
+        """The part of `load` that serves moves and the processes away."""
+        return sum([t.demand for t in self.tracked.values() if t.sample is not None and t.sample.yields])
 
     def held_bytes(self) -> float:
         """The memory of the suspended processes."""
@@ -196,7 +214,10 @@ class ProcessTable:
         """Apply one round of samples. A process without a sample has exited, unless it has only just arrived."""
         before = self.tracked
         after: dict[int, TrackedProcess] = {}
+        self._descendants = {}
         for sample in samples:
+            if sample.root:
+                self._descendants.setdefault(sample.root, []).append(sample.pid)
             tracked = before.get(sample.pid)
             if tracked is None:
                 if len(after) >= MAX_TRACKED:

@@ -5,7 +5,7 @@ tell how long it will live, the move need only take clearly more work off this n
 
 With `mosrun --wide` the user says that the work is worth spreading. Its guessed life then counts like a known life,
 once the process has run for as long as a small process must. Otherwise a worker that has imported large libraries
-would stay for much of its job.
+would stay for much of its job.  After its start, a move to an idle processor need only cover its cost.
 """
 
 from __future__ import annotations
@@ -20,6 +20,11 @@ from balancer.reasons import NotMoved
 COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
 starting the next compiler elsewhere evens out the load almost for free."""
+STARTED_S = 2.0
+"""The CPU time after which a large program has usually loaded its libraries, which is slow on another node."""
+_LARGE_BYTES = 64e6
+_PRIOR_WEIGHT = 0.5
+"""The cost that is assumed before a node's first move counts mapped files as memory, and the copying as a freeze."""
 _SMALL_BYTES = 20e6
 """The size of a bare interpreter."""
 ENDS_SOON = NotMoved.ENDS_SOON()
@@ -53,6 +58,10 @@ def _remaining_s(process: ProcessFacts) -> float:
     return (process.cpu_s if process.remaining_s is None else process.remaining_s) * min(1.0, process.demand)
 
 
+def _is_idle(peer: PeerFacts) -> bool:
+    return not (peer.refuses or peer.distrust) and peer.load + min(1.0, peer.cpus) / 2 < peer.cpus
+
+
 class Prospect:
     """What moving one process saves here, for how long, and at what cost. `backlog`: the result of `backlog_s`."""
 
@@ -65,6 +74,8 @@ class Prospect:
         if process.remaining_s is None:
             self.life_s = max(limits.least_life_s, process.cpu_s)
             lasting = lasting_s(process, own, limits)
+            if process.is_wide and any(map(_is_idle, view.peers)):  # any overload is an imbalance then
+                lasting = max(lasting, min(self.life_s, own.crowded_s))
         else:
             self.life_s = process.remaining_s
             queued_s = (backlog - _remaining_s(process)) / max(1.0, own.cpus)
@@ -76,6 +87,9 @@ class Prospect:
         view, process = self._view, self._process
         if ends_soon(process):
             return ENDS_SOON
+        is_growing = process.rss_bytes > _LARGE_BYTES and process.soon_bytes > process.rss_bytes / 2
+        if is_growing and not process.is_sure and process.cpu_s < view.limits.least_life_s:
+            return "it is still loading its libraries or its data"
         least_s = min(self.cost_s, view.move_cost.mean_s) * view.own.speed
         if process.is_sure or process.cpu_s >= least_s:
             return ""
@@ -91,11 +105,14 @@ class Prospect:
             per_cpu_s = max(process.program_loss, loss / max(0.01, self._share * process.demand))
             loss = max(loss, per_cpu_s * (self.saved + added) / 2)
         rate = cpu_weight(process) * (self.saved - added) - loss
-        return Offer(added, loss, rate * self.lasting_s, self._needed(added))
+        return Offer(added, loss, rate * self.lasting_s, self._needed(added, peer))
 
-    def _needed(self, added: float) -> float:
+    def _needed(self, added: float, peer: PeerFacts) -> float:
         view, process = self._view, self._process
-        if_known = view.limits.known_kappa * self.cost_s * view.own.speed * max(0.0, self.saved - added)
+        even = self.cost_s * view.own.speed * max(0.0, self.saved - added)
+        if_known = view.limits.known_kappa * even
+        if process.is_wide and process.cpu_s >= STARTED_S and _is_idle(peer) and self.life_s >= process.cpu_s:
+            if_known = even if view.move_cost.moves else _PRIOR_WEIGHT * even
         if process.remaining_s is not None:
             return if_known
         if_guessed = view.limits.kappa * self.cost_s

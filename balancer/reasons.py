@@ -43,6 +43,10 @@ class NotMoved(Catalog):
     MOVE_FAILED = "a move of it failed {when}: {error}", DOCTOR
     ENDS_SOON = "it is a compiler that will probably end soon", NOT_NEEDED
     WITH_CHILDREN = "it has children, which move one by one", NOT_NEEDED
+    CHILD_LEFT_ALONE = (
+        "its descendant {pid} would move with it, but {why}",
+        "Start that process apart from the job.",
+    )
     CHILD_OF_GUEST = "it is a descendant of a guest, and moves only together with that guest", NOT_NEEDED
 
     # A young process.
@@ -119,5 +123,6 @@ class StartsHere(Catalog):
     NOT_LEARNED = "it used too little CPU time for a move, and was not known to be worth starting elsewhere", MORE_WORK
     BRIEF_RUNS = "its runs use only {cpu_ms} ms of CPU time", MORE_WORK
     SLOW_RUNS = "its runs wait more on another node than at home", FEWER_CALLS
+    STREAMING = "it passes much data through a pipeline, whose stages move only together", FEWER_CALLS
     PARALLEL = "it runs several busy processes at once", "Nothing needs to be done: they can leave one by one."
     LAUNCHER = "it mostly waits for a child, which is started on other nodes instead", NOT_NEEDED

@@ -4,7 +4,7 @@ A process loses time away while it waits for calls that are served at home, and 
 Both are measured, so every kind of call counts, and the loss is remembered for the process's program. A process may
 also just have less to do than before, so the loss is forgotten again if it is no faster after its return.
 
-Processes that were moved by hand, or that have children away, are not judged. Nor is the start of a process: it loads
+A subtree is judged as a whole, unless it was moved by hand or has forked away. Its start is not judged: it loads
 its libraries from home then, which says nothing about the rest of its run. The workers of a pool are also judged by
 what they cost their siblings; see `balancer.pool_workers`.
 """
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from balancer.core_state import CoreState
 from balancer.events import AwaySample, BringHome, Command
+from balancer.facts import ProcessFacts
 from balancer.memory import fits
 from balancer.pool_workers import PoolWorkers
 from balancer.processes import TrackedProcess
@@ -22,6 +23,11 @@ REPORT_S = 2.0  # a host's report of a process's CPU time may be this old
 LEAST_WINDOW_S = 3.0
 LONGEST_WINDOW_S = 30.0
 START_CPU_S = 3.0  # a process is starting until it has used this much, or has been away for LONGEST_WINDOW_S
+LOADING_BYTES_PER_S = 30e6  # a large process first waits for its mapped files, however long it has run at home
+ALIKE, ENDING_S = (
+    0.15,
+    2.5,
+)  # runs whose ages differ by less than this part, and this time, are expected to end together
 LEAST_LOSS = 0.25  # seconds lost per second of CPU time; less is within the error of the measurement
 SLOWER = 0.9
 TRIAL_S = 3.0  # time at home after which a returned process's speed is compared
@@ -31,7 +37,20 @@ FORGET_TRIAL_S = 120.0
 class _Sent:
     """A process that is away. `first` began the current window at `since`; `last` was read at `read_at`."""
 
-    __slots__ = ("demand", "first", "home_cpu_s", "last", "left_at", "node", "program", "read_at", "rss_bytes", "since")
+    __slots__ = (
+        "born_at",
+        "demand",
+        "ends_by",
+        "first",
+        "home_cpu_s",
+        "last",
+        "left_at",
+        "node",
+        "program",
+        "read_at",
+        "rss_bytes",
+        "since",
+    )
 
     def __init__(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
         self.node = node
@@ -41,6 +60,7 @@ class _Sent:
         # On its host the counters of a process start at zero.
         self.first = None if serving_s is None else AwaySample(tracked.pid, node, serving_s=serving_s)
         self.last = self.first
+        self.born_at, self.ends_by = tracked.arrived_at - tracked.base_age_s, 0.0
         self.home_cpu_s = tracked.local_cpu_s
         self.since = self.read_at = self.left_at = now
 
@@ -66,9 +86,21 @@ class Returns:
         self._trials: dict[int, _Trial] = {}
         self._workers = PoolWorkers(core)
 
-    def sent(self, tracked: TrackedProcess, node: int, serving_s: float | None, now: float) -> None:
-        """Follow a process that has left for `node`. `serving_s`: the CPU time of its home shim so far, if known."""
-        self._sent[tracked.pid] = _Sent(tracked, node, serving_s, now)
+    def sent(
+        self,
+        tracked: TrackedProcess,
+        node: int,
+        serving_s: float | None,
+        now: float,
+        subtree: ProcessFacts | None = None,
+    ) -> None:
+        """Follow a process that has left for `node`, or the `subtree` whose main process it is.
+
+        `serving_s`: the CPU time of its home shim so far, if known.
+        """
+        sent = self._sent[(subtree or tracked).pid] = _Sent(tracked, node, serving_s, now)
+        if subtree is not None and subtree.descendants:
+            sent.demand, sent.rss_bytes = min(1.0, subtree.demand), subtree.rss_bytes
 
     def ended(self, pid: int, now: float) -> bool:
         """If a process that was sent away has exited, take it off its host's load and return True."""
@@ -76,6 +108,18 @@ class Returns:
         if sent is not None:
             self._core.peers.relieve(sent.node, sent.demand, self._core.gossip, now)
         return sent is not None
+
+    def ended_at_home(self, tracked: TrackedProcess, now: float) -> None:
+        """Expect the runs of the same program that began at the same time to end soon too."""
+        margin_s = min(ALIKE * (now - tracked.arrived_at), ENDING_S)
+        for sent in self._sent.values():
+            is_alike = tracked.sample is not None and sent.program and sent.program == tracked.sample.program
+            if is_alike and abs(sent.born_at - tracked.arrived_at) < margin_s:
+                sent.ends_by = now + margin_s
+
+    def are_ending(self, node: int, now: float) -> bool:
+        """Whether all that was sent to `node` is expected to end before a move home would have paid."""
+        return now < min((sent.ends_by for sent in self._sent.values() if sent.node == node), default=now)
 
     def observe(self, away: tuple[AwaySample, ...], now: float) -> list[Command]:
         """Take a tick's samples, and order home the workers that slow their pool down.
@@ -122,9 +166,11 @@ class Returns:
         window_s = read_at - sent.since
         # A pause (asleep, stopped or cut off) is no loss to calls.
         has_paused = last is not None and read_at - last_read_at > REPORT_S and 0 < sample.cpu_s <= last.cpu_s
-        has_lost_thread = last is not None and sample.run_delay_s < last.run_delay_s
+        has_lost_task = last is not None and (sample.run_delay_s < last.run_delay_s or sample.cpu_s < last.cpu_s)
+        loading_s = min(sent.rss_bytes / LOADING_BYTES_PER_S, LONGEST_WINDOW_S / 2)
         is_starting = sent.home_cpu_s + sample.cpu_s < START_CPU_S and read_at - sent.left_at < LONGEST_WINDOW_S
-        if first is None or is_starting or has_paused or has_lost_thread or window_s > LONGEST_WINDOW_S:
+        is_starting |= sample.cpu_s < START_CPU_S and last_read_at + REPORT_S - sent.left_at < loading_s
+        if first is None or is_starting or has_paused or has_lost_task or window_s > LONGEST_WINDOW_S:
             sent.first, sent.since = sample, read_at
             return None
         if window_s < LEAST_WINDOW_S or last is None or sample.cpu_s <= max(last.cpu_s, first.cpu_s):
@@ -158,14 +204,15 @@ class Returns:
 
     def _follow_trials(self, now: float) -> None:
         for pid, trial in list(self._trials.items()):
-            tracked = self._core.processes.tracked.get(pid)
+            members = [one for one in self._core.processes.subtree(pid) if one.sample is not None]
+            cpu_s = sum(one.local_cpu_s for one in members)
             if now - trial.ordered_at > FORGET_TRIAL_S:
                 del self._trials[pid]
-            elif tracked is None or tracked.sample is None:
+            elif not members:
                 continue
             elif trial.start is None:
-                trial.start = (now, tracked.local_cpu_s)
+                trial.start = (now, cpu_s)
             elif (elapsed := now - trial.start[0]) >= TRIAL_S:
                 del self._trials[pid]
-                if trial.share >= SLOWER * (tracked.local_cpu_s - trial.start[1]) / elapsed:
+                if trial.share >= SLOWER * (cpu_s - trial.start[1]) / elapsed:
                     self._core.history.measured(trial.program, 0.0, now)

@@ -75,7 +75,11 @@ class Runs:
         if sample is None or not sample.program:
             return process
         forecast = self._forecast(sample, self._cpu_s(tracked, now), now)
-        own_loss = max(_uncounted_loss(sample), _queue_loss(sample.recent_tasks, self._core.settings.cpus))
+        # The queue of a worker that moves with its parent is inside the subtree.
+        queue_loss = 0.0 if sample.root else _queue_loss(sample.recent_tasks, self._core.settings.cpus)
+        # A pipe across the network holds up the stages at both of its ends.
+        pipe_loss = 2 * io_loss_s(0, sample.piped_bytes, self._core.settings.limits) / max(sample.cpu_s, CLOCK_TICK_S)
+        own_loss = max(_uncounted_loss(sample), queue_loss, pipe_loss)
         loss = 0.0 if process.decay_class == CPUJOB else max(own_loss, forecast.loss if forecast else 0)
         if forecast is None:
             return msgspec.structs.replace(process, program_loss=loss)

@@ -26,6 +26,11 @@ class Steadiness:
         while len(since) < levels:
             since.append(now)
 
+    def above_s(self, cpus: float, now: float) -> float:
+        """For how long there has been at least one process more than `cpus`."""
+        level = max(1, round(cpus))
+        return max(0.0, now - self._since[level]) if level < len(self._since) else 0.0
+
     def lasted_s(self, now: float) -> float:
         """For how long the load has been at least about what it is now; 0 without load."""
         levels = len(self._since)

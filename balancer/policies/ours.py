@@ -33,6 +33,15 @@ def _has_faster_core(peer: PeerFacts, own: OwnFacts) -> bool:
     return uses_slow_cpu and has_idle_core and peer.speed > speed_at(own, own.cpus)
 
 
+def _only_moves_overload(process: ProcessFacts, peer: PeerFacts, view: View) -> bool:
+    """The margin of `_is_candidate` is for one busy thread.  A subtree or a process with more needs it for all."""
+    own, after = view.own, peer.load + process.demand
+    if process.demand <= 1 + SLACK or after <= peer.cpus + SLACK:
+        return False
+    here = own.load / own.cpus / speed_at(own, own.load) * slowdown(own.mem_used, own.mem_total)
+    return (after + view.limits.hysteresis * process.demand) / peer.cpus / speed_at(peer, after) >= here
+
+
 class OursPolicy:
     """Weighs a move's expected gain over the process's remaining life against its measured cost."""
 
@@ -119,6 +128,8 @@ class OursPolicy:
         best_gain = 0.0
         for peer in peers:
             reason = pair_reason(process, peer, view.nodes, limits, paging=paging)
+            if not reason and _only_moves_overload(process, peer, view):
+                reason = "that node would then be as overloaded as this one is now"
             if reason:
                 if trace is not None:
                     trace.note("pair", reason, pid=process.pid, node=peer.node)

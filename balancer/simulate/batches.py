@@ -13,10 +13,11 @@ from typing import NamedTuple
 import msgspec
 
 from balancer.draw import Draw
-from balancer.events import Command, GuestArrived, MoveEnded, ProcessesEnded, StartMove, TickSoon
+from balancer.events import BalancerEvent, Command, GuestArrived, MoveEnded, ProcessesEnded, StartMove, Tick, TickSoon
 from balancer.simulate.cluster import Simulation
 from balancer.simulate.machine import Job
 from balancer.simulate.streams import MB, StreamJob, lognormal
+from balancer.simulate.trees import SINGLE, TreeShape, in_subtrees
 from balancer.simulate.world import StartCost, World
 
 START_S = 3.0  # by then the nodes know each other
@@ -33,6 +34,7 @@ class Batch(NamedTuple):
     slots: int = 4
     io_bytes_per_s: float = 0.0
     is_placeable: bool = True  # not if its jobs are forked without an exec, or are known to be slow away
+    shape: TreeShape = SINGLE  # `sizes_s` and `slots` count its stages
 
 
 def _jittered(size_s: float, count: int, seed: int, sigma: float = 0.05) -> tuple[float, ...]:
@@ -48,6 +50,8 @@ BATCHES: dict[str, Callable[[int], Batch]] = {
     "make": lambda seed: Batch(_jittered(0.4, 64, seed, 1.0), 40 * MB),
     "pool": lambda seed: Batch(_jittered(4.0, 4, seed, 0.01), 12 * MB, is_placeable=False),
     "pipeline": lambda seed: Batch(_jittered(2.0, 4, seed), io_bytes_per_s=1e9, is_placeable=False),
+    "idle-child": lambda seed: Batch(_jittered(8.0, 4, seed, 0.01), is_placeable=False, shape=TreeShape(1, True)),
+    "two-stages": lambda seed: Batch(_jittered(4.0, 8, seed, 0.01), 12 * MB, 8, 100e6, False, TreeShape(2)),
 }
 
 
@@ -61,6 +65,7 @@ class BatchSimulation(Simulation):
         self._away = {node: {} for node in self.machines}
         self._chores: dict[int, Callable[[], None]] = {}  # by job number: what follows this piece of a move
         self._chore_count = 0
+        self._roots: dict[int, int] = {}  # see `in_subtrees`
         self._started = 0
         for job in self.jobs:
             job.sample.program = "job"
@@ -91,6 +96,13 @@ class BatchSimulation(Simulation):
             job.sample.io_bytes = 0.0 if job.sample.yields else self._io_bytes(machine.share_sum - job.share_0)
         super()._tick(node)
 
+    def _handle(self, node: int, event: BalancerEvent) -> list[Command]:
+        if isinstance(event, Tick) and self._batch.shape != SINGLE:
+            samples = in_subtrees(event.processes, self._batch.shape, self._roots, self.cores[node].largest_share())
+            away = tuple(one for one in event.away if self._roots[one.pid] == one.pid)
+            event = msgspec.structs.replace(event, processes=samples, away=away)
+        return super()._handle(node, event)
+
     def _io_bytes(self, cpu_s: float) -> float:
         return cpu_s * self._batch.io_bytes_per_s
 
@@ -118,21 +130,29 @@ class BatchSimulation(Simulation):
             self.feed(source, MoveEnded(command.pid, command.node, False, reason="it has ended"))
             return
         machine.advance(self.now)
-        self._exec_starts.left(job, self.now)
-        job.base_cpu_s += (machine.share_sum - job.share_0) * machine.speed
-        left_s, began, target = machine.remove(job), self.now, command.node
-        job.node = 0
+        members = [machine.jobs[pid] for pid in (job.number, *command.descendants) if pid in machine.jobs]
+        began, target, size_bytes = self.now, command.node, sum(one.rss_bytes for one in members)
+        left_s = {}
+        for one in members:
+            self._exec_starts.left(one, self.now)
+            one.base_cpu_s += (machine.share_sum - one.share_0) * machine.speed
+            left_s[one], one.node = machine.remove(one), 0
+            self._roots.pop(one.number, None)
         self.moves += 1
-        cost_s = self.world.fixed_cost_s + job.rss_bytes / self.world.bytes_per_s
-        stretch = 1 + self._io_bytes(1.0) / self.cores[source].settings.limits.home_bytes_per_s
+        cost_s = self.world.fixed_cost_s + size_bytes / self.world.bytes_per_s
+        outward_bytes = 0.0 if 1 < len(members) == self._batch.shape.stages else self._io_bytes(1.0)
+        stretch = 1 + outward_bytes / self.cores[source].settings.limits.home_bytes_per_s
 
         def land() -> None:
-            job.sample = msgspec.structs.replace(job.sample, cpu_s=0.0, run_delay_s=0.0, program="")
-            self._start(job, target, left_s / stretch if target == job.home else left_s * stretch)
+            for one in members:
+                one.sample = msgspec.structs.replace(one.sample, cpu_s=0.0, run_delay_s=0.0, program="")
+                self._start(one, target, left_s[one] / stretch if target == job.home else left_s[one] * stretch)
+                if target != job.home:
+                    self._roots[one.number] = job.number
             age_s = self.now - job.arrived_s
             guest = GuestArrived(job.number, job.home, source, command.ask_id, job.base_cpu_s, age_s, command.left)
             self.feed(target, guest)
-            self.feed(source, MoveEnded(job.number, target, True, job.rss_bytes, self.now - began, cpu_s=cost_s))
+            self.feed(source, MoveEnded(job.number, target, True, size_bytes, self.now - began, cpu_s=cost_s))
 
         # The dump and the restore overlap, and the process runs again when both are done.
         unfinished = {source, target}

@@ -79,9 +79,8 @@ class Advice:
         """The history and settings of a process here, for the balancer of its next host."""
         guest = next((guest for guest in self._migration.guests() if guest.pid == pid), None)
         known = guest.hints if guest is not None else _of_rules(self._rules(pid))
-        tracked = self._core.processes.tracked.get(pid)
-        facts = tracked.facts(time.monotonic()) if tracked is not None else None
-        if facts is not None:
+        facts = self._core.subtree_of(pid, time.monotonic())
+        if facts is not None and facts.pid == pid:
             known = msgspec.structs.replace(known, asked_cpus=facts.asked_cpus, asked_bytes=facts.asked_bytes)
             return msgspec.structs.replace(known, ask_id=0, cpu_s=facts.cpu_s, age_s=facts.age_s, left=facts.left)
         cpu_s = cpu_used_s(pid) * relative_speed(self._core.settings.speed)

@@ -93,11 +93,11 @@ class AwayWatch:
             self._known[entry.pid] = AwaySample(
                 entry.pid,
                 entry.node,
-                usage.cpu_s,
+                usage.cpu_s + sum(cpu_s for cpu_s, _ in usage.descendants.values()),
                 usage.run_delay_s,
                 serving_s=serving_s or 0.0,
-                has_children=bool(entry.members) or usage.has_children,
-                rss_bytes=usage.rss_bytes,
+                has_children=not usage.descendants.keys() <= set(entry.members),
+                rss_bytes=usage.rss_bytes + sum(size for _, size in usage.descendants.values()),
                 locks=_lock_sample(usage.locks) if serving_s is not None else None,
             )
             if usage.locks is not None:

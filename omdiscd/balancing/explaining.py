@@ -125,9 +125,10 @@ class Explaining:
             return Explained(
                 pid, [first, *explanation.lines], msgspec.to_builtins(explanation.terms, enc_hook=as_text), PAUSED
             )
+        root = self._core.processes.root_of(pid)
         obstacles, cure = list[str](), ""
         if self._facts is not None and pid not in self._core.departures:
-            obstacles, cure = self._facts.obstacles(pid, now)
+            obstacles, cure = self._facts.obstacles(pid if self._facts.is_guest(root) else root, now)
         reason = "; ".join(filter(None, (*obstacles, self._why_off())))
         first = f"Process {pid} stays on node {self._node.number}: {reason}." if reason else explanation.summary
         lines = [first, *filter(None, [cure]), *explanation.lines]

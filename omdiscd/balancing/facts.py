@@ -1,25 +1,29 @@
-"""Builds the balancer's `ProcessSample` for each busy local process: its usage and any reasons not to move it.
+"""Builds the balancer's `ProcessSample` for each busy local process, and for the idle ones that would move with it.
 
-Combines the sampler's data with per-process rules, the guest list and the `cantmove` survey. Survey results are cached,
-because they are expensive.
+Combines the sampler's data with per-process rules, the guest list, the division into subtrees and their surveys.
 """
 
 from __future__ import annotations
 
+import functools
+import itertools
+import math
 import os
-import time
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from balancer.candidates import LOCKED
 from balancer.decay import DecayChoice
 from balancer.events import ProcessSample
 from balancer.reasons import NotMoved
 from balancer.runs import TOO_SHORT, is_held_for_system_time
+from balancer.subtrees import MEMBERS_MAX, ActiveProcess, Forest, OpenChannels
 from migrated.core.hints import Hints
 from migrated.core.refusals import listed
-from migrated.probe.status import ProcessVanished, children, children_or_empty, layout_of, read_facts
+from migrated.probe.status import ProcessVanished, layout_of, read_facts
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.admin.service import AdminService
+from omdiscd.balancing import surveys
 from omdiscd.balancing.automatic import (
     NO_LISTS,
     OWN,
@@ -32,6 +36,7 @@ from omdiscd.balancing.automatic import (
 from omdiscd.balancing.failed_moves import FailedMoves
 from omdiscd.balancing.guest_groups import guest_group
 from omdiscd.balancing.programs import DesktopClients, control_group
+from omdiscd.balancing.sampling.channels import ChannelWatch
 from omdiscd.balancing.sampling.local_calls import LocalCalls
 from omdiscd.balancing.sampling.pool_tasks import PoolTasks
 from omdiscd.balancing.sampling.sampler import Sampler, Seen, age_s, resident_bytes, uptime_s
@@ -51,15 +56,16 @@ from omdiscd.migration.recalls import Recalls
 from omprotocol.errors import MosixError
 from omprotocol.known_programs import profile_of
 from omprotocol.portable import is_portable_process
-from omprotocol.reason import Reason, reworded
+from omprotocol.reason import reworded
 
-REASONS_FOR_S = 5.0
-SURVEY_SHARE = 0.005
-"""Of a processor, for repeating the survey of one process.  With a thousand mappings, a survey takes 0.1 s."""
+REASONS_FOR_S, MAX_SURVEYS, NOT_SURVEYED = surveys.REASONS_FOR_S, surveys.MAX_SURVEYS, surveys.NOT_SURVEYED
+"""Public under these names since 0.1.0."""
 REFUSED_FOR_S = 30.0
 ARRIVING_S = 5.0
-MAX_SURVEYS = 16
-"""Processes surveyed per tick; the others wait for a later one."""
+ACTIVE = 0.02
+"""A process that has lately wanted less of a processor has no say in the division into subtrees."""
+LINKED_AFTER_S = 0.3
+"""The channels of a younger process are not read: most such processes soon end, and their traffic is not known yet."""
 PAUSED_BYTES = 16 << 20
 """A smaller process is not surveyed early for want of memory."""
 YOUNG_S = 2.0
@@ -72,10 +78,17 @@ IMPORTING_S, IMPORTING_READS = 2.0, 20
 PASS_S = 2.0
 """The CPU time below which a compiler's pass or a placed job is not moved: that effort places a dozen programs."""
 PASS_OF_PLACEABLE = NotMoved.PLACED_INSTEAD()
-NOT_SURVEYED = NotMoved.NOT_SURVEYED()
 CHILD_OF_GUEST = NotMoved.CHILD_OF_GUEST()
-_HAS_CHILDREN = NotMoved.WITH_CHILDREN()
 IsTooShort = Callable[[ProcessSample, float], bool]
+
+
+class _Member(NamedTuple):
+    """What one tick has read of a process."""
+
+    entry: Seen
+    sample: ProcessSample
+    names: set[str]
+    arguments: list[bytes]
 
 
 class ProcessFactsOfHere:
@@ -95,7 +108,11 @@ class ProcessFactsOfHere:
         self._sampler = Sampler()
         self._local_calls = LocalCalls()
         self._pool_tasks = PoolTasks()
-        self._reasons: dict[tuple[int, int, str], tuple[float, tuple[str, ...], str]] = {}
+        self._surveys = surveys.Surveys(migration)
+        self._channels = ChannelWatch()
+        self._in_the_kernel: set[tuple[int, int]] = set()
+        self.forest = Forest({}, {})
+        """The processes at the last sample."""
         self._failed = FailedMoves(REFUSED_FOR_S)
         self._guests: dict[int, GuestHere] = {}
         self._held: dict[int, float] = {}
@@ -142,64 +159,145 @@ class ProcessFactsOfHere:
         is_too_short: IsTooShort | None = None,
         *,
         is_running_out: bool = False,
+        largest_share: float = math.inf,
     ) -> list[ProcessSample]:
-        """One sample per busy process, guests under their PID on this machine.
+        """One sample for each busy process and each idle member of its subtree, guests under their PID on this machine.
 
         `is_too_short` (see `balancer.runs.Runs`) names the new processes that are not worth a survey.  While memory
-        `is_running_out`, every job that is large enough to be paused gets one.
+        `is_running_out`, every job that is large enough to be paused gets one.  For `largest_share` see `Forest`.
         """
         self._failed.forget_changed(_program, now)
-        guests = self._guests
+        self._surveys.begin_tick(now)
+        self._in_the_kernel.clear()
         away = {pid for entry in self._migration.away() for pid in entry.tree}
         uptime = uptime_s()
         seen = [entry for entry in self._sampler.sweep(now, self._held) if entry.pid not in away]
-        alive = {(entry.pid, entry.start_ticks, entry.command) for entry in seen}
-        self._reasons = {key: value for key, value in self._reasons.items() if key in alive}
-        surveys = MAX_SURVEYS
-        desktop = DesktopClients()
-        samples, in_the_kernel = [], set()
-        for entry in seen:
-            guest = guests.get(entry.pid)
-            names = program_names(entry.pid, entry.command)
-            exempt = self._exempt(entry, names)
-            sample = self._sample(entry, guest, exempt, uptime, own_node, members)
-            if entry.parent in guests and guests[entry.parent].is_placed:
-                sample.vetoes = (CHILD_OF_GUEST,)
-                samples.append(sample)
-                continue
-            arguments: list[bytes] = []
-            if guest is None and names and not exempt and not sample.yields:
-                arguments = arguments_of(entry.pid)
-                spawner = spawner_arguments(entry.pid, arguments)
-                sample.program = program_key(entry.uid, entry.command, names, arguments, spawner)
-                sample.arguments = arguments_key(arguments)
-                sample.recent_tasks = self._pool_tasks.recent(entry)
-                sample.avoided = self.avoided((entry.pid, entry.start_ticks))
-                if self.portable_only and is_portable_process(entry.pid):
-                    sample.also_allowed = self.portable_only
-                if is_held_for_system_time(sample):
-                    in_the_kernel.add((entry.pid, entry.start_ticks))
-                    local_s = entry.system_s * self._local_calls.share(entry.pid, entry.start_ticks, sample.program)
-                    sample.uncounted_s = max(0.0, sample.uncounted_s - local_s)
-            is_at_risk = is_running_out and bool(sample.program) and entry.rss_bytes >= PAUSED_BYTES
-            if rest := self._failed.veto(entry.pid, now) or self._recalls.rest(
-                entry.pid, entry.start_ticks, now, sample.program
-            ):
-                sample.vetoes = (rest,)
-                sample.is_freezable = is_at_risk and not any(self._vetoes(entry, now, True, desktop)[:2])
-            elif not is_at_risk and (early := self._too_early(entry, sample, names, arguments, is_too_short, now)):
-                sample.vetoes = (early,)
-            elif guest is None and not exempt:
-                sample.vetoes, server, asked = self._vetoes(entry, now, surveys > 0 or is_at_risk, desktop)
-                sample.exempt = self._exempt(entry, names, server) if server else ""
-                surveys -= asked
-            sample.is_placeable_compiler = not sample.vetoes and self._is_placeable_compiler(entry, sample)
-            sample.is_wide = not sample.vetoes and bool(sample.program) and is_wide(entry.pid)
-            samples.append(sample)
-        self._local_calls.keep_only(in_the_kernel)
-        self._pool_tasks.keep_only({entry.pid for entry in seen})
-        self._add_asked(samples)
-        return samples
+
+        @functools.cache
+        def member(pid: int) -> _Member:
+            return self._member(self._sampler.processes[pid], uptime, own_node, members)
+
+        def must_stay(pid: int) -> bool:
+            return pid in away or bool(member(pid).sample.exempt) or member(pid).sample.locked
+
+        busy = {entry.pid: member(entry.pid).sample for entry in seen}
+        forest = self.forest = self._forest(busy, away, uptime, now)
+        own = forest.subtrees(must_stay, largest_share, self._surveys.refused())
+        subtrees = [pids for root, pids in own.items() if self._guest_above(root) is None]
+        subtrees += [forest.members(pid) for pid in self._guests if pid in self._sampler.processes]
+        samples = dict(busy)
+        for sample in busy.values():
+            sample.is_streaming = forest.is_streaming(sample.pid)
+        for pids in subtrees:
+            if not busy.keys().isdisjoint(pids):
+                subtree = [member(pid) for pid in pids]
+                self._judge(subtree, is_too_short, now, is_running_out=is_running_out)
+                self._join(subtree)
+                samples |= {one.entry.pid: one.sample for one in subtree}
+        for pid in busy.keys() - itertools.chain(*subtrees):
+            if not busy[pid].exempt:
+                assistants = forest.members(pid)[1:MEMBERS_MAX] if forest.does_most_work(pid) else []
+                busy[pid].vetoes = (_why_in_no_subtree(member(one).sample for one in assistants if one not in away),)
+        self._local_calls.keep_only(self._in_the_kernel)
+        self._pool_tasks.keep_only(busy)
+        self._add_asked(found := list(samples.values()))
+        return found
+
+    def _member(self, entry: Seen, uptime: float, own_node: int, members: Collection[int]) -> _Member:
+        guest = self._guest_above(entry.pid)
+        is_below_guest = guest is not None and guest.pid != entry.pid
+        names = set() if is_below_guest else program_names(entry.pid, entry.command)
+        exempt = "" if is_below_guest else self._exempt(entry, names)
+        sample = self._sample(entry, guest, exempt, uptime, own_node, members)
+        if guest is not None or not names or exempt or sample.yields:
+            return _Member(entry, sample, names, [])
+        arguments = arguments_of(entry.pid)
+        spawner = spawner_arguments(entry.pid, arguments)
+        sample.program = program_key(entry.uid, entry.command, names, arguments, spawner)
+        sample.arguments = arguments_key(arguments)
+        sample.recent_tasks = None if sample.is_idle else self._pool_tasks.recent(entry)
+        sample.avoided = self.avoided((entry.pid, entry.start_ticks))
+        if self.portable_only and is_portable_process(entry.pid):
+            sample.also_allowed = self.portable_only
+        if not sample.is_idle and is_held_for_system_time(sample):
+            self._in_the_kernel.add((entry.pid, entry.start_ticks))
+            local_s = entry.system_s * self._local_calls.share(entry.pid, entry.start_ticks, sample.program)
+            sample.uncounted_s = max(0.0, sample.uncounted_s - local_s)
+        return _Member(entry, sample, names, arguments)
+
+    def _lineage(self, pid: int) -> Iterator[Seen]:
+        """The process and its nearest ancestors."""
+        for _ in range(MEMBERS_MAX):
+            if (entry := self._sampler.processes.get(pid)) is None:
+                return
+            yield entry
+            pid = entry.parent
+
+    def _guest_above(self, pid: int) -> GuestHere | None:
+        """The guest that the process is, or descends from."""
+        guests = self._guests
+        return next((guests[one.pid] for one in self._lineage(pid) if one.pid in guests), None) if guests else None
+
+    def _forest(self, busy: Mapping[int, ProcessSample], away: set[int], uptime: float, now: float) -> Forest:
+        everyone = self._sampler.processes
+        no_jobs = away | {pid for pid, sample in busy.items() if sample.exempt or sample.yields}
+        lately = (one for one in everyone.values() if one.pid in busy or one.demand >= ACTIVE)
+        jobs = [one for one in lately if one.pid not in no_jobs and one.command not in OWN]
+        channels = self._channels.of([one for one in jobs if age_s(one, uptime) >= LINKED_AFTER_S], uptime, now)
+        # A parent that only waits may have made the memory that its child uses.
+        sharing = {everyone[pid].parent for pid, found in channels.items() if found.memory} & everyone.keys()
+        parents = [everyone[pid] for pid in sharing - channels.keys() - no_jobs]
+        channels |= self._channels.of(parents, uptime, now)
+        active = {
+            one.pid: ActiveProcess(
+                max(1.0, one.demand) if one.pid in self._held else one.demand,
+                one.cpu_s,
+                one.traffic.calls,
+                one.traffic.size_bytes,
+                channels.get(one.pid, OpenChannels()),
+                one.pid in busy and busy[one.pid].recent_tasks is not None,
+            )
+            for one in (*jobs, *parents)
+        }
+        return Forest({pid: one.parent for pid, one in everyone.items()}, active)
+
+    def _judge(
+        self, subtree: list[_Member], is_too_short: IsTooShort | None, now: float, *, is_running_out: bool
+    ) -> None:
+        """Give all members the reasons against the subtree's move.  The busy one with most CPU time stands for it."""
+        entries = [one.entry for one in subtree]
+        main = max(subtree, key=lambda one: (not one.sample.is_idle, one.entry.cpu_s))
+        is_own = bool(main.sample.program)
+        is_at_risk = is_running_out and is_own and any(entry.rss_bytes >= PAUSED_BYTES for entry in entries)
+        rest = next(filter(None, (self._rest(one, now) for one in subtree)), "")
+        wait = rest or ("" if is_at_risk else self._too_early(*main, is_too_short, now))
+        vetoes: tuple[str, ...] = ()
+        exempt = ""
+        if not self.is_guest(entries[0].pid) and (is_at_risk or not wait):
+            vetoes, servers, *_ = self._surveys.of(entries, is_urgent=is_at_risk)
+            clients = (one for one in subtree if servers.get(one.entry.pid))
+            exempt = max((self._exempt(one.entry, one.names, servers[one.entry.pid]) for one in clients), default="")
+        is_compiler = not (wait or vetoes) and self._is_placeable_compiler(main.entry, main.sample)
+        has_consent = not (wait or vetoes) and is_own and is_wide(main.entry.pid)
+        for _, sample, *_ in subtree:
+            sample.vetoes, sample.exempt = (wait,) if wait else vetoes, sample.exempt or exempt
+            sample.is_freezable = is_at_risk and not (vetoes or exempt)
+            sample.is_placeable_compiler, sample.is_wide = is_compiler, has_consent
+
+    def _rest(self, member: _Member, now: float) -> str:
+        pid, start_ticks, _ = member.entry.key
+        return self._failed.veto(pid, now) or self._recalls.rest(pid, start_ticks, now, member.sample.program)
+
+    def _join(self, subtree: list[_Member]) -> None:
+        """Note in the samples what belongs together."""
+        pids = [one.entry.pid for one in subtree]
+        for entry, sample, *_ in subtree:
+            sample.readers = self.forest.readers(entry.pid, pids)
+            sample.piped_bytes = self.forest.piped_bytes(entry.pid, pids)
+            if sample.is_idle:  # its end says nothing about the runs of its program
+                sample.program = ""
+            if entry.pid != pids[0]:
+                sample.root, sample.inherited_bytes = pids[0], entry.inherited_bytes
 
     def _add_asked(self, samples: list[ProcessSample]) -> None:
         """Give each process its share of what its Slurm job has asked for.  A guest's home has worked that out."""
@@ -248,16 +346,16 @@ class ProcessFactsOfHere:
             return TOO_SHORT
         if entry.cpu_s < IMPORTS_S and is_worker_without_semaphores(entry.pid, arguments):
             return STARTING_WORKER
-        if sample.program and sample.recent_tasks is None and _is_importing(entry, names):
+        if sample.program and sample.recent_tasks is None and not sample.is_streaming and _is_importing(entry, names):
             return IMPORTING
-        is_spared = entry.cpu_s < PASS_S and (self.is_guest(entry.pid) or self.are_jobs_starting())
+        is_spared = entry.cpu_s < PASS_S and (self._guest_above(entry.pid) is not None or self.are_jobs_starting())
         return PASS_OF_PLACEABLE if is_spared and self._is_of_placed_program(entry, sample) else ""
 
     def _is_placeable_compiler(self, entry: Seen, sample: ProcessSample) -> bool:
         return any(map(_runs_compiler, (entry.pid, entry.parent))) and self._is_of_placed_program(entry, sample)
 
     def _is_of_placed_program(self, entry: Seen, sample: ProcessSample) -> bool:
-        if (guest := self._guests.get(entry.pid)) is not None:
+        if (guest := self._guest_above(entry.pid)) is not None:
             return guest.is_placed  # it would move by way of its home
         return bool(sample.program) and any(map(self.is_placeable, (entry.parent, entry.pid)))
 
@@ -294,14 +392,15 @@ class ProcessFactsOfHere:
             yields=guest is None and self._serves_a_move(entry, uptime),
             group=entry.group,
             uncounted_s=entry.uncounted_s,
+            is_idle=not entry.busy and entry.pid not in self._held,
         )
 
     def _serves_a_move(self, entry: Seen, uptime: float) -> bool:
         """Whether the process is part of a move: one of ours, a tool a shim started, or a restored process whose lease
         still counts.
         """
-        is_new = age_s(entry, uptime) < ARRIVING_S
-        return entry.command in OWN or (is_new and self._sampler.command_of(entry.parent) in OWN)
+        new = itertools.takewhile(lambda one: age_s(one, uptime) < ARRIVING_S, self._lineage(entry.pid))
+        return entry.command in OWN or any(self._sampler.command_of(one.parent) in OWN for one in new)
 
     def _rules(self, pid: int) -> ProcessRules | None:
         try:
@@ -309,30 +408,11 @@ class ProcessFactsOfHere:
         except MosixError:
             return None
 
-    def _vetoes(
-        self, entry: Seen, now: float, may_ask: bool, desktop: DesktopClients
-    ) -> tuple[tuple[str, ...], str, int]:
-        """Return the reasons against a move, the desktop server it uses, and the number of surveys made (0 or 1)."""
-        key = (entry.pid, entry.start_ticks, entry.command)
-        known = self._reasons.get(key)
-        if known is not None and known[1] == (_HAS_CHILDREN,) and not children_or_empty(entry.pid):
-            known = None  # many libraries run a short command when they are imported
-        if known is not None and (now < known[0] or not may_ask):
-            return known[1], known[2], 0
-        if not may_ask:
-            return (NOT_SURVEYED,), "", 0
-        began_s = time.thread_time()
-        try:
-            reasons = (
-                (_HAS_CHILDREN,)
-                if children(entry.pid)
-                else tuple(listed([why]) for why in self._migration.cantmove(entry.pid))
-            )
-        except (ProcessVanished, OSError):
-            reasons = (Reason("it has ended"),)
-        server = desktop.server_of(entry.pid)
-        self._reasons[key] = now + max(REASONS_FOR_S, (time.thread_time() - began_s) / SURVEY_SHARE), reasons, server
-        return reasons, server, 1
+
+def _why_in_no_subtree(assistants: Iterable[ProcessSample]) -> str:
+    if found := next((one for one in assistants if one.exempt or one.locked), None):
+        return NotMoved.CHILD_LEFT_ALONE(pid=found.pid, why=str(found.exempt or LOCKED))
+    return NotMoved.WITH_CHILDREN()
 
 
 def _runs_compiler(pid: int) -> bool:

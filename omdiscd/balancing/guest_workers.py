@@ -13,9 +13,9 @@ import msgspec
 
 from balancer.guest_workers import reason_to_return
 from balancer.node import BalancerCore
-from migrated.probe.status import ProcessVanished, descendants
 from omdiscd.admin.interfaces import GuestHere, MigrationControl
 from omdiscd.balancing.advice import Advice
+from omdiscd.balancing.facts import ProcessFactsOfHere
 from omdiscd.cluster.node import ThisNode
 from omdiscd.io.peer_server import PeerCaller, PeerRegistry
 from omdiscd.migration.attempt import Attempt
@@ -33,7 +33,10 @@ FIRST_REST_S = 30.0
 class GuestWorkers:
     """Both ends of the peer verb `spread-workers`.  One per daemon."""
 
-    def __init__(self, core: BalancerCore, node: ThisNode, migration: MigrationControl, advice: Advice) -> None:
+    def __init__(
+        self, core: BalancerCore, node: ThisNode, migration: MigrationControl, advice: Advice, facts: ProcessFactsOfHere
+    ) -> None:
+        self._facts = facts
         self._core = core
         self._node = node
         self._migration = migration
@@ -43,7 +46,7 @@ class GuestWorkers:
         self._sent_by_balancer: set[int] = set()
 
     def note_move(self, attempt: Attempt) -> None:
-        """Remember what the balancer has sent away.  Such a process may have forked between decision and freeze."""
+        """Remember what the balancer has sent away.  A tree that its user has moved stays together."""
         if attempt.error:
             return
         if attempt.by != "balancer":
@@ -72,12 +75,12 @@ class GuestWorkers:
     def _reason(self, guest: GuestHere, now: float) -> str:
         if guest.hints.locked or now < self._rests.get(guest.pid, (0.0, 0.0))[0]:
             return ""
-        try:
-            tracked = [self._core.processes.tracked.get(pid) for pid in descendants(guest.pid)]
-        except ProcessVanished:
+        tracked = self._core.processes.subtree(guest.pid)[1:]
+        tree = [facts for one in tracked if (facts := one.facts(now)) is not None]
+        if len(tree) < 2:
             return ""
-        tree = [facts for one in tracked if one is not None and (facts := one.facts(now)) is not None]
-        return reason_to_return(self._core.view(now, also=guest.home), guest.home, tree) if len(tree) > 1 else ""
+        view = self._core.view(now, also=guest.home)
+        return reason_to_return(view, guest.home, tree, self._facts.forest.subtrees().values())
 
     async def _ask_home(self, guest: GuestHere, why: str) -> None:
         failure = ""

@@ -138,6 +138,8 @@ class Orders:
             if is_guest:
                 report = dict(await self._migration.send_guest(pid, command.node, hints))
             else:
+                for member in command.descendants:
+                    await self._migration.holds.resume(member)
                 report = dict(await self._migration.move(pid, command.node, note_progress, hints))
         except (MosixError, OSError, TimeoutError) as error:
             reason = str(error) or type(error).__name__

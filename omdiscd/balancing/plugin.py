@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -131,7 +132,7 @@ class Balancing:
         self._orders = Orders(node, migration, self._facts, advice, self._feed)
         self._orders.tick_soon = self._tick_wanted.set
         self._away = AwayWatch(migration, self._orders.shim_time.cpu_s_of)
-        self._guest_workers = GuestWorkers(self.core, node, migration, advice)
+        self._guest_workers = GuestWorkers(self.core, node, migration, advice, self._facts)
         self._memory = MemoryWatch(self.core, self._capacity, self._try_tick)
         self.reservations = Reservations(self.core, self._capacity, node, migration)
         migration.take_advice_of(advice)
@@ -244,7 +245,7 @@ class Balancing:
     def why_stays(self, pid: int, *, with_survey: bool) -> Reason:
         """The reason that `explain` gives for a local process now, with its advice; empty if the process is to move."""
         now = time.monotonic()
-        obstacles, advice = self._facts.obstacles(pid, now) if with_survey else ([], "")
+        obstacles, advice = self._facts.obstacles(self.core.processes.root_of(pid), now) if with_survey else ([], "")
         first = as_reason(obstacles[0] if obstacles else self._why_off() or self.core.explain(pid, None, now).reason)
         words = "; ".join(obstacles) or first.removeprefix("cannot move: ")
         return Reason(words, first.code, first.details, advice=advice or first.advice)
@@ -323,9 +324,11 @@ class Balancing:
         self._report_arrivals()
         core = self.core
         is_running_out = self._memory.is_running_out or bool(core.pauses)
-        processes = self._facts.sample(
-            now, core.node, core.members, core.runs.is_too_short, is_running_out=is_running_out
+        share = math.inf if is_running_out else core.largest_share()
+        samples = self._facts.sample(
+            now, core.node, core.members, core.runs.is_too_short, is_running_out=is_running_out, largest_share=share
         )
+        processes = [sample for sample in samples if not sample.is_idle]
         total, used = self._memory.look(time.monotonic())
         self._last_start_at = max([self._last_start_at, *(now - one.age_s for one in processes if one.program)])
         self._delivery.observe(processes, settings.cpus, now)
@@ -336,7 +339,7 @@ class Balancing:
         is_short = self._delivery.is_short
         guests = self._lending.measure_guests(core.processes, now)
         tick = Tick(
-            tuple(processes),
+            tuple(samples),
             total,
             used,
             away,
@@ -351,7 +354,7 @@ class Balancing:
             self._settings_changed()
         for listener in self._sample_listeners:
             listener(processes, now)
-        jobs = [sample.pid for sample in processes if sample.program or sample.home != core.node]
+        jobs = [sample.pid for sample in processes if sample.program or self._facts.is_guest(sample.pid)]
         self._exits.watch([*core.departures.pids(), *(sample.pid for sample in away), *jobs])
 
     def _settings_changed(self) -> None:

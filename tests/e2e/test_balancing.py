@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -11,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from balancer.facts import MoveTo
+from balancer.returns import LEAST_WINDOW_S, START_CPU_S
 from balancer.ring import load_dump
 from balancer.simulate.main import main as omsim
+from bench import shapes_job
 from migrated.wire.request_socket import send_request
 from migrated.wire.requests import ShimStatus, StatusRequest
 from omlab.cluster import Cluster
@@ -21,6 +24,7 @@ from omlab.process import NodeProcess
 from omprotocol.control import request
 from omprotocol.paths import Paths
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.clusters import ask as ask_daemon
 from tests.support.clusters import own_cluster
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse, pytest.mark.timeout(300)]
@@ -132,9 +136,47 @@ def test_workers_that_the_balancer_has_moved_with_their_parent_spread(small: Clu
         assert (ask(pool, "end"), pool.wait()) == ("", 0)
 
 
+@pytest.mark.parametrize(
+    ("shape", "members"),
+    [
+        ("pipeline", 3),
+        pytest.param("loader-child", 2, marks=pytest.mark.slow),
+        pytest.param("idle-child", 2, marks=pytest.mark.slow),
+        pytest.param("compressing-child", 3, marks=pytest.mark.slow),
+    ],
+)
+def test_one_of_two_jobs_with_children_moves_once_and_as_a_whole(small: Cluster, shape: str, members: int) -> None:
+    home = small.nodes[1]
+    shutil.copy(shapes_job.__file__, home.path_of("/tmp"))
+    command = ["timeout", "280", PYTHON, "shapes_job.py", shape, "10000"]
+
+    def moves() -> list[dict[str, int]]:
+        return list(ask_daemon(home, "moves")["nodes"]["1"]["moves"])
+
+    def has_been_judged() -> bool:
+        """By then, home has compared the job's speed, and the host has looked for workers to spread."""
+        (move,) = moves()
+        status = _status(home, move["pid"])
+        cpu_s = status.cpu_s + sum(cpu_s for cpu_s, _ in status.member_uses.values())
+        return cpu_s > START_CPU_S and move["age_s"] > 3 * LEAST_WINDOW_S
+
+    with ExitStack() as ends:
+        for _ in range(2):
+            job = ends.enter_context(closing(home.popen(command, user="om", directory="/tmp")))
+            ends.callback(job.kill)
+        home.wait_for(lambda: bool(moves()), "a move", SPREAD_S)
+        home.wait_for(has_been_judged, "some work on the host", SPREAD_S)
+        (move,) = moves()
+        assert (move["to_node"], 1 + len(_status(home, move["pid"]).members)) == (2, members)
+
+
 def _reported_descendants(home: Node, root: NodeProcess) -> set[int]:
-    work_dir = home.path_of(f"/run/openmosix/away/{root.pid}")
+    return set(_status(home, root.pid).member_uses)
+
+
+def _status(home: Node, pid: int) -> ShimStatus:
+    work_dir = home.path_of(f"/run/openmosix/away/{pid}")
     answer = asyncio.run(send_request(work_dir, StatusRequest(), ShimStatus))
     assert answer is not None
     assert answer.result is not None
-    return set(answer.result.member_uses)
+    return answer.result

@@ -20,6 +20,20 @@ def test_no_batch_is_slowed(name: str, move_cost_s: float) -> None:
     assert speedup(BATCHES[name](1), 1, move_cost_s).balanced >= 0.97
 
 
+@pytest.mark.parametrize("nodes", [2, 4])
+@pytest.mark.parametrize("name", ["idle-child", "two-stages"])
+def test_jobs_with_children_move_once_and_as_a_whole(name: str, nodes: int) -> None:
+    found = speedup(BATCHES[name](1), 1, 0.07, nodes)
+    assert found.moves == 4 - 4 // nodes
+    assert found.balanced >= 0.8 * found.limit
+
+
+@pytest.mark.parametrize(("bytes_per_s", "moves"), [(1e6, 1), (20e6, 1), (100e6, 0)])
+def test_a_stage_of_the_only_pipeline_leaves_if_that_pays(bytes_per_s: float, moves: int) -> None:
+    found = speedup(BATCHES["two-stages"](1)._replace(sizes_s=(20.0, 20.0), io_bytes_per_s=bytes_per_s), 1, 0.07)
+    assert (found.moves, found.balanced > 1.3) == (moves, bool(moves))
+
+
 def test_omsim_prints_every_batch_and_refuses_bad_numbers(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["batches", "--seeds", "1"]) == 0
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()[1:]] == list(BATCHES)

@@ -1,6 +1,7 @@
 """Finds the busy processes of this machine and their CPU time, by a cheap scan of /proc once a second.
 
 New processes are read at once, idle ones on every fourth scan, long-idle ones on every sixteenth, kernel threads never.
+An idle process is read on every scan if it or its parent was busy lately, as a worker before its first task.
 CPU time covers all threads; run delay comes from schedstat. Read-only, and never waits. Source of the fields:
 proc_pid_stat(5), Documentation/scheduler/sched-stats.rst.
 """
@@ -8,7 +9,8 @@ proc_pid_stat(5), Documentation/scheduler/sched-stats.rst.
 from __future__ import annotations
 
 import os
-from collections.abc import Container
+import time
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
 
 from migrated.linux.procfs import read_proc
@@ -18,6 +20,9 @@ from omdiscd.balancing.sampling.traffic import Traffic, traffic_of, uncounted_s
 _IDLE_EVERY = 4
 _ASLEEP_EVERY = 16
 _ASLEEP_AFTER = 4  # consecutive idle samples
+_LATELY_S, _LATELY_MAX = 20.0, 256
+_DEMAND_HALF_LIFE_S = 1.0
+_FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC
 _KERNEL_PARENT = 2
 _MAX_THREADS_READ = 64
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -51,6 +56,15 @@ class Seen:
     uncounted_s: float = 0.0
     active_at: float = 0.0
     system_s: float = 0.0
+    demand: float = 1.0
+    """The processors that it has used or waited for in the last seconds."""
+    inherited_bytes: int = 0
+    """An estimate of the part of `rss_bytes` that it has shared with its parent since its fork."""
+
+    @property
+    def key(self) -> tuple[int, int, str]:
+        """Changes if the PID is reused, and with most execs."""
+        return self.pid, self.start_ticks, self.command
 
 
 class Sampler:
@@ -61,6 +75,11 @@ class Sampler:
         self._kernel: set[int] = set()
         self._scan_count = 0
 
+    @property
+    def processes(self) -> Mapping[int, Seen]:
+        """The last sample of every process, busy or not, by PID."""
+        return self._seen
+
     def sweep(self, now: float, always: Container[int] = ()) -> list[Seen]:
         """Return the processes that ran or were runnable since their last sample, plus those in `always`, by PID."""
         self._scan_count += 1
@@ -69,9 +88,12 @@ class Sampler:
         self._kernel &= pids
         for pid in self._seen.keys() - pids:
             del self._seen[pid]
-        for pid in pids - self._kernel:
+        lately = {pid for pid, one in self._seen.items() if one.active_at and now - one.active_at < _LATELY_S} - {1}
+        watched = [pid for pid, one in self._seen.items() if not one.busy and (pid in lately or one.parent in lately)]
+        due = set(watched[-_LATELY_MAX:])
+        for pid in sorted(pids - self._kernel):
             before = self._seen.get(pid)
-            if before is not None and not before.busy:
+            if before is not None and not before.busy and pid not in due:
                 every = _ASLEEP_EVERY if before.idle_looks >= _ASLEEP_AFTER else _IDLE_EVERY
                 if (pid + self._scan_count) % every:
                     continue
@@ -121,6 +143,14 @@ class Sampler:
         traffic = before.traffic if before is not None else _NO_TRAFFIC
         traffic = traffic_of(pid, traffic) if busy else traffic
         rss_bytes, system_s = int(fields[21]) * _PAGE_BYTES, int(fields[12]) / _TICKS
+        parent = self._seen.get(int(fields[1])) if int(fields[6]) & _FORKED_WITHOUT_EXEC else None
+        untouched_bytes = max(0, rss_bytes - int(fields[7]) * _PAGE_BYTES)  # each page of its own took a fault
+        life_s = max(time.clock_gettime(time.CLOCK_BOOTTIME) - start_ticks / _TICKS, 1 / _TICKS)
+        if before is None:
+            demand = 1.0 if is_runnable else 0.0
+        else:
+            weight = min(1.0, max(elapsed_s / life_s, 1 - 0.5 ** (elapsed_s / _DEMAND_HALF_LIFE_S)))
+            demand = before.demand + weight * (used_s / max(elapsed_s, 0.01) - before.demand)
         self._seen[pid] = Seen(
             pid=pid,
             start_ticks=start_ticks,
@@ -141,6 +171,8 @@ class Sampler:
             uncounted_s=uncounted_s(system_s, traffic, int(fields[7]), rss_bytes),
             active_at=active_at,
             system_s=system_s,
+            demand=demand,
+            inherited_bytes=min(parent.rss_bytes, untouched_bytes) if parent is not None else 0,
         )
 
 

@@ -78,7 +78,13 @@ def test_a_compiler_moves_for_the_load_only_if_it_will_run_long(
 
 @pytest.mark.parametrize(
     ("rss_bytes", "cpu_s", "plain", "wide"),
-    [(150e6, 1.5, False, False), (150e6, 2.5, False, True), (150e6, 6.0, True, True), (20e6, 0.5, False, False)],
+    [
+        (150e6, 1.5, False, False),
+        (150e6, 2.5, False, True),
+        (600e6, 2.5, False, True),
+        (150e6, 6.0, True, True),
+        (20e6, 0.5, False, False),
+    ],
 )
 def test_a_large_worker_of_a_wide_job_moves_sooner(rss_bytes: float, cpu_s: float, plain: bool, wide: bool) -> None:
     def is_moved(is_wide: bool) -> bool:
@@ -86,6 +92,12 @@ def test_a_large_worker_of_a_wide_job_moves_sooner(rss_bytes: float, cpu_s: floa
         return isinstance(choose(view(*pair, peers=(peer(2),), steady_s=cpu_s), 1), MoveTo)
 
     assert (is_moved(False), is_moved(True)) == (plain, wide)
+
+
+@pytest.mark.parametrize(("cpu_s", "soon_bytes", "moves"), [(0.3, 200e6, False), (0.3, 0, True), (1.5, 200e6, True)])
+def test_a_large_program_stays_while_it_loads(cpu_s: float, soon_bytes: float, moves: bool) -> None:
+    crowd = (process(pid, cpu_s=cpu_s, rss_bytes=80e6, soon_bytes=soon_bytes) for pid in range(10, 14))
+    assert isinstance(choose(view(*crowd, peers=(peer(2),)), 1), MoveTo) == moves
 
 
 def test_a_lone_process_moves_to_a_faster_node() -> None:

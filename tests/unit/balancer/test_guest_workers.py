@@ -25,6 +25,12 @@ def test_workers_that_crowd_a_host_go_home_if_any_node_has_a_free_processor() ->
     assert "node 3 has a free one" in reason(peers=(replace(HOME, load=2.0), replace(HOME, node=3)))
 
 
+def test_processes_that_would_move_together_at_home_too_stay() -> None:
+    view, stages = View(HOST, (HOME,), (), MoveCost(), "ours", 2), [WORKER, replace(WORKER, pid=51)]
+    assert reason_to_return(view, HOME.node, stages, [[50], [51]])
+    assert not reason_to_return(view, HOME.node, stages, [[49, 50, 51]])
+
+
 @pytest.mark.parametrize(
     "change",
     [

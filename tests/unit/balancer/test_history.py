@@ -269,6 +269,14 @@ def test_a_slow_start_is_not_held_against_a_process(later_share: float, returns:
     assert age_s >= 30
 
 
+@pytest.mark.parametrize(("rss_bytes", "returns"), [(10e6, True), (350e6, False)])
+def test_a_large_process_gets_time_to_fetch_its_libraries(rss_bytes: float, returns: bool) -> None:
+    made = core(members=(2,))
+    tick(made, (large := jobs(1, 10.0, rss_bytes=rss_bytes)), 10.0)
+    made.returns.sent(made.processes.tracked[large[0].pid], 2, 0.1, 10.0)
+    assert bool(away_for(made, large[0].pid, 0.1, 0.0, 0.0, SHIM)) == returns
+
+
 def test_a_process_that_was_stopped_for_a_while_is_left_away() -> None:
     made, move = with_one_away()
     for now, cpu_s in ((13.0, 3.0), (16.0, 3.0), (19.0, 3.0), (22.0, 3.0), (25.0, 6.0)):

@@ -8,6 +8,7 @@ import itertools
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -24,10 +25,12 @@ from migrated.core.hints import Hints
 from omdiscd.admin.interfaces import GuestHere, MoveTarget, ProcessAway, Progress, Usage
 from omdiscd.admin.service import AdminService
 from omdiscd.balancing import facts as facts_module
+from omdiscd.balancing import surveys as surveys_module
 from omdiscd.balancing.away import MAX_ASKED, AwayWatch
 from omdiscd.balancing.bursts import Bursts
 from omdiscd.balancing.delivery import CpuDelivery
 from omdiscd.balancing.facts import REASONS_FOR_S, REFUSED_FOR_S, ProcessFactsOfHere
+from omdiscd.balancing.sampling.channels import ChannelWatch
 from omdiscd.balancing.sampling.sampler import Sampler, Seen, age_s, cpu_used_s, uptime_s
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of
 from omdiscd.core.admin_process import ProcessRules
@@ -178,10 +181,14 @@ JOB = Seen(50, 1, 1, 50, 40, 0, 1000, "job", 1, 3.0, 1.5, 4096, True, 0.0, traff
 def bench(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     migration, rules = Migration(), ProcessRules()
     sweep = [JOB]
-    sampler = SimpleNamespace(sweep=lambda now, always: list(sweep), command_of={1: "bash", 7: "om-guest"}.get)
+
+    def scan(_now: float, _always: object) -> list[Seen]:
+        sampler.processes = {one.pid: one for one in sweep}
+        return [one for one in sweep if one.busy]
+
+    sampler = SimpleNamespace(sweep=scan, command_of={1: "bash", 7: "om-guest"}.get)
     monkeypatch.setattr(facts_module, "Sampler", lambda: sampler)
     monkeypatch.setattr(facts_module, "control_group", lambda pid: "/")
-    monkeypatch.setattr(facts_module, "children", lambda pid: [])
     chosen = SimpleNamespace(rules=rules)
     administration = SimpleNamespace(processes=SimpleNamespace(rules=lambda pid: chosen.rules))
     facts = ProcessFactsOfHere(cast(AdminService, administration), migration)
@@ -251,17 +258,61 @@ def test_a_job_is_wide_by_its_environment(bench, environment):
     assert sample.is_wide == bool(environment)
 
 
-def test_a_job_may_move_as_soon_as_its_child_has_ended(bench, monkeypatch):
-    children = [51]
-    for name in "children", "children_or_empty":
-        monkeypatch.setattr(facts_module, name, lambda pid: children)
-    assert bench.facts.sample(0.0, 1, (2, 3))[0].vetoes == ("it has children, which move one by one",)
-    children.clear()
-    assert bench.facts.sample(0.25, 1, (2, 3))[0].vetoes == ()
+CHILD = dataclasses.replace(JOB, pid=51, parent=50)
+IDLE_CHILD = dataclasses.replace(CHILD, busy=False, demand=0.0, cpu_s=0.0)
+LAUNCHER = ("it has children, which move one by one",)
+
+
+def test_a_job_stays_exactly_while_it_has_a_busy_child(bench):
+    for now, children, vetoes in (0.0, [], ()), (0.25, [CHILD], LAUNCHER), (0.5, [], ()):
+        bench.sweep[1:] = children
+        assert bench.facts.sample(now, 1, (2, 3))[0].vetoes == vetoes
+
+
+def test_an_idle_child_goes_along_and_is_surveyed_with_its_parent(bench):
+    bench.sweep.append(IDLE_CHILD)
+    samples = bench.facts.sample(0.0, 1, (2, 3))
+    assert [(one.pid, one.root, one.is_idle, one.vetoes) for one in samples] == [(50, 0, False, ()), (51, 50, True, ())]
+    assert bench.migration.asked_reasons == [50]
+
+
+@pytest.mark.parametrize("cause", ["away", "locked", "exempt"])
+def test_a_child_that_must_stay_is_not_taken_along(bench, monkeypatch, cause):
+    bench.sweep.append(dataclasses.replace(IDLE_CHILD, command="mosmon" if cause == "exempt" else "cat"))
+    bench.migration.away_list = [ProcessAway(51, 2)] * (cause == "away")
+    monkeypatch.setattr(bench.facts, "_rules", lambda pid: ProcessRules(lock=(pid, cause) == (51, "locked")))
+    (sample,) = bench.facts.sample(0.0, 1, (2, 3))
+    assert [why.code for why in sample.vetoes] == ["with-children" if cause == "away" else "child-left-alone"]
+
+
+def test_a_guest_that_only_waits_is_one_subtree_with_its_descendants(bench):
+    bench.sweep[:] = [dataclasses.replace(JOB, busy=False, demand=0.0), CHILD, dataclasses.replace(CHILD, pid=52)]
+    bench.migration.guest_list = [GuestHere(50, 3, 9, 1000)]
+    bench.facts.new_guests()
+    found = {one.pid: (one.root, one.home, one.vetoes) for one in bench.facts.sample(0.0, 1, (2, 3))}
+    assert (found, bench.migration.asked_reasons) == ({50: (0, 3, ()), 51: (50, 3, ()), 52: (50, 3, ())}, [])
+
+
+def test_the_channels_of_a_process_are_found() -> None:
+    code = "import mmap; shared = mmap.mmap(-1, 4096); print(flush=True); input()"
+    near, far = socket.socketpair()
+    with (
+        near,
+        far,
+        subprocess.Popen(
+            [sys.executable, "-c", code], stdin=far, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        ) as job,
+    ):
+        assert job.stdout is not None
+        job.stdout.readline()
+        found = ChannelWatch().of([dataclasses.replace(JOB, pid=job.pid)], 0.0, 0.0)[job.pid]
+        near.send(b"\n")
+        read, *written = (os.fstat(one.fileno()).st_ino for one in (far, near, job.stdout))
+    assert (found.reads, found.writes, len(found.memory)) == ({read}, set(written), 1)
 
 
 def test_a_costly_survey_is_repeated_less_often(bench, monkeypatch):
-    monkeypatch.setattr(facts_module, "time", SimpleNamespace(thread_time=iter([0.0, 0.1, 0.1, 0.2]).__next__))
+    monkeypatch.setattr(surveys_module, "time", SimpleNamespace(thread_time=iter([0.0, 0.1, 0.1, 0.2]).__next__))
     surveys = []
     for now in 0.0, 19.0, 21.0:
         bench.facts.sample(now, 1, (2, 3))
@@ -337,13 +388,13 @@ def test_processes_away_are_asked_a_bounded_number_at_a_time() -> None:
 def test_children_that_were_forked_away_count_as_children() -> None:
     class WithWorkers(Migration):
         async def usage(self, pid: int) -> Usage:
-            return Usage(cpu_s=1.0, rss_bytes=1, has_children=pid == 1)
+            return Usage(cpu_s=1.0, rss_bytes=1, descendants={pid + 1: (2.0, 5)})
 
     migration = WithWorkers()
-    migration.away_list = [ProcessAway(1, 2), ProcessAway(3, 2)]
+    migration.away_list = [ProcessAway(1, 2), ProcessAway(3, 2, members=(4,))]
     watch = AwayWatch(migration)
     asyncio.run(watch.ask())
-    assert [sample.has_children for sample in watch.samples()] == [True, False]
+    assert [(one.has_children, one.cpu_s, one.rss_bytes) for one in watch.samples()] == [(True, 3, 6), (False, 3, 6)]
 
 
 def test_a_silent_or_moved_process_is_listed_with_unknown_usage() -> None:

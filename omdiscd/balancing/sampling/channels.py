@@ -1,0 +1,78 @@
+"""Finds the pipes, unix sockets and shared memory by which busy processes may be linked.  Read-only."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import re
+import stat
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from balancer.subtrees import OpenChannels
+from migrated.linux.procfs import read_proc
+from migrated.probe.maps import SEMAPHORE_PREFIX
+from migrated.probe.sockets.unix_diag import unix_sockets
+from omdiscd.balancing.sampling.sampler import Seen, age_s
+
+READ_PER_TICK: Final = 32
+SHORTEST_S, LONGEST_S = 1.0, 30.0
+"""Programs open most channels at their start.  So within these bounds, a reading holds until the age has doubled."""
+READING_SHARE: Final = 0.002
+"""Of a processor, for repeating the reading of one process."""
+_DESCRIPTORS_MAX: Final = 64
+_CHANNEL: Final = re.compile(r"(pipe|socket):\[(\d+)\]")
+_SHARED_WRITABLE: Final = re.compile(r" rw.s \w+ (\S+ \d+) +(.*)")
+
+
+class ChannelWatch:
+    """Keeps the latest reading of each process."""
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[int, int, str], tuple[float, OpenChannels]] = {}
+
+    def of(self, entries: Iterable[Seen], uptime: float, now: float) -> dict[int, OpenChannels]:
+        """The channels by PID, without the processes whose turn has not come yet."""
+        self._known = {key: known for key, known in self._known.items() if now < known[0] + LONGEST_S}
+        found, left, peers = {}, READ_PER_TICK, functools.cache(_socket_peers)
+        for entry in entries:
+            known = self._known.get(entry.key)
+            if left and (known is None or now >= known[0]):
+                began_s, left = time.thread_time(), left - 1
+                channels = _read(entry.pid, peers)
+                least_s = max(SHORTEST_S, (time.thread_time() - began_s) / READING_SHARE)
+                known = self._known[entry.key] = now + max(least_s, min(age_s(entry, uptime), LONGEST_S)), channels
+            if known is not None:
+                found[entry.pid] = known[1]
+        return found
+
+
+def _read(pid: int, peers: Callable[[], dict[int, int]]) -> OpenChannels:
+    """Touches none of the process's files, whose server might not answer."""
+    try:
+        numbers = os.listdir(f"/proc/{pid}/fd")[:_DESCRIPTORS_MAX]
+        shared = _SHARED_WRITABLE.findall(read_proc(pid, "maps").decode("latin-1"))
+    except OSError:  # it has ended
+        return OpenChannels()
+    reads, writes = set[int](), set[int]()
+    for path in (f"/proc/{pid}/fd/{number}" for number in numbers):
+        with contextlib.suppress(OSError):  # it was closed meanwhile
+            if (found := _CHANNEL.fullmatch(os.readlink(path))) is None:
+                continue
+            inode = int(found[2])
+            if found[1] == "pipe":  # the mode of the link is that of the descriptor
+                (writes if os.lstat(path).st_mode & stat.S_IWUSR else reads).add(inode)
+            elif peer := peers().get(inode):
+                reads.add(inode)
+                writes.add(peer)
+    memory = frozenset(file for file, name in shared if SEMAPHORE_PREFIX not in name)
+    return OpenChannels(frozenset(reads), frozenset(writes), memory)
+
+
+def _socket_peers() -> dict[int, int]:
+    try:
+        return {inode: one.peer for inode, one in unix_sockets().items()}
+    except OSError:  # without sock_diag, the survey keeps a process with sockets at home
+        return {}
