@@ -6,7 +6,8 @@ or cannot stay away rests for a while.
 
 All children of a placed job run on its host.  So a program that runs several busy processes at once starts at home,
 where each of them can be placed.  So does a launcher, which mostly waits for a child that can be placed by itself: what
-the launcher does, such as taking a lock, then cannot bring the child home.
+the launcher does, such as taking a lock, then cannot bring the child home.  A stage of a pipeline that passes much
+data starts at home too, where the balancer can move the pipeline as a whole.
 
 A rest doubles each time.  It ends when the program's file or script has changed, and is not stored.  Runs of a compiler
 are of one kind if they have the same options -c, -S, -E, -f..., -m... and --..., and each kind rests by itself.  While
@@ -62,6 +63,7 @@ class BusyJob(msgspec.Struct, frozen=True):
     """A process that wants a processor.  `parents_program` is None if it cannot be read.
 
     `launchers`: the programs of its nearest ancestors, as far as those have done little but wait for it.
+    `is_streaming`: see `balancer.subtrees.Forest.is_streaming`.
     """
 
     uid: int
@@ -70,6 +72,7 @@ class BusyJob(msgspec.Struct, frozen=True):
     parent: int
     parents_program: Executable | None = None
     launchers: tuple[Executable, ...] = ()
+    is_streaming: bool = False
 
 
 class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -129,11 +132,14 @@ class Lifetimes:
             if parent is not None and parent.profile.is_driver:
                 program = program if self.rest_of(job.uid, parent, now) else parent
             elif parent is not None and children[job.parent] > 1:
-                self._rest_for_children(job.uid, parent, StartsHere.PARALLEL(), now)
+                self._rest_while_seen(job.uid, parent, StartsHere.PARALLEL(), now)
+            if job.is_streaming and not program.profile.is_worth_placing:
+                self._programs.pop(program, None)
+                self._rest_while_seen(job.uid, program, StartsHere.STREAMING(), now)
             if program.learned_as in self._programs and not self.rest_of(job.uid, program, now):
                 for launcher in job.launchers:
                     if launcher in self._programs and launcher != program and not launcher.profile.is_driver:
-                        self._rest_for_children(job.uid, launcher, StartsHere.LAUNCHER(), now)
+                        self._rest_while_seen(job.uid, launcher, StartsHere.LAUNCHER(), now)
             used[job.uid, program].append(job.cpu_s)
         new = []
         for (uid, program), times in used.items():
@@ -151,7 +157,7 @@ class Lifetimes:
             self._use(program)
         return new
 
-    def _rest_for_children(self, uid: int, program: Executable, why: str, now: float) -> None:
+    def _rest_while_seen(self, uid: int, program: Executable, why: str, now: float) -> None:
         """The rest ends a minute after the program was last seen so, unless it has a longer one."""
         rest = self.rest_of(uid, program, now)
         if rest is None or rest.until < now + FIRST_REST_S:
@@ -211,7 +217,10 @@ def _verdict(runs: list[PlacedRun]) -> str:
         return StartsHere.SLOW_RUNS() if is_crawling and not last.program.profile.is_worth_placing else ""
     if cpu_s < SHORTEST_S * ends["ended"]:
         return StartsHere.BRIEF_RUNS(cpu_ms=round(1000 * cpu_s / ends["ended"]))
-    return StartsHere.SLOW_RUNS() if cpu_s < SLOWEST * home_cpu_s else ""
+    if last.program.profile.is_worth_placing:  # its first runs have filled the caches of the hosts
+        runs = runs[_WINDOW // 2 :] if len(runs) == _WINDOW else []
+    is_slow = sum(run.cpu_s for run in runs) < SLOWEST * sum(run.home_cpu_s for run in runs)
+    return StartsHere.SLOW_RUNS() if is_slow else ""
 
 
 def _trim(table: dict[_Key, _Value], limit: int) -> None:

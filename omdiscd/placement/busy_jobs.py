@@ -10,7 +10,7 @@ from balancer.starts.lifetimes import BusyJob, Executable
 from migrated.probe.status import ProcessVanished, parent_of, stat_fields
 from omdiscd.balancing.sampling.traffic import Traffic, traffic_of
 from omdiscd.io.program_keys import arguments_of, options_checksum, script_checksum, script_of
-from omprotocol.known_programs import profile_of
+from omprotocol.known_programs import SHELLS, profile_of
 
 PATH_BYTES_MAX: Final = 255
 """So that all programs and rests fit into one message to the catcher."""
@@ -32,7 +32,19 @@ def executable_of(pid: int, path: str = "") -> Executable:
     profile = profile_of(path)
     if profile.has_compiler_arguments:
         return Executable(path, options_checksum(arguments_of(pid)))
-    return Executable(path, script_checksum(path, arguments_of(pid)) if profile.is_interpreter else 0)
+    if not profile.is_interpreter:
+        return Executable(path)
+    # That a script gains away by itself says nothing about its runs in a pipeline.
+    return Executable(path, script_checksum(path, arguments_of(pid)) + _is_stage(pid))
+
+
+def _is_stage(pid: int) -> bool:
+    """Whether a shell has given the process a new pipe as its input or output."""
+    with contextlib.suppress(OSError, ProcessVanished):  # one has ended, or has closed that descriptor
+        if os.path.basename(os.readlink(f"/proc/{(parent := parent_of(pid))}/exe")) in SHELLS:
+            own, shells = ({os.readlink(f"/proc/{one}/fd/{fd}") for fd in (0, 1)} for one in (pid, parent))
+            return any(name.startswith("pipe:") for name in own - shells)
+    return False
 
 
 def source_of(pid: int) -> str:
@@ -53,7 +65,7 @@ def own_and_parents_file(pid: int) -> tuple[str, ...]:
     return tuple(dict.fromkeys(paths))
 
 
-def busy_job(pid: int, cpu_s: float) -> BusyJob | None:
+def busy_job(pid: int, cpu_s: float, *, is_streaming: bool = False) -> BusyJob | None:
     """None for a process that has ended, or is only a fork.  A script's fork, such as a subshell, counts as its run.
 
     Also None for one that works much in the kernel, unless its program is known to be worth placing.
@@ -65,9 +77,11 @@ def busy_job(pid: int, cpu_s: float) -> BusyJob | None:
         is_computing &= sum(traffic_of(pid, Traffic()).counters[2:]) <= CALLS_AT_START + CALLS_PER_CPU_S * cpu_s
         program = executable_of(pid)
         is_run = program.variant or not int(stat[_FLAGS]) & FORKED_WITHOUT_EXEC
-        if (is_computing or program.profile.is_worth_placing) and is_run and fits_message(program):
+        if (is_computing or is_streaming or program.profile.is_worth_placing) and is_run and fits_message(program):
             uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[_PARENT])
-            return BusyJob(uid, program, cpu_s, parent, _parents_program(parent), _launchers(parent, cpu_s))
+            return BusyJob(
+                uid, program, cpu_s, parent, _parents_program(parent), _launchers(parent, cpu_s), is_streaming
+            )
     return None
 
 

@@ -214,7 +214,7 @@ class PlacementService:
 
     def _learn(self, samples: list[ProcessSample], now: float) -> None:
         known = self._lifetimes.programs
-        jobs = {one.pid: job for one in samples if (job := busy_job(one.pid, one.cpu_s))}
+        jobs = {one.pid: job for one in samples if (job := busy_job(one.pid, one.cpu_s, is_streaming=one.is_streaming))}
         for program in self._lifetimes.observe(jobs.values(), now):
             log.info("placement.learned", extra={"program": program.path})
         if set(self._lifetimes.programs) != set(known) or now - self._files_at > FILES_VALID_S:

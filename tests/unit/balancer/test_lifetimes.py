@@ -114,7 +114,7 @@ def test_a_compiler_is_learned_from_its_first_run() -> None:
     ("run", "times", "words"),
     [
         (PlacedRun(1000, GCC, "ended", cpu_s=0.002), 8, "only 2 ms"),
-        (PlacedRun(1000, GCC, "ended", cpu_s=0.1, home_cpu_s=0.5), 8, "wait more"),
+        (PlacedRun(1000, GCC, "ended", cpu_s=0.1, home_cpu_s=0.5), 32, "wait more"),
         (PlacedRun(1000, GCC, "refused", "it is native"), 8, "it is native"),
         (PlacedRun(1000, GCC, "recalled", "it called mount"), 1, "it called mount"),
     ],
@@ -136,7 +136,18 @@ def test_slow_runs_are_forgiven_if_home_gets_as_little() -> None:
     lifetimes = Lifetimes([GCC])
     for _ in range(4):
         lifetimes.observe_delivery(cpu_s=1, delay_s=9, share=0.5)
-    assert not any(lifetimes.note(PlacedRun(1000, GCC, "ended", cpu_s=0.1, home_cpu_s=0.5), 0) for _ in range(20))
+    assert not any(lifetimes.note(PlacedRun(1000, GCC, "ended", cpu_s=0.1, home_cpu_s=0.5), 0) for _ in range(40))
+
+
+def test_a_compiler_is_not_judged_by_the_runs_that_fill_the_caches() -> None:
+    lifetimes, cold = Lifetimes([GCC]), PlacedRun(1000, GCC, "ended", cpu_s=0.05, home_cpu_s=2.0)
+    assert not any(lifetimes.note(run, 0) for run in [*[cold] * 12, *[GOOD] * 40])
+
+
+def test_a_stage_that_passes_much_data_is_no_longer_placed() -> None:
+    lifetimes = Lifetimes([SCRIPT])
+    assert lifetimes.observe([BusyJob(1000, SCRIPT, 1.0, parent, is_streaming=True) for parent in (10, 11)], 0) == []
+    assert lifetimes.observe(runs_of(SCRIPT, 10, 10), 1) == lifetimes.programs == []
 
 
 def test_a_rare_recall_or_short_run_is_forgiven() -> None:
