@@ -11,6 +11,7 @@ from omlab.cluster import Cluster
 from omlab.node import Node
 from omlab.process import NodeProcess
 from tests.e2e.conftest import PYTHON, ask, migrate, start
+from tests.support.local_guests import bring_home_as_local_guest
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
 MEMORY_BYTES, TASKS, QUOTA_US = 100 << 20, 12, 70_000
@@ -99,7 +100,10 @@ def test_limits_hold_away_after_migrating_on_and_as_a_local_guest(
         assert ask(process, "threads") == str(TASKS - 1)
         score = ask(process, "score")
         for number in (2, 3, 1):
-            migrate(home, process, number, "om")
+            if number == 1:
+                bring_home_as_local_guest(home, process.pid)
+            else:
+                migrate(home, process, number, "om")
             if number == 2:
                 assert ask(process, "child") == "started"
             cluster.nodes[number].wait_for(lambda: ask(process, "threads") == str(TASKS - 2), "the limit on tasks")
