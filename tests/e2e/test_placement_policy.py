@@ -43,7 +43,7 @@ def pair(run_label: str) -> Iterator[Cluster]:
     cores = [str(min(os.sched_getaffinity(0))), str(max(os.sched_getaffinity(0)))]
     with own_cluster(2, f"{run_label}-policy", start_daemon=False, cores=cores, real_time=True) as cluster:
         node = cluster.nodes[1]
-        configure(node, PATIENT)
+        configure(node, f'{PATIENT}[balancing]\nexclude_programs = ["excluded"]\n')
         node.path_of(PROGRAMS).parent.mkdir(parents=True, exist_ok=True)
         node.path_of(PROGRAMS).write_text('{"version": 1, "programs": []}')
         node.run(["cp", "/usr/bin/awk", "/tmp/awk"])
@@ -61,10 +61,10 @@ def stored_programs(home: Node) -> list[str]:
     return [path for path, _ in json.loads(home.path_of(PROGRAMS).read_text())["programs"]]
 
 
-def placed_by(home: Node, *wrapper: str) -> int:
+def placed_by(home: Node, *wrapper: str, user: str | None = "om") -> int:
     """Run the batch, and count the programs that were placed."""
     before = ask(home, "balancing.decisions")["placed"]
-    done = home.run([*wrapper, "sh", "-c", f"{BATCH}; sleep 0.3"], user="om")  # the catcher reports in batches
+    done = home.run([*wrapper, "sh", "-c", f"{BATCH}; sleep 0.3"], user=user)  # the catcher reports in batches
     assert done.stdout == OUTPUT
     return int(ask(home, "balancing.decisions")["placed"] - before)
 
@@ -89,6 +89,39 @@ def test_a_program_is_learned_placed_by_the_rules_and_remembered(home: Node) -> 
     home.start_daemon()
     home.wait_for(lambda: placed_by(home), "a placed program after the restart", timeout_s=120)
     assert home.log().count("placement.learned") == 1
+
+
+@pytest.fixture
+def service(home: Node) -> list[str]:
+    """The command prefix that runs a user's command in the cgroup of a system service."""
+    top = next(top for top in ("/sys/fs/cgroup/systemd", "/sys/fs/cgroup") if home.path_of(top).exists())
+    home.path_of(group := f"{top}/system.slice/runner.service").mkdir(parents=True, exist_ok=True)
+    return ["sh", "-c", f'echo $$ >{group}/cgroup.procs; exec setpriv --reuid om --regid om --init-groups "$@"', "sh"]
+
+
+def test_programs_of_a_service_are_placed_only_below_mosrun(home: Node, service: list[str]) -> None:
+    home.wait_for(lambda: placed_by(home, *service, "mosrun", "-l", "env", "-i", user=None), "a placed program", 120)
+    assert placed_by(home, *service, user=None) == 0
+    wide = home.run([*service, "mosrun", "--wide", "mosctl", "--json", "nproc"])
+    assert (json.loads(wide.stdout)["data"]["hosts"], wide.stderr) == ([2], "")
+
+
+@pytest.mark.parametrize(
+    ("option", "name", "why"),
+    [("-l", "job", ""), ("-c", "job", "a system service"), ("-l", "excluded", "exclude_programs")],
+)
+def test_the_balancer_takes_only_unlocking_as_consent(
+    home: Node, service: list[str], option: str, name: str, why: str
+) -> None:
+    child = f"printf {name} >/proc/self/comm; echo $$; read line"
+    with home.popen(
+        [*service, "mosrun", option, "sh", "-c", 'sh -c "$0"; true', child], stdin=PIPE, stdout=PIPE
+    ) as job:
+        pid = int(job.stdout.readline())
+        ask(home, "process.set", pid=pid, set={"lock": 0})  # by another process, which is no consent
+        text = " ".join(ask(home, "explain", pid=pid)["text"])
+    assert why in text
+    assert ("leaves it alone" in text) == bool(why)
 
 
 def test_mosrun_places_an_unknown_program_and_moves_it_when_it_forks(home: Node) -> None:
