@@ -28,6 +28,8 @@ PAIRS: dict[str, tuple[Spec, ...]] = {
     "12+12": (Spec(12), Spec(12)),
     "12+13": (Spec(12), Spec(13)),
     "13+13": (Spec(13), Spec(13)),
+    # Node 1 guards /proc/PID/mem as Linux 7.1 does by default. The kernels and the register layouts differ.
+    "ptrace": (Spec(13, cmdline="proc_mem.force_override=ptrace"), Spec(12, cpu="EPYC-Milan")),
     # AVX2, BMI2 and FMA against AVX alone, with the same XSAVE layout. Node 2 also lacks IPv6, which saves a boot.
     "haswell+ivybridge": (Spec(cpu="Haswell-noTSX"), Spec(cpu="IvyBridge", cmdline="ipv6.disable=1")),
     # No XSAVE against XSAVE.

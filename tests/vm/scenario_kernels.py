@@ -1,6 +1,7 @@
 """Stock kernels: conformance rows on 6.1, and what takes a fallback on 6.1 or 6.12 (docs/admin/requirements.md)."""
 
 import functools
+import re
 import shlex
 from collections.abc import Sequence
 
@@ -13,6 +14,7 @@ from tests.conformance.protocol import HOME_DIRECTORY, Verdict
 from tests.conformance.rows import Row, all_rows, build
 from tests.vm.cache import CHECKOUT
 from tests.vm.debian import tree
+from tests.vm.job import Job
 from tests.vm.machine import WORKER, Machine
 from tests.vm.pair import Pair, on
 from tests.vm.waiting import PATIENCE_S
@@ -114,3 +116,53 @@ def test_memory_is_copied_while_it_runs_by_either_kind_of_tracking(pair: Pair) -
         job.assert_no_line_lost()
 
     pair.both_ways(round_trip)
+
+
+@pytest.fixture
+def strict(pair: Pair) -> Machine:
+    """The machine whose kernel refuses a write to a read-only page.  The byte is padding in the shell's ELF header."""
+    one, two = pair
+    write = "dd if=/dev/zero of=/proc/$$/mem bs=1 count=1 conv=notrunc seek=$((0x$(head -c12 /proc/$$/maps) + 9)); true"
+    assert "Input/output error" in one.run(write).output
+    assert "1+0 records out" in two.run(write).output
+    return one
+
+
+def start_protected(home: Machine, mib: int) -> Job:
+    job = home.start(f"python3 /mnt/tests/e2e/programs/protected_pages.py {mib} < <(while echo; do sleep 5; done)")
+    job.wait_for_line("intact")
+    return job
+
+
+@on("ptrace")
+@pytest.mark.usefixtures("strict")
+def test_protected_pages_move_and_return_by_the_page_stream(pair: Pair) -> None:
+    def round_trip(home: Machine, host: Machine) -> None:
+        job = start_protected(home, 40)
+        for destination in (host.number, "home"):
+            assert "pre-copy: " in job.migrate(destination)
+            job.goes_on()
+        assert set(job.lines) == {"ready", "intact"}
+        journal = home.root("journalctl -b -o cat")
+        assert "no_page_stream" not in journal
+        assert "behind_the_deputy" not in journal
+
+    pair.both_ways(round_trip)
+
+
+@on("ptrace")
+@pytest.mark.usefixtures("strict")
+@pytest.mark.parametrize("title", ["vdso/differs", "terminals/leaders_children"])
+def test_code_is_patched_where_only_a_tracer_may(pair: Pair, title: str) -> None:
+    assert_in_place_both_ways(pair, [title])
+
+
+@on("ptrace")
+def test_a_checkpoint_with_protected_pages_restarts(strict: Machine) -> None:
+    job = start_protected(strict, 0)
+    strict.user(f"migrate {job.pid} checkpoint protected.ckpt; kill {job.pid}")
+    job.wait()
+    restart = "echo | mosrun --restart protected.ckpt --force --new-input || echo $?; rm protected.ckpt"
+    assert strict.user(restart).splitlines()[-2:] == ["intact", "7"]
+    report = strict.run("mosctl doctor", user=strict.owner, timeout=3 * PATIENCE_S).output
+    assert {"checkpoint", "move", "placement"} <= set(re.findall(r"^  ok +(\S+)", report, re.MULTILINE)), report
