@@ -134,7 +134,7 @@ _ROWS: Final = (
     _interpreters("perl", b"-I"),
     _interpreters("ruby", b"-I", b"-r"),
     _interpreters("php", b"-c", b"-d"),
-    _interpreters("node", b"-r", b"--require", b"--import"),
+    _interpreters("node", b"-r", b"--require", b"--import", b"-C", b"--conditions"),
     _interpreters("julia", b"-t", b"--threads", b"-p", b"--procs", b"-J"),
     _interpreters(
         "java", b"-cp", b"-classpath", b"--class-path", b"-p", b"--module-path", b"--add-opens", b"--add-modules"
