@@ -85,6 +85,13 @@ def test_a_save_waits_for_a_worker_that_is_leaving(desk: Desk) -> None:
     assert (job.wait(), desk.output()) == (7, ALL_LINES)
 
 
+def test_a_job_is_saved_although_its_children_end_during_each_survey(desk: Desk) -> None:
+    loop = "until [ -e go-20 ]; do sleep 0.0$i; done"
+    job = desk.start("sh", "-c", f"for i in $(seq 20 4 80); do {loop} & done; echo waiting 20; wait; exit 7")
+    desk.end(job)
+    assert "it ended with the checkpoint" in desk.run("mosrun", "--inspect", "saved").stdout
+
+
 def test_a_large_database_is_set_back_without_its_later_journal(desk: Desk) -> None:
     job = desk.start(*JOB, "large_database")
     warning = desk.run("env", LOW_LIMIT, "migrate", str(job.pid), "checkpoint", "saved").stderr

@@ -43,6 +43,7 @@ _DYING_S: Final = scaled(600.0)
 """A killed job leaves its freezer only when it has freed its memory."""
 _SO_SNDBUFFORCE, _BUFFER_BYTES = 32, 8 << 20
 """On a busy node each turn between the shim and the writer costs a wait for the processor."""
+_GONE: Final = ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError
 _SIGNALS: Final = {"stop": signal.SIGSTOP, "exit": signal.SIGKILL}
 
 
@@ -101,12 +102,13 @@ async def _attempt(
     async with contextlib.AsyncExitStack() as held:
         held.callback(_settle, home)
         try:
-            _examine(home, request, user)
+            with contextlib.suppress(*_GONE):  # short-lived children may end during every survey of a running tree
+                _examine(home, request, user)
             freezer = await held.enter_async_context(temporary_freezer(home))
             tree, captured = await _capture(home, request, user, freezer)
         except CannotMove as error:
             raise _NotYet(listed(error.reasons)) from None
-        except (Unsavable, ProcessGone, ProcessVanished, FileNotFoundError, ProcessLookupError) as error:
+        except (Unsavable, *_GONE) as error:
             raise _NotYet(str(error).rstrip(".")) from None
         held.callback(captured.close)
         await home.at("home-saving")
