@@ -17,6 +17,7 @@ from moscmd.node_argument import FORMS, node_number
 from moscmd.node_argument import MAX_NODE as MAX_NODE
 from moscmd.progress_line import MB as MB
 from moscmd.progress_line import ProgressDisplay
+from omprotocol.checkpoint_save import SaveKind
 from omprotocol.control import request
 from omprotocol.errors import EXIT_FAILED, EXIT_NO_DAEMON, EXIT_OK, MosixError
 from omprotocol.timeouts import scaled
@@ -27,7 +28,7 @@ SILENCE_S = scaled(600.0)
 """Timeout between two messages from the daemon, which has its own deadline for every step."""
 MAX_PID = 2**22
 USAGE = "Usage: migrate pid {OpenMosix-ID|home|balance}"
-AFTER_SAVE = {"checkpoint": "run", "chkstop": "stop", "chkexit": "exit"}
+AFTER_SAVE = {"checkpoint": SaveKind.RUN, "chkstop": SaveKind.STOP, "chkexit": SaveKind.EXIT}
 """MOSIX's words for a checkpoint, and what the job does afterwards."""
 
 

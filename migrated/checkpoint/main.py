@@ -51,7 +51,7 @@ def _carry_out(words: list[str]) -> dict[str, Any]:
         case ["make-way", path]:
             return {"renamed_to": make_way(path)}
         case ["save", pid, path, "check"]:
-            return check(int(pid), path)
+            return check(int(pid), path)._asdict()
         case ["save", pid, path, then]:
             return save(int(pid), path, msgspec.convert(then, AfterSave), lambda step: _print(progress=step))
         case ["inspect"]:

@@ -1,40 +1,41 @@
 """The saver: the user's process that protects a job of `mosrun --checkpoint`, or says why the job is not protected.
 
 It saves the job periodically, and checks it in between.  On SIGPWR and after a hangup it saves and ends the job.  It
-keeps the daemon's list of such jobs up to date, from which `omdiscd --save-jobs` knows whom to signal.
+keeps the daemon's list of such jobs up to date, from which `omdiscd --save-jobs` knows whom to signal.  This
+module has its processes, signals and requests, and `core/protection.py` its state.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
-import math
 import os
 import select
 import signal
 import time
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import asdict, dataclass, field, replace
 
-from moscmd.checkpoints.changes import JobChanges
+from moscmd.checkpoints.core.protection import JobProtection
 from moscmd.checkpoints.exit_status import wait_status
 from moscmd.checkpoints.hangup_watch import HangupWatch, signal_pipe
+from moscmd.checkpoints.look import look_at
 from moscmd.checkpoints.program import run_program, save
 from moscmd.checkpoints.tmpdir import remove_if_unused
 from moscmd.command import say_json
 from moscmd.placement_watch import warn
 from omprotocol.checkpoint_claim import CheckpointClaim
 from omprotocol.checkpoint_list import PROBLEM_MAX
+from omprotocol.checkpoint_save import SaveFindings, SaveKind
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 from omprotocol.known_programs import BATCH_JOB_VARIABLES
 from omprotocol.printable_text import printable
 
-_LOOK_S, _FIRST_RETRY_S = 10.0, 30.0
+_LOWEST_LIMIT_BYTES = 1 << 20
+"""Stands for the job's limit on copies until a check has reported that."""
 _COMMAND_MAX, _END_ATTEMPTS = 256, 3
 _KILLED_CHILD = 128
 """A shell exits with this plus the number of the signal that has killed its command."""
-_GETS_HANGUP = "it does not ignore SIGHUP, so closing this terminal would end it unsaved. Start it with setsid."
 
 
 @dataclass
@@ -56,7 +57,7 @@ def start_saver(job: ProtectedJob, pidfd: int, claim: CheckpointClaim) -> None:
     The saver is not a child of the job, keeps only standard error open, and exits with the job.
     """
     saver, leads_session = _Saver(job, pidfd), os.getsid(0) == os.getpid()
-    saver.name_known_risks()
+    saver.examine_start()
     claim.assign(job.pid)
     is_after_nohup = signal.signal(signal.SIGHUP, signal.SIG_IGN) == signal.SIG_IGN
     wait_for_list, listed = os.pipe()
@@ -86,36 +87,48 @@ def forget(path: str) -> None:
         request("checkpoint.forget", {"path": os.path.realpath(path)})
 
 
+@dataclass
+class _ListEntry:
+    """The arguments of the verb `checkpoint.note`."""
+
+    pid: int
+    command: str
+    path: str
+    every_s: int
+    tmpdir: str
+    is_batch_job: bool
+    saved_s: float = 0.0
+    problem: str = ""
+    refusals: int = 0
+    is_hung_up: bool = False
+    logs: list[list[int]] = field(default_factory=list)
+
+
 class _Saver:
     def __init__(self, job: ProtectedJob, pidfd: int) -> None:
-        self._job, self._pidfd, self._changes = job, pidfd, JobChanges(job.pid, job.path, job.tmpdir)
-        self._note: dict[str, Any] = {name: getattr(job, name) for name in ("pid", "path", "every_s", "tmpdir")}
-        self._note |= {"command": printable(job.command)[:_COMMAND_MAX], "refusals": 0, "is_hung_up": False}
-        self._note["is_batch_job"] = any(name in os.environ for name in BATCH_JOB_VARIABLES)
+        self._job, self._pidfd, self._copy_limit_bytes = job, pidfd, _LOWEST_LIMIT_BYTES
+        self._protection = JobProtection(job.every_s, job.advice, time.monotonic())
+        command = printable(job.command)[:_COMMAND_MAX]
+        is_batch_job = any(name in os.environ for name in BATCH_JOB_VARIABLES)
+        self._entry = _ListEntry(job.pid, command, job.path, job.every_s, job.tmpdir, is_batch_job)
         with contextlib.suppress(OSError):
-            self._note["saved_s"] = os.stat(job.path).st_mtime
-        self._listed: dict[str, Any] = {}
-        self._problems = {"save": "", "look": "", "list": ""}
-        self._told_problem, self._told = "", set[str]()
-        self._gets_hangup = self._stays_listed = self._has_failed_save = False
-        self._retry_at_s, self._retry_pause_s = math.inf, _FIRST_RETRY_S
+            self._entry.saved_s = os.stat(job.path).st_mtime
+        self._listed: _ListEntry | None = None
 
-    def name_known_risks(self) -> None:
-        """Say what is plain at the start, such as a pipe to another process.  Call it in `mosrun`, before the fork."""
+    def examine_start(self) -> None:
+        """Find what is plain at the start, such as a pipe to another process.  Call it in `mosrun`, before the fork."""
         is_new = self._job.pid == os.getpid()  # a restart has given its own remarks
         if is_new and self._job.path.startswith(("/tmp/", "/dev/shm/")):
             self._warn(f"a reboot may remove {self._job.path}; choose a file in another folder.")
         try:
             sharing = request("checkpoint.surroundings", {"pid": self._job.pid})["sharing"]
         except MosixError as error:
-            self._problems["look"] = error.message
+            self._protection.looked(None, error.message)
             return
-        self._note["logs"] = sharing["logs"]
-        self._problems["save"] = self._describe([], sharing["hazards"])
-        if is_new and not sharing["hazards"] and not self._note["is_batch_job"]:
-            clauses = [f"{clause}, which is not saved with it" for clause in sharing["remarks"]]
-            clauses += [f"{clause}, so after a reboot it goes to {self._job.path}.out" for clause in sharing["streams"]]
-            self._warn_once(self._describe([], clauses))
+        self._entry.logs = sharing["logs"]
+        remarks = [f"{clause}, which is not saved with it" for clause in sharing["remarks"]]
+        remarks += [f"{clause}, so after a reboot it goes to {self._job.path}.out" for clause in sharing["streams"]]
+        self._protection.started(sharing["hazards"], remarks if is_new and not self._entry.is_batch_job else [])
 
     def run(self, watch: HangupWatch | None, listed: int) -> None:
         """Closes `listed` after the first report.  Returns when the job has ended."""
@@ -123,101 +136,87 @@ class _Saver:
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         self._report()
         os.close(listed)
-        save_at_s = time.monotonic() + self._job.every_s
+        was_signalled = False
         while True:
-            ready = _readable([self._pidfd, signals], max(0.0, min(_LOOK_S, save_at_s - time.monotonic())))
+            ready = _readable([self._pidfd, signals], self._protection.pause_s(time.monotonic()))
             caught = os.read(signals, 4096) if signals in ready else b""
-            self._stays_listed |= bool(caught)
+            was_signalled |= bool(caught)
             if self._pidfd in ready:
-                return self._clean_up()
+                return self._clean_up(was_signalled=was_signalled)
             if watch is not None and signal.SIGHUP in caught:
                 if self._end_after_hangup(watch):
                     return None
                 watch = None
             if signal.SIGPWR in caught and self._end_for_shutdown():
                 return None
-            if time.monotonic() >= save_at_s:
-                self._save("run")
-                save_at_s = time.monotonic() + self._job.every_s
+            if self._protection.is_save_due(time.monotonic()):
+                self._save(SaveKind.RUN)
             elif not caught:
                 self._look()
             self._report()
 
     def _look(self) -> None:
-        self._problems["look"] = self._changes.look()
-        if not self._problems["look"] and (self._changes.needs_check() or time.monotonic() >= self._retry_at_s):
-            self._save("run" if self._has_failed_save else "check")
+        job = self._job
+        self._protection.looked(*look_at(job.pid, os.path.dirname(job.path), job.tmpdir, self._copy_limit_bytes))
+        if kind := self._protection.attempt_due(time.monotonic()):
+            self._save(kind)
 
-    def _save(self, then: str) -> None:
-        """`then` is "run" for a periodic save, or "check".  After a failure the next attempt comes early."""
+    def _save(self, kind: SaveKind) -> None:
+        """`kind` is RUN or CHECK."""
         try:
-            result = save(self._job.pid, self._job.path, then)
+            result = save(self._job.pid, self._job.path, kind)
         except MosixError as error:
-            if error.code == "not-now":  # the next look asks again
-                return
-            self._has_failed_save = then == "run"
-            self._problems["save"] = "no new checkpoint. " * self._has_failed_save + error.message
-            self._retry_at_s, self._retry_pause_s = time.monotonic() + self._retry_pause_s, 2 * self._retry_pause_s
-        else:
-            self._take_result(result, is_saved=then == "run")
-        self._changes.note_check(has_passed=not self._problems["save"])
-
-    def _take_result(self, result: dict[str, Any], *, is_saved: bool) -> None:
-        self._retry_at_s, self._retry_pause_s, self._has_failed_save = math.inf, _FIRST_RETRY_S, False
-        self._problems |= {"save": self._describe(result["unprotected"], result["shared"]), "look": ""}
-        self._changes.copy_limit_bytes, self._gets_hangup = result["copy_limit_bytes"], result["gets_hangup"]
-        if is_saved:
-            self._note["saved_s"] = time.time()
-        if is_saved and self._job.as_json:
-            say_json("checkpoint", result)
-        elif not self._problems["save"]:  # otherwise they repeat the problem
-            for notice in result["notices"]:
-                self._warn_once(notice)
-        if self._gets_hangup:
-            self._warn_once(_GETS_HANGUP)
+            if kind is SaveKind.RUN or error.code != "not-now":  # for such a check, the next look asks again
+                self._protection.save_failed(kind, error.message, time.monotonic())
+            return
+        found = SaveFindings.from_result(result)
+        self._copy_limit_bytes = found.copy_limit_bytes
+        if kind is SaveKind.RUN:
+            self._entry.saved_s = time.time()
+            if self._job.as_json:
+                say_json("checkpoint", result)
+                found.notices.clear()  # they are a part of that object
+        self._protection.save_passed(kind, found, time.monotonic())
 
     def _end_after_hangup(self, watch: HangupWatch) -> bool:
         """A job that has got the signal itself may be half ended, and keeps its last checkpoint."""
-        self._note["is_hung_up"] = True
+        self._entry.is_hung_up = True
         self._report()
-        if not self._gets_hangup and self._end_job():
-            return True
-        self._note["is_hung_up"] = False
+        if not self._protection.gets_hangup:
+            if (error := self._end_job()) is None:
+                return True
+            self._protection.end_failed(error.message)
+        self._entry.is_hung_up = False
         watch.let_job_run()
         return False
 
     def _end_for_shutdown(self) -> bool:
-        if self._end_job():
+        if (error := self._end_job()) is None:
             return True
         if not self._has_ended():
-            problem = self._problems["save"]
-            self._save("run")
-            self._problems["save"] = problem
-            self._note["refusals"] += 1
+            self._save(SaveKind.RUN)
+            self._protection.end_failed(error.message)
+            self._entry.refusals += 1
         return False
 
-    def _end_job(self) -> bool:
-        """After a success it says nothing: its standard error may be one of the job's files."""
-        for _ in range(_END_ATTEMPTS):
-            try:
-                save(self._job.pid, self._job.path, "exit")
-            except MosixError as error:
-                self._problems["save"] = f"it will not go on after a reboot. {error.message}"
-                if error.code in ("not-saved", "permission") or self._has_ended():  # any other may be due to the load
-                    break
-            else:
-                return True
-        return False
+    def _end_job(self, attempts: int = _END_ATTEMPTS) -> MosixError | None:
+        """Returns the last error.  After a success it says nothing: standard error may be one of the job's files."""
+        try:
+            save(self._job.pid, self._job.path, SaveKind.EXIT)
+        except MosixError as error:
+            is_final = error.code in ("not-saved", "permission")  # any other may be due to the load
+            return error if is_final or attempts == 1 or self._has_ended() else self._end_job(attempts - 1)
+        return None
 
-    def _clean_up(self) -> None:
-        """The checkpoint of a job that was killed may be needed, and its TMPDIR with it."""
+    def _clean_up(self, *, was_signalled: bool) -> None:
+        """A job that was killed keeps its checkpoint and TMPDIR.  `was_signalled`: for a shutdown or a hangup."""
         job, status = self._job, wait_status(self._job.pid, self._pidfd)
         if status is None:
-            is_killed = self._stays_listed
+            is_killed = was_signalled
         else:
             is_killed = os.WIFSIGNALED(status) or os.WEXITSTATUS(status) > _KILLED_CHILD
-            is_killed |= self._stays_listed and status != 0
-        if not (is_killed and self._stays_listed):
+            is_killed |= was_signalled and status != 0
+        if not (is_killed and was_signalled):
             forget(job.path)
         try:
             is_over = not os.path.exists(job.path) or (not is_killed and run_program(["finish", job.path])["is_done"])
@@ -226,30 +225,22 @@ class _Saver:
         except (MosixError, OSError) as error:
             self._warn(f"the job has ended, but {job.tmpdir or job.path} was not cleaned up: {error}")
 
-    def _describe(self, unprotected: list[str], shared: list[str]) -> str:
-        clauses = "; ".join([*unprotected, *shared])
-        return f"{clauses}.{f' {self._job.advice}' if shared else ''}" if clauses else ""
-
     def _report(self) -> None:
         """Tell the daemon and the user what has changed."""
         if self._has_ended():
             return
-        problem = self._problems["save"] or self._problems["look"]
-        if (note := self._note | {"problem": printable(problem)[:PROBLEM_MAX]}) != self._listed:
+        self._entry.problem = printable(self._protection.problem)[:PROBLEM_MAX]
+        if self._entry != self._listed:
             try:
-                request("checkpoint.note", note)
-                self._listed, self._problems["list"] = note, ""
+                request("checkpoint.note", asdict(self._entry))
             except MosixError as error:
-                if not self._listed:
-                    self._problems["list"] = f"it will not be saved at a shutdown. {error.message}"
-        if (problem := problem or self._problems["list"]) != self._told_problem:
-            self._warn(f"the job is not protected: {problem}" if problem else "the job is protected again.")
-            self._told_problem = problem
-
-    def _warn_once(self, notice: str) -> None:
-        if notice and notice not in self._told and not self._has_ended():
-            self._told.add(notice)
-            self._warn(notice)
+                if self._listed is None:
+                    self._protection.listing_failed(error.message)
+            else:
+                self._listed = replace(self._entry)
+                self._protection.listed()
+        for warning in self._protection.take_warnings():
+            self._warn(warning)
 
     def _warn(self, notice: str) -> None:
         if self._job.as_json:

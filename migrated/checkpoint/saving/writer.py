@@ -24,9 +24,9 @@ from migrated.checkpoint.file.reader import read_beginning, set_fate
 from migrated.checkpoint.file.records import JobFate, SavedFile, SavedJob
 from migrated.checkpoint.saving.copy_rules import CopyRules
 from migrated.checkpoint.saving.early_sync import EarlySync
+from migrated.checkpoint.saving.findings import findings
 from migrated.checkpoint.saving.handshake import DONE, STORED
 from migrated.checkpoint.saving.named_files import NamedFiles, unprotected_files
-from migrated.checkpoint.saving.outlook import outlook
 from migrated.checkpoint.saving.scratch import ScratchPages
 from migrated.checkpoint.saving.surroundings import FoundSurroundings
 from migrated.core.msgpack_paths import encode
@@ -35,6 +35,7 @@ from migrated.ptrace.tracee import raw_syscall
 from migrated.wire.requests import AfterSave
 from omprotocol.atomic_file import sync_path
 from omprotocol.checkpoint_claim import is_checkpoint, require_unclaimed
+from omprotocol.checkpoint_save import SaveFindings
 from omprotocol.control import request
 from omprotocol.errors import MosixError
 
@@ -92,17 +93,17 @@ def save(pid: int, path: str, then: AfterSave, progress: _Progress) -> dict[str,
                 _sync_file_systems(job, files, os.path.dirname(path), around.tmpdir)
                 set_fate(draft.file.fileno(), JobFate.ENDED)
         size = draft.file.tell()
-    facts = outlook(job, around, rules, named.unprotected)
-    notices = _notices_of(answer) + [f"{clause}." for clause in facts["unprotected"]]
+    found = findings(job, around, rules, named.unprotected, _notices_of(answer))
+    found.notices.extend(f"{clause}." for clause in found.unprotected)
     if job.reads_stream:
-        notices.append(f"Process {pid} reads a pipe or socket from outside, so a restart will need --new-input.")
+        found.notices.append(f"Process {pid} reads a pipe or socket from outside, so a restart will need --new-input.")
     else:
-        notices += [f"A restart of process {pid} will need --force: {clause}." for clause in around.hazards]
+        found.notices.extend(f"A restart of process {pid} will need --force: {clause}." for clause in found.shared)
     times = {"frozen_ms": stopped_ns / 1e6, "total_ms": (time.monotonic() - began) * 1e3}
-    return {"pid": pid, "path": path, "bytes": size, **times, "notices": notices, **facts}
+    return {"pid": pid, "path": path, "bytes": size, **times, **found._asdict()}
 
 
-def check(pid: int, path: str) -> dict[str, Any]:
+def check(pid: int, path: str) -> SaveFindings:
     """Go through a save to `path`, but copy no memory and leave no file.  Raises the MosixError that `save` would."""
     ours, theirs = socket.socketpair()
     try:
@@ -116,7 +117,7 @@ def check(pid: int, path: str) -> dict[str, Any]:
                 large_files = list(unprotected_files(job, rules))
     except MosixError as error:
         raise MosixError(error.code, error.message.replace(_UNSAVED, "cannot be saved"), 255) from None
-    return {"notices": _notices_of(answer), **outlook(job, around, rules, large_files)}
+    return findings(job, around, rules, large_files, _notices_of(answer))
 
 
 def _notices_of(answer: Future[dict[str, Any]]) -> list[str]:

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import signal
-from typing import Any
 
 from migrated.checkpoint.file.records import SavedJob
 from migrated.checkpoint.saving.copy_rules import CopyRules
 from migrated.checkpoint.saving.surroundings import FoundSurroundings
+from omprotocol.checkpoint_save import SaveFindings
 
 _IGNORE = int(signal.SIG_IGN).to_bytes(8, "little")
 """The handler, with which struct sigaction begins."""
 
 
-def outlook(job: SavedJob, around: FoundSurroundings, rules: CopyRules, large_files: list[str]) -> dict[str, Any]:
-    """`unprotected` and `shared` are clauses.  `gets_hangup`: the end of its terminal would reach a process."""
+def findings(
+    job: SavedJob, around: FoundSurroundings, rules: CopyRules, large_files: list[str], notices: list[str]
+) -> SaveFindings:
+    """`large_files`: a clause for each open file that is too large to be stored."""
     kin = job.states[0].kin
     group = [state for state in job.states if kin[state.pid].group == kin[job.pid].group]
     is_ignored = all(state.actions.get(signal.SIGHUP, b"").startswith(_IGNORE) for state in group)
-    return {
-        "unprotected": [*large_files, *around.unprotected],
-        "shared": around.hazards,
-        "gets_hangup": kin[job.pid].has_terminal and not is_ignored,
-        "copy_limit_bytes": rules.limit_bytes,
-    }
+    gets_hangup = kin[job.pid].has_terminal and not is_ignored
+    return SaveFindings([*large_files, *around.unprotected], around.hazards, gets_hangup, rules.limit_bytes, notices)

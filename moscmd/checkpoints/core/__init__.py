@@ -1,0 +1,1 @@
+"""The decisions of the saver.  Pure: no I/O, and the time is an argument."""
