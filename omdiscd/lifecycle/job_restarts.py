@@ -25,6 +25,9 @@ _AT_ONCE, _POLL_S = 16, 0.2
 _LOOK_S, _LONGEST_PAUSE_S, _ATTEMPTS = 5.0, 300.0, 20
 """The pause doubles from 2 s, so the attempts take about an hour."""
 _WAIT_FOR_FILE_S = 30 * 86400
+_HEAD_START_S = 60.0
+"""The longest wait for the first attempt at the job that a user has saved last.  Several checkpoints can hold the same
+file of /tmp, and a restart never replaces it, so the newest version must be put back first."""
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _WITH_LOG = 'umask 077; exec 0>/dev/null >>"$0.out" 2>&1; "$@"; echo "mosrun: has ended with status $?."'
 """As after nohup, a read of the standard input fails, and is not mistaken for its end."""
@@ -33,9 +36,13 @@ _WITH_LOG = 'umask 077; exec 0>/dev/null >>"$0.out" 2>&1; "$@"; echo "mosrun: ha
 def restart_all(listed: JobList, jobs: list[ListedJob]) -> None:
     """Blocks until each job runs, has been given up, or has been changed in the list by somebody else."""
     restarts = [_Restart(listed, job) for job in jobs]
+    latest = {one.uid: one for one in sorted(restarts, key=lambda one: one.saved_s)}
+    head_start_ends_s = time.monotonic() + _HEAD_START_S
     while restarts := [one for one in restarts if one.is_wanted()]:
         for one in restarts:
-            one.advance(may_start=sum(other.command is not None for other in restarts) < _AT_ONCE)
+            first = latest[one.uid]
+            waits = first is not one and first in restarts and not first.next_s and time.monotonic() < head_start_ends_s
+            one.advance(may_start=not waits and sum(other.command is not None for other in restarts) < _AT_ONCE)
         time.sleep(min(_LOOK_S, max(_POLL_S, min(one.next_s for one in restarts) - time.monotonic())))
 
 
@@ -47,7 +54,9 @@ class _Restart:
         self._give_up_s = time.monotonic() + _WAIT_FOR_FILE_S
         self._look: subprocess.Popen[bytes] | None = None
         self.command: subprocess.Popen[bytes] | None = None
+        self.uid, self.saved_s = job.uid, job.saved_s
         self.next_s = 0.0
+        """The time of the next attempt; 0 until the first has failed."""
 
     def is_wanted(self) -> bool:
         return self._job.is_due and self._listed.find(self._job.uid, self._job.path) == self._job

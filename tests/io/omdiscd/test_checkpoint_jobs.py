@@ -1,12 +1,15 @@
 """The node's list of the jobs of `mosrun --checkpoint`."""
 
+import contextlib
 import shutil
+import subprocess
 
+import pytest
 from msgspec.structs import replace
 
 from migrated.checkpoint.file.reader import read_checkpoint
 from migrated.checkpoint.file.records import JobFate
-from omdiscd.lifecycle import reboot
+from omdiscd.lifecycle import job_restarts, reboot
 from omdiscd.migration.checkpoint_jobs import JobList
 from omprotocol.paths import Paths
 from tests.support.paths import TESTS
@@ -37,3 +40,23 @@ def test_the_boot_leaves_a_job_that_was_restarted_while_it_waited_for_the_daemon
     monkeypatch.setattr(reboot, "_start_detached", started.append)
     assert reboot.restart_jobs(Paths(run_dir=tmp_path, state_dir=tmp_path)) == 0
     assert (listed.read(), started) == ([restarted], [])
+
+
+@pytest.mark.root
+def test_a_boot_first_restarts_the_job_that_was_saved_last(tmp_path, monkeypatch):
+    def command(job):
+        script = 'echo begin $1 >>$0/log; sleep 0.3; echo end $1 >>$0/log; rm $(grep -l "$2" $0/checkpoints/*)'
+        return ["sh", "-c", script, str(tmp_path), job.command, job.path]
+
+    (sample,) = JobList(TESTS / "samples/checkpoints/e5507c1e").read()
+    listed = JobList(tmp_path)
+    for saved_s, name in enumerate("ab"):
+        (tmp_path / name).touch()
+        listed.store(replace(sample, uid=0, command=name, path=str(tmp_path / name), saved_s=saved_s))
+    monkeypatch.setattr(job_restarts, "_restart_command", command)
+    with contextlib.ExitStack() as children:
+        monkeypatch.setattr(
+            job_restarts, "_start_detached", lambda argv: children.enter_context(subprocess.Popen(argv))
+        )
+        job_restarts.restart_all(listed, listed.read())
+    assert (tmp_path / "log").read_text().splitlines() == ["begin b", "end b", "begin a", "end a"]
