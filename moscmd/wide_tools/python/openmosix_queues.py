@@ -17,6 +17,7 @@ import functools
 import io
 import mmap
 import os
+import select
 import signal
 import struct
 import sys
@@ -25,7 +26,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.reduction import ForkingPickler
 from queue import Empty
 from time import monotonic
-from types import FrameType, ModuleType, SimpleNamespace
+from types import BuiltinFunctionType, FrameType, ModuleType, SimpleNamespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ _GETSID, _FUTEX, _FUTEX_WAIT = 124, 202, 0
 _MARK, _MARK_OFFSET, _WAKES_OFFSET = 0x53456D6F, 8, 32
 """The layout of the page that replaces a semaphore on a host."""
 _LONGEST_SLEEP_S = 3600.0
+_GREEN_POLL_S, _GREEN_SLEEP_S = 0.005, 1.0
 _KEPT = "_openmosix_kept"
 """The attribute of a queue that has, by PID, the messages which arrived together with an exception."""
 _DIFFERENT = (
@@ -319,6 +321,12 @@ def _release_if_begun(lock: Any, request: _Request) -> None:
 
 def _sleep(wakes: int, seen: int, deadline: float | None) -> None:
     """Returns when the queue has data, after a signal or a move, and at the deadline."""
+    if deadline is not None and not isinstance(select.select, BuiltinFunctionType):
+        # gevent or eventlet has patched it, so at home a get with a time-out lets the other greenlets run.
+        until = min(deadline, monotonic() + _GREEN_SLEEP_S)
+        while _word_at(wakes).value == seen and monotonic() < until:
+            select.select([], [], [], _GREEN_POLL_S)
+        return
     left_s = _LONGEST_SLEEP_S if deadline is None else min(max(0.0, deadline - monotonic()), _LONGEST_SLEEP_S)
     timeout = (ctypes.c_long * 2)(*divmod(int(left_s * 1e9), 10**9))
     _system_call(_FUTEX, wakes, _FUTEX_WAIT, seen, ctypes.addressof(timeout))

@@ -8,6 +8,7 @@ import multiprocessing
 import os
 import pickle
 import queue
+import select
 import signal
 import sys
 import time
@@ -49,7 +50,22 @@ def idle():
     orders._rlock.release()
 
 
+def take_among_greenlets():
+    """gevent replaces select, and runs other greenlets in it."""
+    original = select.select
+
+    def switch(*_arguments):
+        select.select = original
+        answers.put("switched")
+
+    select.select = switch
+    return take(True, 20)
+
+
 def time_outs():
+    assert in_child(take_among_greenlets) == "switched"
+    counted.put("green")
+    assert answers.get() == "green"
     assert in_child(take, False) is queue.Empty
     began = time.monotonic()
     assert in_child(take, True, 0.2) is queue.Empty
