@@ -20,8 +20,12 @@ _Plain = dict[str, Any]
 
 
 class _Cost(NamedTuple):
-    """What one cause has cost one program.  `remedy` may be empty."""
+    """What one cause has cost one program.  `remedy` may be empty.
 
+    Of two causes with one remedy, a return sorts higher: it is why the other runs have stayed.
+    """
+
+    is_return: bool
     cpu_s: float
     runs: int
     program: str
@@ -51,7 +55,8 @@ def _costs(summary: _Plain, *, has_filled_hosts: bool) -> list[_Cost]:
         for cause in row["causes"]:
             cpu_s = cause.get("home_cpu_s", 0.0) + row["estimated_s"].get(HOME, 0.0) * cause["runs"] / runs
             remedy = "" if has_filled_hosts and cause["what"] == "stayed" else _remedy(cause)
-            costs.append(_Cost(cpu_s, cause["runs"], row["program"], cause["why"].rstrip("."), remedy))
+            is_return, why = cause["what"] != "stayed", cause["why"].rstrip(".")
+            costs.append(_Cost(is_return, cpu_s, cause["runs"], row["program"], why, remedy))
     return costs
 
 

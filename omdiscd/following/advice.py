@@ -5,6 +5,7 @@ The balancer's reasons carry their advice.  This module adds it, by their codes,
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from balancer.reasons import ADMINISTRATOR, DOCTOR, FEWER_AT_ONCE, NOT_NEEDED, PASSING, NotMoved
@@ -55,17 +56,22 @@ _BY_CODE: Final[dict[str, str]] = {
     "input": CHANGE_PROGRAM,
     HOST_LOST.code: PASSING,
 }
+_INSPECTS: Final = "inspect processes"
 _BY_CALL: Final = {
     **dict.fromkeys(("lock a file", "use an OFD lock", "ask which process holds a lock"), _AFTER_THE_RUNS),
-    "inspect processes": "Turn that off. To see whether a process lives, kill -0 works on any node.",
+    _INSPECTS: "Turn that off. To see whether a process lives, kill -0 works on any node.",
 }
 """The shim protocol has one cause for most system calls, and tells them apart by these names."""
+_PROCESS_FILE: Final = re.compile(r"use /proc(/\d+(/stat|/fd)?)?/?")
 
 
 def with_advice(why: str) -> Reason:
     """The cause `why`, with its own advice or else with what is known to help against it."""
     cause = as_reason(why)
-    by_call = (advice for call, advice in _BY_CALL.items() if str(cause.details.get("name")).startswith(call))
+    text, name = cause.sentence, str(cause.details.get("name"))
+    if _PROCESS_FILE.fullmatch(name):  # a PID says nothing once the command has ended
+        text, name = text.replace(name, _INSPECTS), _INSPECTS
+    by_call = (advice for call, advice in _BY_CALL.items() if name.startswith(call))
     advice = cause.advice or next(by_call, _BY_CODE.get(cause.code, UNEXPLAINED))
     code = HOME_HAD_ROOM if cause.code == NotMoved.OWN_PROCESSOR.code else cause.code
-    return Reason(cause.sentence, code, cause.details, advice=advice)
+    return Reason(text, code, cause.details, advice=advice)

@@ -48,3 +48,9 @@ def test_a_rest_has_the_advice_of_the_recall_that_began_it(order: RecallOrder, a
 def test_only_room_at_home_has_its_code() -> None:
     reasons = StartsHere.HOME_HAD_ROOM(), NotMoved.OWN_PROCESSOR(), NotMoved.LOCKED()
     assert [with_advice(why).code == HOME_HAD_ROOM for why in reasons] == [True, True, False]
+
+
+@pytest.mark.parametrize("name", ["use /proc", "use /proc/18309/stat"])
+def test_a_look_at_processes_is_told_without_their_pids(name: str) -> None:
+    why = with_advice(RecallOrder(f"it was about to {name}", 7, Cause.SYSTEM_CALL, name).reason)
+    assert (why, "kill -0" in why.advice) == ("it was about to inspect processes", True)
