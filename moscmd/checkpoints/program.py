@@ -7,13 +7,14 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from omprotocol.checkpoint_save import SaveKind
 from omprotocol.errors import MosixError
 
 _Show = Callable[[dict[str, Any]], None]
 
 
-def save(pid: int, path: str, then: str, on_progress: _Show = lambda _: None) -> dict[str, Any]:
-    """Save the tree of `pid`.  `then`: "run", "stop", "exit" or "check".  Blocks.  Raises MosixError."""
+def save(pid: int, path: str, then: SaveKind, on_progress: _Show = lambda _: None) -> dict[str, Any]:
+    """Save the tree of `pid`.  Blocks.  Raises MosixError."""
     return run_program(["save", str(pid), path, then], None, on_progress)
 
 

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from moscmd.checkpoints.program import save
+from omprotocol.checkpoint_save import SaveKind
 from omprotocol.control import request
 from omprotocol.doctor_process import DOCTOR_PROCESS
 from omprotocol.errors import MosixError
@@ -44,7 +45,7 @@ def try_checkpoint() -> tuple[str, str]:
                 _echo(process)
                 if reasons := request("process.get", {"pid": process.pid}, timeout_s=ANSWER_S)["cantmove"]:
                     return "skipped", f"a test process of this shell cannot be saved: {reasons[0]}"
-                save(process.pid, path, "run")
+                save(process.pid, path, SaveKind.RUN)
             step = "restarting it"
             _restart(path)
     except (MosixError, OSError, subprocess.TimeoutExpired) as error:
