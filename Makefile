@@ -1,7 +1,7 @@
 # openMosix in user space.  `make` alone lists the targets.
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real restarts scorecard corpus faults soak stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
+.PHONY: help setup setup-venv setup-lab setup-tests lint check test test-slow browser demo conformance real restarts scorecard corpus faults soak combinations stress fuzz slurm vm-test install uninstall deb deb-check rpm clean
 
 BIN := .venv/bin
 PREFIX ?= /usr/local
@@ -65,6 +65,10 @@ slurm: setup-lab ## Debian's Slurm and its clients on three virtual nodes (root,
 
 soak: setup-lab ## everyday programs under the balancer, random moves and faults; 30 minutes, ARGS="--seed N" (root, installs)
 	$(BIN)/python -m tests.soak $(ARGS)
+
+combinations: setup-lab ## drawn parallel jobs under moves, saves and faults; an hour, ARGS="--seed N --minutes M" (root)
+	@$(BIN)/python -m compileall -q $(PACKAGES)
+	$(BIN)/python -m tests.soak.combinations $(ARGS)
 
 stress: setup-lab ## programs that make calls and take signals without pause, moved MOVES times; 17 minutes (root)
 	OPENMOSIX_STRESS_MOVES=$(MOVES) $(BIN)/pytest -s -o timeout=0 tests/e2e/test_restless_programs.py $(PYTEST_ARGS)

@@ -3,8 +3,6 @@
 Each job's output and exit status are compared with an unmoved run.  The exit status is 0 only if something moved
 or was placed, no job was wrong, lost or hung, and nothing is left behind.  A job may be killed, if the loss of
 one of its processes with a crashed host is reported.  Its files are then checked: none may be damaged.
-
-With --batches it runs batches of small jobs under cuts, crashes and kills instead, and compares all their files.
 """
 
 from __future__ import annotations
@@ -26,7 +24,6 @@ from migrated.placer.host import COMPILER_IDLE_S, IDLE_S
 from omlab.cluster import Cluster
 from omlab.kernel import reset_ignored_internal_signals
 from tests.real.__main__ import install
-from tests.soak.batches.long_run import soak_batches
 from tests.soak.disturbances import Disturbances
 from tests.soak.jobs import Jobs, Result
 from tests.soak.workloads import WITH_CRASHES, WORKLOADS, Workload
@@ -56,12 +53,8 @@ def main() -> int:
     parser.add_argument("--place-all", action="store_true", help='set place_at_exec = "all"')
     parser.add_argument("--losses", type=int, default=0, help="crash hosts often, and end after so many losses")
     parser.add_argument("--logs", action="store_true", help="print the daemons' logs at the end")
-    parser.add_argument("--batches", type=int, metavar="FAULTS", help="run batches until so many faults have hit one")
-    parser.add_argument("--hosts", type=int, default=7, help="for --batches (default: 7)")
     options = parser.parse_args()
     reset_ignored_internal_signals()
-    if options.batches:
-        return 0 if soak_batches(options.batches, options.hosts, options.seed, say) else 1
     only = options.only or (WITH_CRASHES if options.losses else ())
     workloads = [one for one in WORKLOADS if not only or one.name in only]
     install(sorted({package for one in workloads for package in one.packages}))

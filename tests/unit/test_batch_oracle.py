@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import random
 import signal
 
 import pytest
 
-from tests.soak.batches.kinds import ITEMS, KINDS, Entry, Files, part_of, states
-from tests.soak.batches.oracle import Exit, Look, Seen, differences
-from tests.soak.batches.plans import CUT_MAX_S, CUT_MIN_S, draw_round
+from tests.soak.combinations.batches.kinds import ITEMS, KINDS, Entry, Files, part_of, states
+from tests.soak.combinations.batches.oracle import Exit, Look, Seen, differences
 
 NOTICE = b"openMosix: node 2 is lost.\n"
 
@@ -132,12 +130,3 @@ def test_only_mosrun_itself_may_write_to_standard_error() -> None:
     seen = Seen({"a": [Exit(0, finished("table"))]}, finished("table"))
     assert not differences(KINDS["table"], seen._replace(messages=["mosrun: warning: the program runs at home"]))
     assert differences(KINDS["table"], seen._replace(messages=[NOTICE.decode()]))
-
-
-def test_a_seed_gives_one_plan_with_outages_of_all_lengths() -> None:
-    plans = [draw_round(random.Random(seed), 5) for seed in range(200)]
-    assert plans[7] == draw_round(random.Random(7), 5)
-    times_s = [step.at_s for plan in plans for step in plan.steps if step.action in ("cut", "crash", "return")]
-    lengths_s = [end - begin for begin, end in zip(times_s[::2], times_s[1::2], strict=True)]
-    assert CUT_MIN_S <= min(lengths_s) < 3
-    assert 85 < max(lengths_s) <= CUT_MAX_S

@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
-import os
 import shlex
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from omlab.node import Node
 from omlab.node_root import ORDINARY_UID, ORDINARY_USER
 from omlab.process import PIPE, NodeProcess
-from omprotocol.errors import MosixError
-from tests.soak.batches.directory import names_in, read_files, write_files
-from tests.soak.batches.kinds import ITEMS, KINDS, WORKERS, Entry, owner_of
-from tests.soak.batches.oracle import NOT_STARTED, Exit, Look, Seen
-from tests.soak.batches.plans import BatchPlan
-from tests.support.clusters import ask
+from tests.soak.combinations.batches.directory import names_in, read_files, write_files
+from tests.soak.combinations.batches.kinds import ITEMS, KINDS, WORKERS, Entry, owner_of
+from tests.soak.combinations.batches.oracle import NOT_STARTED, Exit, Look, Seen, differences
+from tests.soak.combinations.plans import BatchPlan, Step
+from tests.soak.combinations.stage import PATIENCE_S, Stage
+from tests.soak.combinations.work import Work
 from tests.support.fault_lab import PYTHON
+from tests.support.placed_lab import send_signal
 from tests.support.wide_python import AS_IF_WIDE
 
 WORKER, POOL = Path(__file__).with_name("worker.pl"), Path(__file__).with_name("pool.py")
@@ -40,32 +38,32 @@ class WorkerRun:
     exit: Exit | None = None
 
 
-class RunningBatch:
-    """Works in `top`/files on `home`.  `is_host_up` says whether a rerun may be placed on `host`."""
+class RunningBatch(Work):
+    """Works in `top`/files."""
 
-    def __init__(self, home: Node, host: int, top: str, plan: BatchPlan, is_host_up: threading.Event) -> None:
+    def __init__(self, stage: Stage, top: str, plan: BatchPlan) -> None:
+        super().__init__(stage, top)
         self.plan, self.kind = plan, KINDS[plan.kind]
         self.runs: list[WorkerRun] = []
-        self._home, self._host, self._is_host_up = home, host, is_host_up
-        self._top, self._directory = home.path_of(top), f"{top}/files"
+        self._home, self._directory = stage.home, f"{top}/files"
+        self._crashed: list[WorkerRun] = []
         self._looks: list[Look] = []
         self._messages: list[str] = []
         self._tail: NodeProcess | None = None
         self._lock = threading.RLock()
         """Keeps a look from overlapping a rerun, and the batch from seeming done between an exit and its rerun."""
-        self._top.mkdir(parents=True)
-        os.chown(self._top, ORDINARY_UID, -1)
         for program in (WORKER, POOL):
-            (self._top / program.name).write_bytes(program.read_bytes())
-        write_files(self._top / "files", self.kind.first_files, ORDINARY_UID)
-        self._shell = home.popen(["bash"], user=ORDINARY_USER, directory=self._directory, stdin=PIPE, stdout=PIPE)
+            (self.top / program.name).write_bytes(program.read_bytes())
+        write_files(self.top / "files", self.kind.first_files, ORDINARY_UID)
+        self._shell = stage.home.popen(["bash"], user=ORDINARY_USER, directory=self._directory, stdin=PIPE, stdout=PIPE)
         self._type("umask 022; set -o pipefail; exec 4>&1 > /dev/null")
         if "&3" in self.kind.redirection:
             self._type(f"exec 3> {self.kind.shared}")
         self._thread = ThreadPoolExecutor(1)
         self._listening = self._thread.submit(self._listen)
+        self._start_all("placed", "moved", "home")
 
-    def start(self, *ways: str) -> None:
+    def _start_all(self, *ways: str) -> None:
         """Start the workers that the plan starts in one of these ways."""
         for worker, way in zip(WORKERS, self.plan.ways, strict=False):
             if way in ways:
@@ -77,7 +75,7 @@ class RunningBatch:
             self.runs.append(WorkerRun(worker, "moved" if is_pool and way == "placed" else way))
             index, number = len(self.runs) - 1, sum(run.worker == worker for run in self.runs)
             program = f"perl ../{WORKER.name} {self.kind.name} {worker} {number} {ITEMS} {pause_s and f'{pause_s:.2f}'}"
-            prefix = f"mosrun -F -{self._host}" if way == "placed" else ""
+            prefix = f"mosrun -F -{self.stage.host.number}" if way == "placed" else ""
             job = f"(echo pid {index} $BASHPID >&4; exec {prefix} {program} 2>&4 3>&- 4>&-)"
             if is_pool:
                 program = f"{PYTHON} ../{POOL.name} {index} {worker} {number} {ITEMS} {pause_s}"
@@ -102,11 +100,12 @@ class RunningBatch:
     def _note_exit(self, run: WorkerRun, status: int) -> None:
         with self._lock:
             files = read_files(
-                self._top / "files", lambda path: path == self.kind.shared or owner_of(path) == run.worker
+                self.top / "files", lambda path: path == self.kind.shared or owner_of(path) == run.worker
             )
             run.exit = Exit(status, files, frozenset(run.signals))
+            self.stage.note(f"batch {self.top.name}: {run}")
             if status in (*_KILLED, NOT_STARTED) and sum(one.worker == run.worker for one in self.runs) < _RUNS_MAX:
-                is_placed = self.plan.rerun == "placed" and status in _KILLED and self._is_host_up.is_set()
+                is_placed = self.plan.rerun == "placed" and status in _KILLED and self.stage.is_host_up.is_set()
                 self._start(run.worker, *(("placed", self.plan.pause_s) if is_placed else ("home", 0)))
 
     @property
@@ -116,13 +115,8 @@ class RunningBatch:
         with self._lock:
             return [run for run in self.runs if run.exit is None]
 
-    def is_away(self, run: WorkerRun) -> bool:
-        try:
-            return bool(run.pid and run.exit is None and ask(self._home, "process.get", pid=run.pid)["where"])
-        except MosixError:
-            if self._home.path_of(f"/proc/{run.pid}/exe").exists():
-                raise
-            return False
+    def workers(self) -> dict[int, str]:
+        return {run.pid: run.way for run in self.living if run.pid}
 
     def has_started(self) -> bool:
         """Whether each worker runs its program: on the host if it is to be placed, unless mosrun has said otherwise."""
@@ -133,26 +127,41 @@ class RunningBatch:
             is_loaded = self._home.path_of(f"/proc/{run.pid}/comm").read_text() not in ("bash\n", "mosrun\n")
         except (FileNotFoundError, ProcessLookupError):  # the shell has yet to tell its PID, or its exit
             return False
-        return is_loaded and (run.way != "placed" or bool(self._messages) or self.is_away(run))
+        return is_loaded and (run.way != "placed" or bool(self._messages) or self.stage.is_away(run.pid))
 
     def move_away(self) -> None:
-        """Move the workers that are to be moved.  One that is refused stays at home, as the counts then show."""
         for run in self.living:
             if run.way == "moved":
-                with contextlib.suppress(MosixError):
-                    ask(self._home, "migrate", pid=run.pid, to=self._host)
-
-    def open_gate(self, name: str) -> None:
-        """Make the file "go" or "end", for which the workers wait."""
-        (self._top / name).touch()
+                self.counts |= self.stage.migrate(run.pid, self.stage.host.number)
 
     def has_output(self) -> bool:
         """Opens no file."""
-        paths = {name: self._top / "files" / name for name in names_in(self._top / "files")}
+        paths = {name: self.top / "files" / name for name in names_in(self.top / "files")}
         sizes = {name: path.stat().st_size for name, path in paths.items() if path.is_file()}
         return any(size > len(self.kind.before.get(name, Entry()).data or b"") for name, size in sizes.items())
 
-    def look(self, command: str) -> None:
+    def take(self, step: Step) -> None:
+        match step.action:
+            case "KILL" | "TERM":
+                self._signal(step)
+            case "join":
+                self._start_all("late")
+                self.stage.until(lambda: all(run.way != "late" for run in self.living), "a late worker")
+            case _:
+                self._look(step.action)
+
+    def _signal(self, step: Step) -> None:
+        runs = [run for run in self.living if run.worker == step.worker and run.pid]
+        how = " in vain" if not runs else "" if self.stage.is_away(runs[0].pid) else " at home"
+        self.stage.tally.events[step.action + how] += 1
+        for run in runs:
+            self.stage.signalled.add(run.pid)
+            run.signals.add(number := signal.Signals[f"SIG{step.action}"])
+            send_signal(self._home, run.pid, number)
+            if step.action == "KILL":  # SIGTERM may have to wait for the host
+                self._home.wait_for(lambda run=run: run.exit, f"the exit of {run.pid} after SIGKILL", PATIENCE_S)
+
+    def _look(self, command: str) -> None:
         """Run "wc" or "cp" on the watched file, or start to follow it with "tail"."""
         path, options = self.kind.watched, {"user": ORDINARY_USER, "directory": self._directory}
         if command == "tail":
@@ -168,8 +177,21 @@ class RunningBatch:
             self._messages += [] if is_missing else done.stderr.splitlines()
             self._looks.append(Look(command, None if is_missing else done.stdout.encode()))
 
-    def seen(self) -> Seen:
-        """Call it once, when no worker is left."""
+    def note_crash(self) -> None:
+        self._crashed += [run for run in self.living if run.way in ("placed", "moved")]
+        for run in self._crashed:
+            run.signals.add(signal.SIGKILL)
+
+    def crashed(self) -> set[int]:
+        return {run.pid for run in self._crashed}
+
+    def was_killed(self, pid: int) -> bool:
+        return any(run.pid == pid and run.exit and run.exit.status for run in self.runs)
+
+    def is_over(self) -> bool:
+        return not self.living
+
+    def differences(self) -> list[str]:
         if self._tail is not None:
             self._tail.kill()
             output, errors = self._tail.communicate()
@@ -177,10 +199,9 @@ class RunningBatch:
             self._messages += errors.decode(errors="replace").splitlines()
         workers = {run.worker for run in self.runs}
         exits = {worker: [run.exit for run in self.runs if run.worker == worker and run.exit] for worker in workers}
-        return Seen(exits, read_files(self._top / "files"), self._looks, self._messages)
+        return differences(self.kind, Seen(exits, read_files(self.top / "files"), self._looks, self._messages))
 
     def close(self) -> None:
-        """Kill what is left of it."""
         self._home.run(["pkill", "-KILL", "--session", str(self._shell.pid)], check=False)
         self._thread.shutdown()
         for process in filter(None, (self._shell, self._tail)):

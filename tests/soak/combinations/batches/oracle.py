@@ -7,7 +7,7 @@ from itertools import pairwise, takewhile
 from operator import eq
 from typing import NamedTuple
 
-from tests.soak.batches.kinds import WORKERS, BatchKind, Files, part_of, states
+from tests.soak.combinations.batches.kinds import WORKERS, BatchKind, Files, part_of, states
 
 NOT_STARTED = 125
 """The status of mosrun when it has not started its program, as when an overloaded daemon does not answer."""

@@ -1,11 +1,11 @@
 # worker.pl KIND WORKER RUN ITEMS PAUSE_S: one job of a batch.  kinds.py lists the calls of each kind.
 #
-# It begins when ../go exists, pauses before each item until ../end exists, and does not exit before that.
+# It begins at ../gates/go, pauses before each item until ../gates/end exists, and does not exit before that.
 # With a pause of 0 it heeds neither file.  It is in Perl because a soak starts thousands of them.
 my ($kind, $worker, $run, $items, $pause_s) = @ARGV;
 my %done;
 
-sub pause_until { my ($gate) = @_; $pause_s && !-e "../$gate" && (select(undef, undef, undef, $pause_s), 1) }
+sub pause_until { my ($gate) = @_; $pause_s && !-e "../gates/$gate" && (select(undef, undef, undef, $pause_s), 1) }
 
 sub put { my ($file, $text) = @_; syswrite($file, $text) == length $text or die "write: $!" }
 

@@ -1,23 +1,28 @@
-"""Under cuts, crashes and kills, a batch leaves files that some undisturbed run could have left."""
+"""A few rounds of the seeded test of combinations; see tests/soak/combinations."""
 
 from __future__ import annotations
 
-import random
 from collections.abc import Iterator
 
 import pytest
 
 from omlab.cluster import Cluster
-from tests.soak.batches.long_run import SETTINGS, summary
-from tests.soak.batches.plans import BatchPlan, RoundPlan, Step, draw_round
-from tests.soak.batches.rounds import Round
-from tests.support.clusters import configure, own_cluster, start_daemons
-from tests.support.placed_lab import PATIENT, wait_until_placing
+from tests.soak.combinations.plans import TIMINGS, BatchPlan, RoundPlan, Step, draw_round, named_round
+from tests.soak.combinations.rounds import Round
+from tests.soak.combinations.stage import combinations_lab
+from tests.soak.combinations.tally import Tally
+from tests.support.placed_lab import wait_until_placing
 from tests.support.tiers import slow
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.fuse]
-SEED = 3
-LEASE_S, RECOVER_AFTER_S = 3, 4.3
+TIMING = TIMINGS["short"]
+SEEDS = 2, 39
+FINDERS = (
+    "xargs,lockf,placed,5:busy,20:finish",
+    "consumers,stop-file,wide,0:point,2:cut,2:finish,8:return",
+    "fork-pool,fork-exec,asyncio,wide,4:finish",
+)
+"""Jobs that have found a fault."""
 PLACED, MOVED = ("placed",), ("moved",)
 ROUNDS = {
     "kills during a short cut": RoundPlan(
@@ -57,33 +62,40 @@ ROUNDS = {
         ),
         (Step(0.4, "cp", 0), Step(0.5, "crash"), Step(1.0, "return")),
     ),
-    "drawn from a seed": draw_round(random.Random(SEED), 3, cut_max_s=5.0),
 }
-FATES = dict(zip(ROUNDS, ("killed by a signal", "recovered", "recovered", "killed by a signal"), strict=True))
+FATES = dict(zip(ROUNDS, ("killed by a signal", "recovered", "recovered"), strict=True))
 """What must become of at least one job on the host, or the round has not tested what it should."""
 
 
 @pytest.fixture(scope="module")
 def lab(run_label: str) -> Iterator[Cluster]:
-    with own_cluster(2, f"{run_label}-batches", start_daemon=False, real_time=True) as cluster:
-        for node in cluster.nodes.values():
-            configure(
-                node, f"{SETTINGS}{PATIENT}[migration]\nlease_s = {LEASE_S}\nrecover_after_s = {RECOVER_AFTER_S}\n"
-            )
-        start_daemons(*cluster.nodes.values())
+    with combinations_lab(f"{run_label}-combos", 1, TIMING) as cluster:
         yield cluster
 
 
-@pytest.mark.parametrize("name", [name if name == "a crash" else slow(name) for name in ROUNDS])
-def test_the_files_are_those_of_an_undisturbed_run(lab: Cluster, name: str) -> None:
-    """With so short a lease, a busy machine can bring the jobs home before the fault.  The round is then repeated."""
+def play(lab: Cluster, plan: RoundPlan) -> Tally:
+    """Assert that the round is right."""
     home, host = lab.nodes.values()
-    for _ in range(3):
-        wait_until_placing(home)
-        played = Round(home, host, ROUNDS[name], RECOVER_AFTER_S)
-        wrong = played.play()
-        print(summary(played.tally))
-        assert not wrong, "\n".join(wrong)
-        if played.tally.fates[FATES[name]]:
-            return
-    pytest.fail(f"no job was {FATES[name]}")
+    wait_until_placing(home)
+    played = Round(home, host, plan, TIMING)
+    wrong = played.play()
+    print(plan, played.tally, sep="\n")
+    assert not wrong, "\n".join([*wrong, f"see {played.kept_in}"])
+    return played.tally
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_drawn_job_does_each_item_once(lab: Cluster, seed: int) -> None:
+    assert play(lab, draw_round(seed, TIMING, jobs=1, batches=0)).verdicts == {"right": 1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", FINDERS)
+def test_a_job_that_has_found_a_fault_does_each_item_once(lab: Cluster, name: str) -> None:
+    assert play(lab, named_round(name)).verdicts == {"right": 1}
+
+
+@pytest.mark.parametrize("name", [name if name == "a crash" else slow(name) for name in ROUNDS])
+def test_batches_leave_the_files_of_an_undisturbed_run(lab: Cluster, name: str) -> None:
+    """With so short a lease, a busy machine can bring the jobs home before the fault.  The round is then repeated."""
+    assert any(play(lab, ROUNDS[name]).fates[FATES[name]] for _ in range(3)), f"no job was {FATES[name]}"

@@ -7,7 +7,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.soak.batches.kinds import Entry, Files
+from tests.soak.combinations.batches.kinds import Entry, Files
 
 
 def write_files(top: Path, files: Files, uid: int) -> None:

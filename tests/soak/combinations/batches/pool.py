@@ -28,7 +28,7 @@ def run(row: str = "") -> str:
 
 
 def pause_until(gate: str) -> bool:
-    if is_paused := bool(pause_s) and not os.path.exists(f"../{gate}"):
+    if is_paused := bool(pause_s) and not os.path.exists(f"../gates/{gate}"):
         for _ in range(round(pause_s / TASK_S)):
             run()
     return is_paused

@@ -1,0 +1,75 @@
+"""The choices that make up a job.  Pure."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from tests.soak.combinations.jobs.program.starters import CALLERS, ENDINGS, STARTERS
+from tests.soak.combinations.jobs.program.tasks import TASKS
+from tests.soak.combinations.jobs.program.trees import TREES
+from tests.support.wide_python import AS_IF_WIDE
+
+CHECKPOINT = "job.ckpt"
+LAUNCHERS = {
+    "plain": (),
+    "wide": AS_IF_WIDE,
+    "wide-checkpoint": (*AS_IF_WIDE, "mosrun", "--checkpoint", CHECKPOINT),
+}
+CHOICES = {
+    "starter": tuple(STARTERS),
+    "task": tuple(TASKS),
+    "tree": tuple(TREES),
+    "ending": ENDINGS,
+    "way": ("moved", "placed"),
+    "caller": tuple(CALLERS),
+    "launcher": tuple(LAUNCHERS),
+}
+"""For each field of a combination.  No word is in two of them, and the first of each is its default."""
+_WEIGHTS = {"consumers": 3, "own-file": 3, "lockf": 2, "fork-exec": 2, "alone": 3, "script": 2, "wide": 2}
+"""Other words have 1.  Without these weights, few jobs would have a recovery point, and few locks would stay away."""
+
+
+class Combination(NamedTuple):
+    starter: str
+    task: str
+    tree: str
+    ending: str
+    way: str
+    caller: str
+    launcher: str
+
+    @classmethod
+    def of(cls, words: Iterable[str]) -> Combination:
+        """Raises ValueError."""
+        left = list(words)
+        chosen = cls(**{key: next((one for one in left if one in some), some[0]) for key, some in CHOICES.items()})
+        if unused := [word for word in left if word not in chosen]:
+            raise ValueError(f"'{unused[0]}' is unknown, or the second of its kind")
+        if chosen.obstacle:
+            raise ValueError(chosen.obstacle)
+        return chosen
+
+    @property
+    def obstacle(self) -> str:
+        """Why there is no such job, or ""."""
+        starter, is_pipeline = STARTERS[self.starter], bool(TREES[self.tree].stages)
+        if self.ending not in starter.endings:
+            return f"the workers of {self.starter} cannot end by {self.ending}"
+        if not starter.starts_commands and (self.way == "placed" or is_pipeline):
+            return f"the workers of {self.starter} are no commands, so they cannot be placed or begin a pipeline"
+        if is_pipeline and self.ending == "signal":
+            return "the shell of a pipeline does not pass a signal on"
+        if starter.starts_commands and (self.ending, self.way) == ("count", "moved"):
+            return "commands that end by their count are too short to be moved"
+        return ""
+
+
+def draw_combination(rng: random.Random) -> Combination:
+    def draw(words: tuple[str, ...]) -> str:
+        return rng.choices(words, [_WEIGHTS.get(word, 1) for word in words])[0]
+
+    while (drawn := Combination(**{key: draw(words) for key, words in CHOICES.items()})).obstacle:
+        pass
+    return drawn

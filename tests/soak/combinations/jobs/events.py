@@ -1,0 +1,74 @@
+"""What can be done to a running job while its host is up.  Each function returns whether it has had an effect."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from tests.soak.combinations.jobs.combination import CHECKPOINT
+
+if TYPE_CHECKING:
+    from tests.soak.combinations.jobs.job import RunningJob
+
+_POINT_WAIT_S = 15.0
+
+
+def move(job: RunningJob) -> bool:
+    """All workers but the first, each with its tree."""
+    at_home = [pid for pid in list(job.workers())[1:] if not job.stage.is_away(pid)]
+    return sum(job.stage.migrate(pid, job.stage.host.number) for pid in at_home) > 0
+
+
+def _bring_home(job: RunningJob) -> bool:
+    return any(job.stage.migrate(pid, 0) for pid in reversed(job.away()))
+
+
+def _recall(job: RunningJob) -> bool:
+    """Have a worker make a call that needs its home."""
+    for pid in reversed(job.away()):
+        gates = (f"recall-{pid}-{count}" for count in itertools.count())
+        job.open_gate(next(gate for gate in gates if not job.is_open(gate)))
+        return True
+    return False
+
+
+def _wait_for_points(job: RunningJob) -> bool:
+    """Give the workers time for a recovery point.  Many never keep one."""
+    end = time.monotonic() + _POINT_WAIT_S
+
+    def have_points() -> bool:
+        return all(row.get("repeat_s") is not None for row in job.stage.rows(job.workers()))
+
+    job.stage.until(lambda: have_points() or time.monotonic() > end, "recovery points")
+    return bool(job.away()) and have_points()
+
+
+def _save_and_restart(job: RunningJob) -> bool:
+    """The save may be refused.  The restart may ask for --force only if a whole entry of /tmp is gone.
+
+    That happens when a round on another host ends meanwhile.  The job and the bystander are judged as ever.
+    """
+    if not job.run_command("migrate", str(job.pid), "chkexit", CHECKPOINT):
+        return False
+    job.bystander.work()
+    job.restart("mosrun", "--restart", CHECKPOINT)
+    if job.has_ended() and any("may not be its own" in line for line in job.messages()[-1:]):
+        job.stage.tally.events["restart with --force"] += 1
+        job.restart("mosrun", "--restart", CHECKPOINT, "--force")
+    return True
+
+
+def _save_and_go_on(job: RunningJob) -> bool:
+    return job.run_command("migrate", str(job.pid), "checkpoint", CHECKPOINT)
+
+
+EVENTS: dict[str, Callable[[RunningJob], bool]] = {
+    "move": move,
+    "home": _bring_home,
+    "recall": _recall,
+    "point": _wait_for_points,
+    "save": _save_and_go_on,
+    "restart": _save_and_restart,
+}

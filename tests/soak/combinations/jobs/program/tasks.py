@@ -1,0 +1,138 @@
+"""What a worker does with an item, and how the test finds the items afterwards."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import functools
+import os
+import sqlite3
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+_TABLE, _LOCK, _DATABASE = "shared/table", "shared/lock", "shared/items.db"
+_FOR_EVER_S = 3600
+"""A worker whose host is cut off keeps its locks."""
+
+
+def lines_of(pattern: str, top: Path) -> list[str]:
+    return [line for path in top.glob(pattern) for line in path.read_text(errors="replace").splitlines()]
+
+
+class Task(NamedTuple):
+    do: Callable[[Path, bytes], object]
+    """Takes the worker's own folder, and the item as a line."""
+    found: Callable[[Path], list[str]] = functools.partial(lines_of, "workers/*/rows")
+    """Takes the job's directory."""
+    prepare: Callable[[], object] = lambda: None
+    """Runs once, before any worker starts."""
+
+
+@functools.cache
+def _kept_open(path: Path | str, mode: str) -> BinaryIO:
+    return open(path, mode, buffering=0)
+
+
+def _write_own_file(own: Path, line: bytes) -> None:
+    _kept_open(own / "rows", "wb").write(line)
+
+
+def _appending(locked: Callable[[BinaryIO], contextlib.AbstractContextManager[None]]) -> Task:
+    """The table is not open for appending, so only the lock keeps the rows apart."""
+
+    def append(_: Path, line: bytes) -> None:
+        with locked(table := _kept_open(_TABLE, "r+b")):
+            table.seek(0, os.SEEK_END)
+            table.write(line)
+
+    return Task(append, functools.partial(lines_of, _TABLE), Path(_TABLE).touch)
+
+
+@contextlib.contextmanager
+def _kernel_lock(call: Callable[[BinaryIO, int], object], file: BinaryIO) -> Iterator[None]:
+    call(file, fcntl.LOCK_EX)
+    yield
+    call(file, fcntl.LOCK_UN)
+
+
+def _ofd_lock(file: BinaryIO, operation: int) -> None:
+    kind = fcntl.F_WRLCK if operation == fcntl.LOCK_EX else fcntl.F_UNLCK
+    fcntl.fcntl(file, fcntl.F_OFD_SETLKW, kind.to_bytes(32, "little"))  # a struct flock for the whole file
+
+
+@contextlib.contextmanager
+def _flock_of_another_file(_: BinaryIO) -> Iterator[None]:
+    with open(_LOCK, "ab") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+@contextlib.contextmanager
+def _lock_file(_: BinaryIO) -> Iterator[None]:
+    while True:
+        try:
+            Path(_LOCK).touch(exist_ok=False)
+            break
+        except FileExistsError:
+            time.sleep(0.05)
+    yield
+    os.unlink(_LOCK)
+
+
+def _rename_into_place(own: Path, line: bytes) -> None:
+    rows, new = own / "rows", own / "new"
+    new.write_bytes((rows.read_bytes() if rows.exists() else b"") + line)
+    new.replace(rows)
+
+
+def _through_temporary_file(own: Path, line: bytes) -> None:
+    with tempfile.NamedTemporaryFile(delete=False) as file:
+        file.write(line)
+    time.sleep(0.1)  # so that events find it closed
+    _write_own_file(own, Path(file.name).read_bytes())
+    os.unlink(file.name)
+
+
+def _through_program(own: Path, line: bytes, before_exec: Callable[[], None] | None = None) -> None:
+    """Python uses vfork, unless it has something to do before the exec."""
+    _write_own_file(own, subprocess.check_output(["echo", line.strip()], preexec_fn=before_exec))
+    time.sleep(0.2)  # a start takes more CPU time than the other tasks
+
+
+def _inserting(journal_mode: str) -> Task:
+    connection = functools.cache(lambda: sqlite3.connect(_DATABASE, _FOR_EVER_S, isolation_level=None))
+
+    def prepare() -> None:
+        with contextlib.closing(sqlite3.connect(_DATABASE)) as database:
+            database.executescript(f"pragma journal_mode = {journal_mode}; create table items(name)")
+
+    def insert(_: Path, line: bytes) -> None:
+        connection().execute("insert into items values(?)", [line.decode().strip()])
+        time.sleep(0.2)  # SQLite polls for its locks, so writers without pauses starve each other
+
+    def found(top: Path) -> list[str]:
+        with contextlib.closing(sqlite3.connect(top / _DATABASE)) as database:
+            damage = [text for (text,) in database.execute("pragma integrity_check") if text != "ok"]
+            return damage + [name for (name,) in database.execute("select name from items")]
+
+    return Task(insert, found, prepare)
+
+
+TASKS = {
+    "own-file": Task(_write_own_file),
+    "lockf": _appending(functools.partial(_kernel_lock, fcntl.lockf)),
+    "flock": _appending(functools.partial(_kernel_lock, fcntl.flock)),
+    "ofd-lock": _appending(functools.partial(_kernel_lock, _ofd_lock)),
+    "flock-beside": _appending(_flock_of_another_file),
+    "lock-file": _appending(_lock_file),
+    "rename": Task(_rename_into_place),
+    "sqlite": _inserting("delete"),
+    "sqlite-wal": _inserting("wal"),
+    "temporary": Task(_through_temporary_file),
+    "vfork-exec": Task(_through_program),
+    "fork-exec": Task(functools.partial(_through_program, before_exec=os.setsid)),
+}
