@@ -94,9 +94,10 @@ class PlacementService:
         """Whether a process waited for a processor at the last sample.  True if that is not known."""
         self._followed = CatchFollowed()
         balancing.start_programs_while(migration.can_start_programs, self._model)
+        self._lists = selection_of(form)
+        self._admin.placement.is_excluded = lambda pid: is_excluded(pid, self._lists)
         if not form.place_at_exec:
             return
-        self._lists = selection_of(form)
         self._allows_all = form.place_at_exec == "all"
         self._lifetimes = Lifetimes(load_programs(node.paths.state_dir))
         self._stored = set(self._lifetimes.programs)
@@ -124,7 +125,6 @@ class PlacementService:
         self._admin.on_change(lambda _settings: self._tell())
         self._admin.processes.on_change(self._tell)
         self._admin.placement.order_start = self._order
-        self._admin.placement.is_excluded = lambda pid: is_excluded(pid, self._lists)
 
     def on_start(self, listener: Callable[[str, int], None]) -> None:
         """Call `listener` with the program's path and the host whenever a process has been placed."""
