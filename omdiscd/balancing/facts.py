@@ -195,7 +195,9 @@ class ProcessFactsOfHere:
                 self._join(subtree)
                 samples |= {one.entry.pid: one.sample for one in subtree}
         for pid in busy.keys() - itertools.chain(*subtrees):
-            if not busy[pid].exempt:
+            if busy[pid].locked:
+                busy[pid].vetoes = (LOCKED,)
+            elif not busy[pid].exempt:
                 assistants = forest.members(pid)[1:MEMBERS_MAX] if forest.does_most_work(pid) else []
                 busy[pid].vetoes = (_why_in_no_subtree(member(one).sample for one in assistants if one not in away),)
         self._local_calls.keep_only(self._in_the_kernel)
