@@ -58,7 +58,7 @@ def run(home: Machine, parties: Sequence[Sequence[str]], *moves: int | str) -> d
         """
     )
     command = shlex.join([PYTHON, "-m", "tests.conformance.on_node", msgspec.json.encode(order).decode()])
-    output = home.user(f"cd {HOME_DIRECTORY}; {command}", timeout=20 * PATIENCE_S)
+    output = home.user(f"cd {HOME_DIRECTORY}; {command} 2>&1", timeout=20 * PATIENCE_S)
     return msgspec.json.decode(output.splitlines()[-1], type=dict[str, Verdict])
 
 
@@ -129,7 +129,9 @@ def strict(pair: Pair) -> Machine:
 
 
 def start_protected(home: Machine, mib: int) -> Job:
-    job = home.start(f"python3 /mnt/tests/e2e/programs/protected_pages.py {mib} < <(while echo; do sleep 5; done)")
+    """Its input comes from a process outside its tree."""
+    feed = "exec < <(while echo; do sleep 5; done 2>/dev/null &); wait $!"
+    job = home.start(f"bash -c '{feed}; exec python3 /mnt/tests/e2e/programs/protected_pages.py {mib}'")
     job.wait_for_line("intact")
     return job
 
@@ -138,12 +140,13 @@ def start_protected(home: Machine, mib: int) -> Job:
 @pytest.mark.usefixtures("strict")
 def test_protected_pages_move_and_return_by_the_page_stream(pair: Pair) -> None:
     def round_trip(home: Machine, host: Machine) -> None:
+        since = home.root("date +@%s")
         job = start_protected(home, 40)
         for destination in (host.number, "home"):
             assert "pre-copy: " in job.migrate(destination)
             job.goes_on()
         assert set(job.lines) == {"ready", "intact"}
-        journal = home.root("journalctl -b -o cat")
+        journal = home.root(f"journalctl -o cat --since {since}")
         assert "no_page_stream" not in journal
         assert "behind_the_deputy" not in journal
 
@@ -164,5 +167,9 @@ def test_a_checkpoint_with_protected_pages_restarts(strict: Machine) -> None:
     job.wait()
     restart = "echo | mosrun --restart protected.ckpt --force --new-input || echo $?; rm protected.ckpt"
     assert strict.user(restart).splitlines()[-2:] == ["intact", "7"]
+
+
+@on("ptrace")
+def test_the_trials_of_the_doctor_pass(strict: Machine) -> None:
     report = strict.run("mosctl doctor", user=strict.owner, timeout=3 * PATIENCE_S).output
     assert {"checkpoint", "move", "placement"} <= set(re.findall(r"^  ok +(\S+)", report, re.MULTILINE)), report

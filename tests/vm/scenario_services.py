@@ -25,8 +25,13 @@ def service(pair: Pair, command: str) -> Iterator[None]:
     finally:
         result = home.root(f"systemctl stop {UNIT}; systemctl show --value -p Result {UNIT}; systemctl reset-failed")
     assert result != "timeout"
-    for machine in (home, host):
-        assert machine.run("pgrep -au om -x 'python3|excluded|make|cc|cc1'").output == ""
+    assert not programs_on(home)
+    # The stop can interrupt a move.  Its copy, which has never run, is removed when the host learns of that.
+    wait_for("an empty host", lambda: not programs_on(host))
+
+
+def programs_on(machine: Machine) -> set[str]:
+    return {"python3", "excluded", "make", "cc", "cc1"} & set(machine.run("ps -u om -o comm=").output.split())
 
 
 def workers_on(machine: Machine, name: str = "python3") -> list[str]:
