@@ -13,15 +13,16 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from balancer.facts import PeerFacts, ProcessFacts, View
-from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
+from balancer.gain import away_loss, burden, cpu_weight, io_loss_s, lasting_s, relief
 from balancer.migration_cost import lost_s
 from balancer.reasons import NotMoved
 
 COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
 starting the next compiler elsewhere evens out the load almost for free."""
-STARTED_S = 2.0
-"""The CPU time after which a large program has usually loaded its libraries, which is slow on another node."""
+STARTED_S, STARTED_LOSS = 2.0, 0.1
+"""Loading libraries is slow on another node.  It is taken to be over after so much CPU time, once the process's calls
+would cost at most this part of its time there."""
 _LARGE_BYTES = 64e6
 _PRIOR_WEIGHT = 0.5
 """The cost that is assumed before a node's first move counts mapped files as memory, and the copying as a freeze."""
@@ -87,8 +88,7 @@ class Prospect:
         view, process = self._view, self._process
         if ends_soon(process):
             return ENDS_SOON
-        is_growing = process.rss_bytes > _LARGE_BYTES and process.soon_bytes > process.rss_bytes / 2
-        if is_growing and not process.is_sure and process.cpu_s < view.limits.least_life_s:
+        if self._is_loading():
             return "it is still loading its libraries or its data"
         least_s = min(self.cost_s, view.move_cost.mean_s) * view.own.speed
         if process.is_sure or process.cpu_s >= least_s:
@@ -111,7 +111,7 @@ class Prospect:
         view, process = self._view, self._process
         even = self.cost_s * view.own.speed * max(0.0, self.saved - added)
         if_known = view.limits.known_kappa * even
-        if process.is_wide and process.cpu_s >= STARTED_S and _is_idle(peer) and self.life_s >= process.cpu_s:
+        if process.is_wide and self._has_started() and _is_idle(peer) and self.life_s >= process.cpu_s:
             if_known = even if view.move_cost.moves else _PRIOR_WEIGHT * even
         if process.remaining_s is not None:
             return if_known
@@ -119,6 +119,19 @@ class Prospect:
         if process.is_wide:
             return min(if_guessed, max(if_known, view.limits.kappa * self._cost_of(_SMALL_BYTES)))
         return if_guessed
+
+    def _is_loading(self) -> bool:
+        """Jobs that may outgrow the node must not wait for the end of their growth."""
+        view, process = self._view, self._process
+        is_growing = process.rss_bytes > _LARGE_BYTES and process.soon_bytes > process.rss_bytes / 2
+        if not is_growing or process.is_sure or process.cpu_s >= view.limits.least_life_s:
+            return False
+        return view.own.mem_used + 2 * sum([one.soon_bytes for one in view.processes]) < view.own.mem_total
+
+    def _has_started(self) -> bool:
+        process = self._process
+        calls_s = io_loss_s(process.io_calls_per_s, process.io_bytes_per_s, self._view.limits)
+        return process.cpu_s >= STARTED_S and calls_s <= STARTED_LOSS * self._share * process.demand
 
     def _cost_of(self, size_bytes: float) -> float:
         """The prior is a freeze time, of which a crowded process loses only its share."""
