@@ -47,6 +47,10 @@ class NotMoved(Catalog):
         "its descendant {pid} would move with it, but {why}",
         "Start that process apart from the job.",
     )
+    NEW_SHARED_MEMORY = (
+        "its processes pass data in new files of /dev/shm, which is slow on another node",
+        "Let them reuse their shared memory, or load the data in the main process.",
+    )
     CHILD_OF_GUEST = "it is a descendant of a guest, and moves only together with that guest", NOT_NEEDED
 
     # A young process.

@@ -272,6 +272,8 @@ class ProcessFactsOfHere:
         is_own = bool(main.sample.program)
         is_at_risk = is_running_out and is_own and any(entry.rss_bytes >= PAUSED_BYTES for entry in entries)
         rest = next(filter(None, (self._rest(one, now) for one in subtree)), "")
+        if is_own and len(entries) > 1 and any(map(self._channels.is_renewing_memory, entries)):
+            rest = rest or NotMoved.NEW_SHARED_MEMORY()
         wait = rest or ("" if is_at_risk else self._too_early(*main, is_too_short, now))
         vetoes: tuple[str, ...] = ()
         exempt = ""

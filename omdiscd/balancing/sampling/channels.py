@@ -22,6 +22,8 @@ SHORTEST_S, LONGEST_S = 1.0, 30.0
 """Programs open most channels at their start.  So within these bounds, a reading holds until the age has doubled."""
 READING_SHARE: Final = 0.002
 """Of a processor, for repeating the reading of one process."""
+RENEWING_S: Final = 4.0
+_SEGMENTS: Final = "/dev/shm/"
 _DESCRIPTORS_MAX: Final = 64
 _CHANNEL: Final = re.compile(r"(pipe|socket):\[(\d+)\]")
 _SHARED_WRITABLE: Final = re.compile(r" rw.s \w+ (\S+ \d+) +(.*)")
@@ -31,19 +33,31 @@ class ChannelWatch:
     """Keeps the latest reading of each process."""
 
     def __init__(self) -> None:
-        self._known: dict[tuple[int, int, str], tuple[float, OpenChannels]] = {}
+        self._known: dict[tuple[int, int, str], tuple[float, OpenChannels, float]] = {}
+        """Until when the reading holds, the reading, and its time."""
+        self._renewed: dict[int, tuple[float, int]] = {}
+        """By PID: when a new file in /dev/shm was seen, and the process group, which is then read more often."""
+
+    def is_renewing_memory(self, entry: Seen) -> bool:
+        """Whether the process has lately mapped a new file in /dev/shm.  Away, home would serve each such file."""
+        return entry.pid in self._renewed
 
     def of(self, entries: Iterable[Seen], uptime: float, now: float) -> dict[int, OpenChannels]:
         """The channels by PID, without the processes whose turn has not come yet."""
         self._known = {key: known for key, known in self._known.items() if now < known[0] + LONGEST_S}
+        self._renewed = {pid: seen for pid, seen in self._renewed.items() if now < seen[0] + RENEWING_S}
+        groups = {group for _, group in self._renewed.values()}
         found, left, peers = {}, READ_PER_TICK, functools.cache(_socket_peers)
         for entry in entries:
             known = self._known.get(entry.key)
-            if left and (known is None or now >= known[0]):
+            if left and (known is None or now >= (known[2] + SHORTEST_S if entry.group in groups else known[0])):
                 began_s, left = time.thread_time(), left - 1
                 channels = _read(entry.pid, peers)
+                if any(_SEGMENTS in key for key in channels.memory.difference(known[1].memory if known else ())):
+                    self._renewed[entry.pid] = now, entry.group
                 least_s = max(SHORTEST_S, (time.thread_time() - began_s) / READING_SHARE)
-                known = self._known[entry.key] = now + max(least_s, min(age_s(entry, uptime), LONGEST_S)), channels
+                valid_s = max(least_s, min(age_s(entry, uptime), LONGEST_S))
+                known = self._known[entry.key] = now + valid_s, channels, now
             if known is not None:
                 found[entry.pid] = known[1]
         return found
@@ -67,7 +81,9 @@ def _read(pid: int, peers: Callable[[], dict[int, int]]) -> OpenChannels:
             elif peer := peers().get(inode):
                 reads.add(inode)
                 writes.add(peer)
-    memory = frozenset(file for file, name in shared if SEMAPHORE_PREFIX not in name)
+    memory = frozenset(
+        file + _SEGMENTS * name.startswith(_SEGMENTS) for file, name in shared if SEMAPHORE_PREFIX not in name
+    )
     return OpenChannels(frozenset(reads), frozenset(writes), memory)
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import itertools
+import mmap
 import os
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -291,6 +293,15 @@ def test_a_guest_that_only_waits_is_one_subtree_with_its_descendants(bench):
     bench.facts.new_guests()
     found = {one.pid: (one.root, one.home, one.vetoes) for one in bench.facts.sample(0.0, 1, (2, 3))}
     assert (found, bench.migration.asked_reasons) == ({50: (0, 3, ()), 51: (50, 3, ()), 52: (50, 3, ())}, [])
+
+
+def test_a_subtree_stays_while_it_maps_new_shared_files(bench):
+    bench.sweep[:] = [dataclasses.replace(JOB, pid=os.getpid()), dataclasses.replace(IDLE_CHILD, parent=os.getpid())]
+    with tempfile.TemporaryFile(dir="/dev/shm") as file:
+        file.truncate(4096)
+        with mmap.mmap(file.fileno(), 4096):
+            codes = [[why.code for why in bench.facts.sample(now, 1, ())[0].vetoes] for now in (0.0, 2.0, 5.0)]
+    assert codes == [["new-shared-memory"], ["new-shared-memory"], []]
 
 
 def test_the_channels_of_a_process_are_found() -> None:
