@@ -5,7 +5,7 @@ tell how long it will live, the move need only take clearly more work off this n
 
 With `mosrun --wide` the user says that the work is worth spreading. Its guessed life then counts like a known life,
 once the process has run for as long as a small process must. Otherwise a worker that has imported large libraries
-would stay for much of its job.  After its start, a move to an idle processor need only cover its cost.
+would stay for much of its job.
 """
 
 from __future__ import annotations
@@ -13,19 +13,14 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from balancer.facts import PeerFacts, ProcessFacts, View
-from balancer.gain import away_loss, burden, cpu_weight, io_loss_s, lasting_s, relief
+from balancer.gain import away_loss, burden, cpu_weight, lasting_s, relief
 from balancer.migration_cost import lost_s
 from balancer.reasons import NotMoved
 
 COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
 starting the next compiler elsewhere evens out the load almost for free."""
-STARTED_S, STARTED_LOSS = 2.0, 0.1
-"""Loading libraries is slow on another node.  It is taken to be over after so much CPU time, once the process's calls
-would cost at most this part of its time there."""
 _LARGE_BYTES = 64e6
-_PRIOR_WEIGHT = 0.5
-"""The cost that is assumed before a node's first move counts mapped files as memory, and the copying as a freeze."""
 _SMALL_BYTES = 20e6
 """The size of a bare interpreter."""
 ENDS_SOON = NotMoved.ENDS_SOON()
@@ -105,14 +100,11 @@ class Prospect:
             per_cpu_s = max(process.program_loss, loss / max(0.01, self._share * process.demand))
             loss = max(loss, per_cpu_s * (self.saved + added) / 2)
         rate = cpu_weight(process) * (self.saved - added) - loss
-        return Offer(added, loss, rate * self.lasting_s, self._needed(added, peer))
+        return Offer(added, loss, rate * self.lasting_s, self._needed(added))
 
-    def _needed(self, added: float, peer: PeerFacts) -> float:
+    def _needed(self, added: float) -> float:
         view, process = self._view, self._process
-        even = self.cost_s * view.own.speed * max(0.0, self.saved - added)
-        if_known = view.limits.known_kappa * even
-        if process.is_wide and self._has_started() and _is_idle(peer) and self.life_s >= process.cpu_s:
-            if_known = even if view.move_cost.moves else _PRIOR_WEIGHT * even
+        if_known = view.limits.known_kappa * self.cost_s * view.own.speed * max(0.0, self.saved - added)
         if process.remaining_s is not None:
             return if_known
         if_guessed = view.limits.kappa * self.cost_s
@@ -127,11 +119,6 @@ class Prospect:
         if not is_growing or process.is_sure or process.cpu_s >= view.limits.least_life_s:
             return False
         return view.own.mem_used + 2 * sum([one.soon_bytes for one in view.processes]) < view.own.mem_total
-
-    def _has_started(self) -> bool:
-        process = self._process
-        calls_s = io_loss_s(process.io_calls_per_s, process.io_bytes_per_s, self._view.limits)
-        return process.cpu_s >= STARTED_S and calls_s <= STARTED_LOSS * self._share * process.demand
 
     def _cost_of(self, size_bytes: float) -> float:
         """The prior is a freeze time, of which a crowded process loses only its share."""

@@ -81,7 +81,7 @@ def test_a_compiler_moves_for_the_load_only_if_it_will_run_long(
     [
         (150e6, 1.5, False, False),
         (150e6, 2.5, False, True),
-        (600e6, 2.5, False, True),
+        (250e6, 2.5, False, False),
         (150e6, 6.0, True, True),
         (20e6, 0.5, False, False),
     ],
@@ -100,12 +100,6 @@ def test_a_large_worker_of_a_wide_job_moves_sooner(rss_bytes: float, cpu_s: floa
 def test_a_large_program_stays_while_it_loads(cpu_s: float, soon_bytes: float, moves: bool) -> None:
     crowd = (process(pid, cpu_s=cpu_s, rss_bytes=80e6, soon_bytes=soon_bytes) for pid in range(10, 14))
     assert isinstance(choose(view(*crowd, peers=(peer(2),)), 1), MoveTo) == moves
-
-
-@pytest.mark.parametrize(("calls_per_s", "moves"), [(10, True), (300, False)])
-def test_a_wide_job_does_not_leave_sooner_while_it_imports(calls_per_s: float, moves: bool) -> None:
-    pair = (process(pid, cpu_s=2.5, rss_bytes=250e6, is_wide=True, io_calls_per_s=calls_per_s) for pid in (10, 11))
-    assert isinstance(choose(view(*pair, peers=(peer(2),)), 1), MoveTo) == moves
 
 
 def test_a_lone_process_moves_to_a_faster_node() -> None:
