@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import os
 import re
 import shutil
 import signal
@@ -61,7 +62,7 @@ class Round:
                 self._finish()
                 wrong = self._judge()
             except (TimeoutError, subprocess.TimeoutExpired, MosixError) as error:
-                wrong = [str(error), *self._unfinished()]
+                wrong = [f"{error} (the load is {os.getloadavg()[0]:.0f})", *self._unfinished()]
             finally:
                 self._host.link("up")
             if wrong or always_keep:
@@ -175,9 +176,12 @@ class Round:
 
     def _unfinished(self) -> list[str]:
         """Also notes the state of the nodes."""
-        self._stage.note(self._home.run(["mps", "--recovery"], check=False).stdout)
-        for node in (self._home, self._host):
-            self._stage.note(node.run(["ps", "-eHo", "pid,user,stat,wchan:20,comm"]).stdout)
+        try:
+            for node in (self._home, self._host):
+                self._stage.note(node.run(["ps", "-eHo", "pid,user,stat,time,wchan:20,comm"]).stdout)
+            self._stage.note(str(self._stage.rows({pid for work in self._works for pid in work.workers()})))
+        except (subprocess.TimeoutExpired, MosixError) as error:
+            self._stage.note(str(error))
         left = [(number, work) for number, work in enumerate(self._works) if not work.is_over()]
         self.tally.verdicts.update("unfinished" for _ in left)
         return [
