@@ -22,7 +22,7 @@ from moscmd.no_io_uring import preload
 from moscmd.node_argument import FORMS, node_number
 from moscmd.placement_watch import warn, watch_placement
 from moscmd.wide import WIDE_VARIABLE, widen
-from omprotocol.at_home import NotAtHome, require_home
+from omprotocol.at_home import NotAtHome, come_home, require_home
 from omprotocol.control import request
 from omprotocol.errors import EXIT_NO_DAEMON, MosixError
 from omprotocol.job_mark import INEXACT_RECOVERY_VARIABLE, JOB_VARIABLE, NO_RECOVERY_VARIABLE
@@ -179,15 +179,22 @@ def _prepare(options: Wishes) -> None:
     node = _choose(options)
     settings = _settings(options)
     if settings:
-        request("process.set", {"set": settings}, timeout_s=ANSWER_S)
+        _request_for_self("process.set", set=settings)
         os.environ[JOB_VARIABLE] = str(os.getpid())
     if options.is_wide:
         widen(options.program)
     if node is not None:
-        request("process.place", {"to": node, "program": _loaded_file(options.program[0])}, timeout_s=ANSWER_S)
+        _request_for_self("process.place", to=node, program=_loaded_file(options.program[0]))
         watch_placement(node)
     elif options.lock is False and not (options.is_home or _starts_others(options)):
-        request("process.place", {"to": "balance"}, timeout_s=ANSWER_S)
+        _request_for_self("process.place", to="balance")
+
+
+def _request_for_self(verb: str, **arguments: object) -> None:
+    """This process can be moved at any moment, and the daemon would then take a shim for the caller."""
+    come_home.cache_clear()
+    require_home()
+    request(verb, {"pid": os.getpid(), **arguments}, timeout_s=ANSWER_S)
 
 
 def _starts_others(options: Wishes) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import sys
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -144,3 +145,18 @@ def test_amx_is_enabled_at_home(home: Node, new: Start, away: NodeProcess) -> No
     request = "checked(libc.syscall(158, 0x1023, 18))"
     assert ask(away, request) == ask(new(), request)
     assert "because it was about to enable the processor's AMX tiles" in why_it_came(home, away)
+
+
+MOSRUN_THAT_WAITS = """
+from moscmd import mosrun
+choose = mosrun._choose
+mosrun._choose = lambda options: (print("ready", flush=True), input(), choose(options))[2]
+raise SystemExit(mosrun.main(["-3", "echo", "started"]))
+"""
+
+
+def test_mosrun_starts_its_program_if_it_is_moved_meanwhile(home: Node) -> None:
+    with start(home, sys.executable, "-c", MOSRUN_THAT_WAITS, user="om") as mosrun:
+        migrate(home, mosrun, 2, "om")
+        assert ask(mosrun, "") == "started"
+        assert mosrun.wait() == 0
