@@ -21,6 +21,8 @@ COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
 starting the next compiler elsewhere evens out the load almost for free."""
 _LARGE_BYTES = 64e6
+_CHEAP_BYTES = 128e6
+"""A larger process gets no earlier move to an idle node.  It may still be loading, or about to start its helpers."""
 _SMALL_BYTES = 20e6
 """The size of a bare interpreter."""
 ENDS_SOON = NotMoved.ENDS_SOON()
@@ -70,7 +72,8 @@ class Prospect:
         if process.remaining_s is None:
             self.life_s = max(limits.least_life_s, process.cpu_s)
             lasting = lasting_s(process, own, limits)
-            if process.is_wide and any(map(_is_idle, view.peers)):  # any overload is an imbalance then
+            is_cheap = process.is_wide and process.rss_bytes < _CHEAP_BYTES
+            if is_cheap and any(map(_is_idle, view.peers)):  # any overload is an imbalance then
                 lasting = max(lasting, min(self.life_s, own.crowded_s))
         else:
             self.life_s = process.remaining_s
