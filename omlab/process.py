@@ -5,6 +5,7 @@ are pipes or were opened inside the node. Dropping the object leaves the program
 """
 
 import array
+import contextlib
 import json
 import os
 import select
@@ -22,6 +23,7 @@ PIPE = "pipe"
 NULL = "/dev/null"
 TERMINAL = "terminal"
 _READ_BYTES = 1 << 16
+_EXEC_MS = 5000
 
 
 class NodeProcess:
@@ -91,6 +93,7 @@ class NodeProcess:
             self.pid, self.host_pid = self._started()
             # End of file: exec(2) has closed the program's copy.
             os.read(exec_read, 1)
+            self._await_arguments()
         except OSError:
             self.close()
             raise
@@ -111,6 +114,13 @@ class NodeProcess:
         if "pid" not in answer:
             raise OSError(f"cannot start {self.argv[0]}: {answer['error']}")
         return int(answer["pid"]), host_pid
+
+    def _await_arguments(self) -> None:
+        """exec(2) closes descriptors before it sets up the arguments. Until then /proc shows an empty command line."""
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            for _ in range(_EXEC_MS):
+                if Path(f"/proc/{self.host_pid}/cmdline").read_bytes() or select.select([self], [], [], 0.001)[0]:
+                    return
 
     def fileno(self) -> int:
         """Return a descriptor that becomes readable when the program has exited."""
