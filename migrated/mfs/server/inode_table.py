@@ -121,7 +121,7 @@ class NodeTable:
         kind = status.st_mode & 0o170000
         key = (status.st_dev, status.st_ino)
         slot = (parent.id, name)
-        node = self._by_key.get(key)
+        node = self._node_for(key, parent, name)
         if node is None or node.kind != kind:
             if kind == _DIRECTORY or slot in self._closed_names:
                 return self.hold(parent, name)
@@ -336,7 +336,21 @@ class NodeTable:
             self._making_room = False
 
     def _is_known(self, key: Key, parent: Inode, name: bytes) -> bool:
-        return key in self._by_key or (parent.id, name) in self._closed_names
+        return self._node_for(key, parent, name) is not None or (parent.id, name) in self._closed_names
+
+    def _node_for(self, key: Key, parent: Inode, name: bytes) -> Inode | None:
+        """The node of the inode that was found under this name; None if the inode needs a new node.
+
+        Nothing holds the inode of a closed file, so a new file may have got its number. The kernel may still have the
+        old file's name cached, which must not lead to the new file.
+        """
+        node = self._by_key.get(key)
+        if node is None or node.fd >= 0 or node.handles or node.kind == _DIRECTORY or node.parent is None:
+            return node
+        if (node.parent is parent and node.name == name) or self.status_at(node.parent.id, node.name, node):
+            return node
+        del self._by_key[key]
+        return None
 
     def _add_closed(self, key: Key, kind: int, parent: Inode, name: bytes) -> Inode:
         node = self._add(-1, key, kind, parent, name)
@@ -358,7 +372,7 @@ class NodeTable:
             status = os.stat(fd)
             kind = status.st_mode & 0o170000
             key = (status.st_dev, status.st_ino)
-            node = self._by_key.get(key)
+            node = self._node_for(key, parent, name)
             if node is None or node.kind != kind:
                 node = self._add(fd, key, kind, None if name in _DOTS else parent, name)
                 self._open[node.id] = node
