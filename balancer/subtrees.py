@@ -29,7 +29,8 @@ HEAVY_LOSS: Final = 0.15
 """Traffic is heavy if, across the network, it would cost so many seconds for each second of CPU time."""
 LARGEST_SHARE: Final = 0.7
 """To move more of a node's load to an equal node would only move the overload."""
-_UNPROVEN_CPU_S: Final = 1.0  # two busy stages that have used less may not have begun to pass their data
+UNPROVEN_CPU_S: Final = 1.0
+"""Two busy stages that have used less may not have begun to pass their data."""
 _MANY_CHILDREN: Final = 3
 _STARTUP_LOSS_S: Final = 0.15  # less traffic may have been the reading of libraries
 
@@ -164,7 +165,7 @@ class Forest:
         if (
             are_siblings
             and min(one.demand for one in both) >= WORKING
-            and max(one.cpu_s for one in both) < _UNPROVEN_CPU_S
+            and max(one.cpu_s for one in both) < UNPROVEN_CPU_S
         ):
             return True
         lost_s = min(io_loss_s(one.io_calls, one.io_bytes, DEFAULT_LIMITS) for one in both)

@@ -23,6 +23,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 from balancer.reasons import StartsHere
+from balancer.subtrees import UNPROVEN_CPU_S
 from omprotocol.known_programs import ProgramProfile, profile_of
 from omprotocol.reason import Reason, reworded
 
@@ -63,7 +64,7 @@ class BusyJob(msgspec.Struct, frozen=True):
     """A process that wants a processor.  `parents_program` is None if it cannot be read.
 
     `launchers`: the programs of its nearest ancestors, as far as those have done little but wait for it.
-    `is_streaming`: see `balancer.subtrees.Forest.is_streaming`.
+    `is_streaming`: see `balancer.subtrees.Forest.is_streaming`.  `pipes`: those that make it a stage of a pipeline.
     """
 
     uid: int
@@ -73,6 +74,7 @@ class BusyJob(msgspec.Struct, frozen=True):
     parents_program: Executable | None = None
     launchers: tuple[Executable, ...] = ()
     is_streaming: bool = False
+    pipes: frozenset[str] = frozenset()
 
 
 class PlacedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -126,6 +128,7 @@ class Lifetimes:
         """Take the jobs of an overloaded node at one moment.  Returns the programs that are new."""
         jobs = list(jobs)
         children = Counter(job.parent for job in jobs)
+        busy_ends = Counter(pipe for job in jobs for pipe in job.pipes)
         used: dict[tuple[int, Executable], list[float]] = defaultdict(list)
         for job in jobs:
             program, parent = job.program, job.parents_program
@@ -140,7 +143,9 @@ class Lifetimes:
                 for launcher in job.launchers:
                     if launcher in self._programs and launcher != program and not launcher.profile.is_driver:
                         self._rest_while_seen(job.uid, launcher, StartsHere.LAUNCHER(), now)
-            used[job.uid, program].append(job.cpu_s)
+            may_stream = job.cpu_s < UNPROVEN_CPU_S and any(busy_ends[pipe] > 1 for pipe in job.pipes)
+            if program.profile.is_worth_placing or not may_stream:
+                used[job.uid, program].append(job.cpu_s)
         new = []
         for (uid, program), times in used.items():
             is_worth_it = program.profile.is_worth_placing or (len(times) > 1 and sum(times) >= 2 * SHORTEST_S)

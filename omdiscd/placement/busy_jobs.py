@@ -35,16 +35,16 @@ def executable_of(pid: int, path: str = "") -> Executable:
     if not profile.is_interpreter:
         return Executable(path)
     # That a script gains away by itself says nothing about its runs in a pipeline.
-    return Executable(path, script_checksum(path, arguments_of(pid)) + _is_stage(pid))
+    return Executable(path, script_checksum(path, arguments_of(pid)) + bool(_stage_pipes(pid)))
 
 
-def _is_stage(pid: int) -> bool:
-    """Whether a shell has given the process a new pipe as its input or output."""
+def _stage_pipes(pid: int) -> frozenset[str]:
+    """The new pipes that a shell has given the process as its input or output."""
     with contextlib.suppress(OSError, ProcessVanished):  # one has ended, or has closed that descriptor
         if os.path.basename(os.readlink(f"/proc/{(parent := parent_of(pid))}/exe")) in SHELLS:
             own, shells = ({os.readlink(f"/proc/{one}/fd/{fd}") for fd in (0, 1)} for one in (pid, parent))
-            return any(name.startswith("pipe:") for name in own - shells)
-    return False
+            return frozenset(name for name in own - shells if name.startswith("pipe:"))
+    return frozenset()
 
 
 def source_of(pid: int) -> str:
@@ -79,9 +79,8 @@ def busy_job(pid: int, cpu_s: float, *, is_streaming: bool = False) -> BusyJob |
         is_run = program.variant or not int(stat[_FLAGS]) & FORKED_WITHOUT_EXEC
         if (is_computing or is_streaming or program.profile.is_worth_placing) and is_run and fits_message(program):
             uid, parent = os.stat(f"/proc/{pid}").st_uid, int(stat[_PARENT])
-            return BusyJob(
-                uid, program, cpu_s, parent, _parents_program(parent), _launchers(parent, cpu_s), is_streaming
-            )
+            launchers, pipes = _launchers(parent, cpu_s), _stage_pipes(pid)
+            return BusyJob(uid, program, cpu_s, parent, _parents_program(parent), launchers, is_streaming, pipes)
     return None
 
 

@@ -150,6 +150,14 @@ def test_a_stage_that_passes_much_data_is_no_longer_placed() -> None:
     assert lifetimes.observe(runs_of(SCRIPT, 10, 10), 1) == lifetimes.programs == []
 
 
+def test_two_busy_stages_are_learned_only_after_they_have_had_time_to_pass_their_data():
+    def learned(cpu_s, pipes):
+        return Lifetimes().observe([BusyJob(1000, SCRIPT, cpu_s, 10, pipes=frozenset(pipe)) for pipe in pipes], 0)
+
+    assert learned(0.1, "aa") == []
+    assert learned(1.5, "aa") == learned(0.1, "ab") == [SCRIPT]
+
+
 def test_a_rare_recall_or_short_run_is_forgiven() -> None:
     lifetimes = Lifetimes([GCC])
     runs = [*[GOOD] * 10, PlacedRun(1000, GCC, "recalled", "x"), *[PlacedRun(1000, GCC, "ended", cpu_s=0.001)] * 10]
