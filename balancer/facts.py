@@ -31,6 +31,7 @@ class OwnFacts(msgspec.Struct, frozen=True, gc=False):
     steady_s: float = 0.0  # for how long the load has not been lower than now
     topology: Topology = ALL_FAST
     crowded_s: float = 0.0  # for how long a process has been waiting for a processor
+    serving_load: float = 0.0  # the part of `load` that serves moves and the processes away
 
 
 class PeerFacts(msgspec.Struct, frozen=True, gc=False):

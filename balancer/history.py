@@ -76,10 +76,10 @@ class History:
         self._programs: dict[str, _Program] = {}
         self._commands: dict[tuple[str, int], PastRun] = {}  # the last run, by `ProcessSample.arguments`
 
-    def add(self, program: str, run: PastRun, estimated_loss: float, arguments: int = 0) -> None:
+    def add(self, program: str, run: PastRun, estimated_loss: float | None, arguments: int = 0) -> None:
         """Record a run, with the loss away that its system calls suggest. That counts only for a whole run."""
         known = self._entry(program)
-        if run.has_ended:
+        if run.has_ended and estimated_loss is not None:
             keep = LOSS_KEEP if any(earlier.has_ended for earlier in known.runs) else 0.0
             known.estimated_loss = keep * known.estimated_loss + (1 - keep) * estimated_loss
         known.runs.append(run)

@@ -213,6 +213,7 @@ class BalancerCore:
             self.steadiness.lasted_s(now),
             topology=settings.topology,
             crowded_s=self.steadiness.above_s(settings.cpus, now),
+            serving_load=self.processes.yielding_load(),
         )
         usable = {process.home for process in processes}.union(*(process.also_allowed for process in processes))
         return View(

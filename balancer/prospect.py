@@ -20,7 +20,7 @@ from balancer.reasons import NotMoved
 COMPILER_LIFE_S = 10.0
 """A compiler moves only if so much CPU time is left to it.  Its move takes about 2 s from the rest of the build, while
 starting the next compiler elsewhere evens out the load almost for free."""
-_LARGE_BYTES = 64e6
+_LARGE_BYTES = 32e6
 _CHEAP_BYTES = 128e6
 """A larger process gets no earlier move to an idle node.  It may still be loading, or about to start its helpers."""
 _SMALL_BYTES = 20e6
@@ -112,7 +112,8 @@ class Prospect:
             return if_known
         if_guessed = view.limits.kappa * self.cost_s
         if process.is_wide:
-            return min(if_guessed, max(if_known, view.limits.kappa * self._cost_of(_SMALL_BYTES)))
+            least = max(view.limits.known_kappa * self.cost_s, view.limits.kappa * self._cost_of(_SMALL_BYTES))
+            return min(if_guessed, max(if_known, least))
         return if_guessed
 
     def _is_loading(self) -> bool:

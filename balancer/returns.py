@@ -14,10 +14,12 @@ from __future__ import annotations
 from balancer.core_state import CoreState
 from balancer.events import AwaySample, BringHome, Command
 from balancer.facts import ProcessFacts
+from balancer.history import PastRun
 from balancer.memory import fits
 from balancer.pool_workers import PoolWorkers
 from balancer.processes import TrackedProcess
 from balancer.reasons import RanSlower
+from balancer.speed import relative_speed
 
 REPORT_S = 2.0  # a host's report of a process's CPU time may be this old
 LEAST_WINDOW_S = 3.0
@@ -30,6 +32,8 @@ ALIKE, ENDING_S = (
 )  # runs whose ages differ by less than this part, and this time, are expected to end together
 LEAST_LOSS = 0.25  # seconds lost per second of CPU time; less is within the error of the measurement
 SLOWER = 0.9
+ASLEEP_SHARE, IDLE_SHIM_SHARE = 0.015, 0.03  # of a processor
+PATIENCE_S = 15.0  # for so long, a slow process stays away until it has lost as much as its return would cost
 TRIAL_S = 3.0  # time at home after which a returned process's speed is compared
 FORGET_TRIAL_S = 120.0
 
@@ -42,6 +46,7 @@ class _Sent:
         "demand",
         "ends_by",
         "first",
+        "group",
         "home_cpu_s",
         "last",
         "left_at",
@@ -56,6 +61,7 @@ class _Sent:
         self.node = node
         self.demand = min(1.0, tracked.demand)  # hosts of earlier releases report the run delay of one thread
         self.program = tracked.sample.program if tracked.sample is not None else ""
+        self.group = tracked.sample.group if tracked.sample is not None else 0
         self.rss_bytes = tracked.sample.rss_bytes if tracked.sample is not None else 0.0
         # On its host the counters of a process start at zero.
         self.first = None if serving_s is None else AwaySample(tracked.pid, node, serving_s=serving_s)
@@ -75,6 +81,13 @@ class _Trial:
         self.share = share
         self.ordered_at = now
         self.start: tuple[float, float] | None = None
+
+
+def _has_paused(last: AwaySample, sample: AwaySample, gap_s: float) -> bool:
+    """A pause (asleep, stopped or cut off) is no loss to calls.  A runtime's timers use a little CPU time meanwhile."""
+    used_s, served_s = sample.cpu_s - last.cpu_s, sample.serving_s - last.serving_s
+    is_asleep = used_s < ASLEEP_SHARE * gap_s and served_s < IDLE_SHIM_SHARE * gap_s
+    return gap_s > REPORT_S and sample.cpu_s > 0 and (used_s <= 0 or is_asleep)
 
 
 class Returns:
@@ -107,7 +120,17 @@ class Returns:
         sent = self._sent.pop(pid, None)
         if sent is not None:
             self._core.peers.relieve(sent.node, sent.demand, self._core.gossip, now)
+            self._record_run(sent, now)
         return sent is not None
+
+    def _record_run(self, sent: _Sent, now: float) -> None:
+        """Its siblings at home may end soon too.  The reports are too rare to tell the length of a short run."""
+        core, host = self._core, self._core.gossip.table.get(sent.node)
+        if host is None or not sent.program or sent.last is None or sent.last.cpu_s < START_CPU_S:
+            return
+        away_s = sent.last.cpu_s + sent.demand * min(REPORT_S, now - sent.read_at + REPORT_S / 2)
+        cpu_s = sent.home_cpu_s * relative_speed(core.settings.speed) + away_s * relative_speed(host[0].speed)
+        core.history.add(sent.program, PastRun(cpu_s, True, sent.group), None)
 
     def ended_at_home(self, tracked: TrackedProcess, now: float) -> None:
         """Expect the runs of the same program that began at the same time to end soon too."""
@@ -164,8 +187,7 @@ class Returns:
             sent.node, sent.first = sample.node, None
             return None
         window_s = read_at - sent.since
-        # A pause (asleep, stopped or cut off) is no loss to calls.
-        has_paused = last is not None and read_at - last_read_at > REPORT_S and 0 < sample.cpu_s <= last.cpu_s
+        has_paused = last is not None and _has_paused(last, sample, read_at - last_read_at)
         has_lost_task = last is not None and (sample.run_delay_s < last.run_delay_s or sample.cpu_s < last.cpu_s)
         loading_s = min(sent.rss_bytes / LOADING_BYTES_PER_S, LONGEST_WINDOW_S / 2)
         is_starting = sent.home_cpu_s + sample.cpu_s < START_CPU_S and read_at - sent.left_at < LONGEST_WINDOW_S
@@ -185,7 +207,9 @@ class Returns:
             return None
         net = share * host[0].speed / core.settings.speed - serving
         at_home = sent.demand * min(1.0, core.settings.cpus / (core.load() + sent.demand))
-        if loss < LEAST_LOSS or net >= SLOWER * at_home or not self._may_return(max(sent.rss_bytes, sample.rss_bytes)):
+        size_bytes = max(sent.rss_bytes, sample.rss_bytes)
+        is_cheaper_to_wait = window_s < PATIENCE_S and (at_home - net) * window_s < core.move_cost.seconds(size_bytes)
+        if loss < LEAST_LOSS or net >= SLOWER * at_home or is_cheaper_to_wait or not self._may_return(size_bytes):
             return None
         self._trials[sample.pid] = _Trial(sent.program, net, now)
         core.history.measured(sent.program, loss, now)

@@ -97,7 +97,9 @@ class OursPolicy:
             here = share(own.load, own_speed, own.cpus) * slowdown(own.mem_used, own.mem_total)
             there = share(peer.load + 1, peer_speed, peer.cpus)
         fills_idle_cpu = own.load >= own.cpus + 1 - SLACK and peer.load + 1 <= peer.cpus + SLACK
-        better = here - there > (0.0 if fills_idle_cpu else view.limits.hysteresis / min(1.0, own.cpus))
+        # The work of one move must not be the reason for the next.
+        margin = view.limits.hysteresis / min(1.0, own.cpus) + own.serving_load / own.cpus / own_speed
+        better = here - there > (0.0 if fills_idle_cpu else margin)
         better = better or _has_faster_core(peer, own)
         if trace is not None:
             trace.note(

@@ -98,8 +98,20 @@ def test_a_large_worker_of_a_wide_job_moves_sooner(rss_bytes: float, cpu_s: floa
     ("cpu_s", "soon_bytes", "moves"), [(0.3, 200e6, False), (0.3, 0, True), (0.3, 500e6, True), (1.5, 200e6, True)]
 )
 def test_a_large_program_stays_while_it_loads(cpu_s: float, soon_bytes: float, moves: bool) -> None:
-    crowd = (process(pid, cpu_s=cpu_s, rss_bytes=80e6, soon_bytes=soon_bytes) for pid in range(10, 14))
+    crowd = (process(pid, cpu_s=cpu_s, rss_bytes=45e6, soon_bytes=soon_bytes) for pid in range(10, 14))
     assert isinstance(choose(view(*crowd, peers=(peer(2),)), 1), MoveTo) == moves
+
+
+@pytest.mark.parametrize(("serving_load", "moves"), [(0.0, True), (0.6, False)])
+def test_the_work_of_a_move_causes_no_further_move(serving_load, moves):
+    seen = view(process(10), process(11), peers=(peer(2, 1.0),), load=2.6, serving_load=serving_load)
+    assert isinstance(choose(seen, 1), MoveTo) == moves
+
+
+@pytest.mark.parametrize(("rss_bytes", "moves"), [(100e6, True), (200e6, False)])
+def test_a_small_wide_job_need_not_wait_for_a_steady_load_while_a_node_is_idle(rss_bytes, moves):
+    pair = (process(pid, cpu_s=5.0, rss_bytes=rss_bytes, is_wide=True) for pid in (10, 11))
+    assert isinstance(choose(view(*pair, peers=(peer(2),), steady_s=0.0, crowded_s=10.0), 1), MoveTo) == moves
 
 
 def test_a_lone_process_moves_to_a_faster_node() -> None:

@@ -244,6 +244,8 @@ def away_for(made: BalancerCore, pid: int, share: float, delay: float, serving: 
         (0.6, 0.0, 0.0, False),  # it loses time, but would have to share a CPU at home
         (0.2, 0.8, 0.0, False),  # its host is crowded, which is for the host's balancer to mend
         (0.0, 0.0, 0.0, False),  # it sleeps
+        (0.006, 0.0, 0.01, False),  # only its timers run
+        (0.006, 0.0, 0.2, True),
     ],
 )
 def test_a_process_that_runs_slower_away_returns(share: float, delay: float, serving: float, returns: bool) -> None:
@@ -275,6 +277,20 @@ def test_a_large_process_gets_time_to_fetch_its_libraries(rss_bytes: float, retu
     tick(made, (large := jobs(1, 10.0, rss_bytes=rss_bytes)), 10.0)
     made.returns.sent(made.processes.tracked[large[0].pid], 2, 0.1, 10.0)
     assert bool(away_for(made, large[0].pid, 0.1, 0.0, 0.0, SHIM)) == returns
+
+
+@pytest.mark.parametrize(("cost_s", "returns"), [(1.0, True), (8.0, False)])
+def test_a_slow_process_returns_once_it_has_lost_what_that_costs(cost_s, returns):
+    made, move = with_one_away()
+    made.move_cost = MoveCost(cost_s)
+    assert bool(away_for(made, move.pid, 0.1, 0.0, 0.0, SHIM)) == returns
+
+
+def test_a_run_that_ends_away_tells_how_long_its_siblings_live():
+    made, move = with_one_away()
+    away_for(made, move.pid, 1.0, 0.0, 0.0)
+    made.handle(ProcessesEnded((move.pid,)), 22.0)
+    assert made.history.forecast("job", 5, 17.0, 22.0).remaining_s == pytest.approx(1.0)
 
 
 def test_a_process_that_was_stopped_for_a_while_is_left_away() -> None:
