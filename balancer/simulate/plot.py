@@ -8,7 +8,7 @@ from xml.sax.saxutils import escape
 
 WIDTH, HEIGHT = 720, 440
 LEFT, RIGHT, TOP, BOTTOM = 70, 170, 40, 60
-BAR, BAR_GAP, BAR_LEFT = 14, 12, 110
+BAR, BAR_GAP, BAR_LEFT = 14, 12, 215
 COLOURS = ("#1b6ca8", "#c0392b", "#2e8b57", "#8e44ad", "#d68910", "#555555", "#16a085")
 
 
@@ -58,13 +58,19 @@ def line_chart(
     return "\n".join(parts) + "\n"
 
 
-def bar_chart(title: str, x_label: str, groups: Mapping[str, Mapping[str, float]], *, mark: float = 0.0) -> str:
-    """Horizontal bars as an SVG document: for each group, a value >= 0 by series. A dashed line is drawn at `mark`."""
+def bar_chart(
+    title: str, x_label: str, groups: Mapping[str, Mapping[str, float]], *, mark: float = 0.0, reference: str = ""
+) -> str:
+    """Horizontal bars as an SVG document: for each group, a value >= 0 by series.
+
+    A dashed line is drawn at `mark`. The series named `reference` gets grey ticks instead of bars.
+    """
     series = list(dict.fromkeys(name for bars in groups.values() for name in bars))
     colours = {name: COLOURS[i % len(COLOURS)] for i, name in enumerate(series)}
     values = [value for bars in groups.values() for value in bars.values()]
     axis = _Axis([0.0, mark, *(1.1 * value for value in values)], False, BAR_LEFT, WIDTH - RIGHT)
-    bottom = TOP + BAR * len(values) + BAR_GAP * (len(groups) + 1)
+    heights = {group: BAR * len(bars.keys() - {reference}) for group, bars in groups.items()}
+    bottom = TOP + sum(heights.values()) + BAR_GAP * (len(groups) + 1)
     height = bottom + BOTTOM
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" font-family="sans-serif">',
@@ -81,20 +87,29 @@ def bar_chart(title: str, x_label: str, groups: Mapping[str, Mapping[str, float]
     y = TOP
     for group, bars in groups.items():
         y += BAR_GAP
-        parts.append(_text(BAR_LEFT - 8, y + BAR * len(bars) / 2 + 4, group, 12, "end"))
+        parts.append(_text(BAR_LEFT - 42, y + heights[group] / 2 + 4, group, 12, "end"))
+        ticks = [_tick(axis.place(bars[reference]), y - 3, heights[group] + 4)] if reference in bars else []
         for name, value in bars.items():
+            if name == reference:
+                continue
             width = axis.place(value) - BAR_LEFT
             parts.append(
                 f'<rect x="{BAR_LEFT}" y="{y}" width="{width:.1f}" height="{BAR - 2}" fill="{colours[name]}"/>'
             )
-            parts.append(_text(BAR_LEFT + width + 4, y + BAR - 4, f"{value:.2f}", 10, "start"))
+            parts.append(_text(BAR_LEFT - 4, y + BAR - 3, f"{value:.2f}", 12, "end"))
             y += BAR
+        parts += ticks
     for i, name in enumerate(series):
         y = TOP + BAR_GAP + 18 * i
-        parts.append(f'<rect x="{WIDTH - RIGHT + 8}" y="{y}" width="12" height="12" fill="{colours[name]}"/>')
+        square = f'<rect x="{WIDTH - RIGHT + 8}" y="{y}" width="12" height="12" fill="{colours[name]}"/>'
+        parts.append(_tick(WIDTH - RIGHT + 14, y, 12) if name == reference else square)
         parts.append(_text(WIDTH - RIGHT + 24, y + 10, name, 12, "start"))
     parts.append("</svg>")
     return "\n".join(parts) + "\n"
+
+
+def _tick(x: float, y: float, height: float) -> str:
+    return f'<rect x="{x - 1.5:.1f}" y="{y}" width="3" height="{height}" fill="#999"/>'
 
 
 def _text(x: float, y: float, text: str, size: int, anchor: str) -> str:

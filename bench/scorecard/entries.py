@@ -12,6 +12,27 @@ from bench.rig import shell
 from bench.scorecard.toolsets import COMPILERS, JULIA, NODE, PYTHON, PYTORCH, R, Toolset
 from omlab.node import Node
 
+LABELS = {
+    "pool": "multiprocessing.Pool",
+    "notebook": "pool in a notebook",
+    "scikit-learn": "scikit-learn grid search",
+    "polars": "pool of Polars queries",
+    "pandas": "pool of pandas queries",
+    "duckdb": "pool of DuckDB queries",
+    "dask": "dask LocalCluster",
+    "numba": "pool of Numba tasks",
+    "pytorch": "two PyTorch trainings",
+    "pytest": "pytest -n auto",
+    "node": "batch of Node.js scripts",
+    "julia": "Julia pmap",
+    "future": "R future",
+    "libreoffice": "batch of LibreOffice runs",
+    "c++": "make, C++",
+    "ccache": "make, ccache and Clang",
+    "cargo": "cargo build",
+    "go": "go build",
+}
+"""What the chart calls an entry whose name does not say what runs."""
 _TABLES = "python make_tables.py"
 _JEST_SUITE = """\
 mkdir suite; cp spin.js suite; echo '{"jest": {"roots": ["suite"]}}' >package.json

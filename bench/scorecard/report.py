@@ -13,6 +13,7 @@ import msgspec
 
 from balancer.reasons import NotMoved, StartsHere
 from balancer.simulate.plot import bar_chart
+from bench.scorecard.entries import LABELS
 from omprotocol.reason import HOME_HAD_ROOM
 
 ALONE, OURS, LIMIT = "one node", "two nodes, openMosix", "one node, two cores"
@@ -128,6 +129,13 @@ def _cells(score: Score) -> list[str]:
 
 
 def plot(scores: Collection[Score]) -> str:
-    """The speed-ups as an SVG bar chart."""
-    groups = {one.name: one.speedups() for one in scores if one.speedups()}
-    return bar_chart("What a second machine gives to unchanged commands", "speed-up over one node", groups, mark=1.0)
+    """The speed-ups as an SVG bar chart, the highest first."""
+    timed = sorted(filter(Score.speedups, scores), key=lambda one: -one.speedups()[OURS])
+    groups = {LABELS.get(one.name, one.name): one.speedups() for one in timed}
+    return bar_chart(
+        "What a second machine gives to work in several processes",
+        "speed-up over one node",
+        groups,
+        mark=1.0,
+        reference=LIMIT,
+    )

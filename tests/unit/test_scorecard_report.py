@@ -35,6 +35,13 @@ def test_only_equal_results_get_a_speed_up() -> None:
     assert [name for name in ("fast", "wrong") if name in plot(SCORES)] == ["fast"]
 
 
+def test_the_chart_is_sorted_and_says_what_ran() -> None:
+    chart = plot([*SCORES, score("duckdb", ScoredRun(8.0, "same"))])
+    assert chart.index(">fast<") < chart.index(">pool of DuckDB queries<") < chart.index(">slow<")
+    assert ">1.25<" in chart
+    assert ">2.00<" not in chart  # the limit is only a tick
+
+
 def test_the_main_cause_is_that_of_the_workers() -> None:
     def program(cpu_s: float, causes: dict[str, int]) -> dict[str, object]:
         listed = [{"what": "stayed", "why": why, "runs": runs} for why, runs in causes.items()]
