@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
@@ -12,6 +13,12 @@ _END = "<!-- end of the table -->"
 def markdown_table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """A table with these headings and cells."""
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (heads, ["---"] * len(heads), *rows))
+
+
+def median_and_range(values: Sequence[float]) -> str:
+    """A cell such as "1.20 (0.90 to 1.50)".  A single value has no range."""
+    median = f"{statistics.median(values):.2f}"
+    return f"{median} ({min(values):.2f} to {max(values):.2f})" if len(values) > 1 else median
 
 
 def publish(command: str, table: str, *, writes: bool) -> None:

@@ -12,6 +12,7 @@ import msgspec
 
 from balancer.simulate.plot import line_chart
 from bench.own_work import Timed
+from bench.page import median_and_range
 
 OURS = "openMosix"
 FIRST, REPEATED = BUILDS = "first", "repeated"
@@ -103,7 +104,7 @@ def _row(result: Scaled, pairs: list[BuildPair]) -> str:
         pairs[0].build,
         pairs[0].peer,
         str(len(pairs)),
-        f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
+        median_and_range(ratios),
         *(f"{speedup:.2f}" for speedup in result.speedups(pairs).values()),
         f"{100 * statistics.median(pair.ours.share_away for pair in pairs):.0f} %",
         ", ".join(str(pair.moves) for pair in pairs),

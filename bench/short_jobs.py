@@ -15,7 +15,7 @@ import sys
 
 from bench import rig
 from bench.own_work import Timed, start_accounting, timed
-from bench.page import markdown_table, publish
+from bench.page import markdown_table, median_and_range, publish
 from bench.spread_jobs import one_core_each
 
 _BATCHES = ("first", "repeated")
@@ -49,7 +49,7 @@ def run_batches(cores: list[str], batches: int, options: argparse.Namespace) -> 
 
 def _row(batch: str, runs: tuple[Timed, ...], limits: list[Timed]) -> list[str]:
     shares = [limit.seconds / run.seconds for run, limit in zip(runs, limits, strict=True)]
-    spread = f"{statistics.median(shares):.2f} ({min(shares):.2f} to {max(shares):.2f})"
+    spread = median_and_range(shares)
     return [batch, str(len(runs)), spread, f"{100 * statistics.median(run.share_away for run in runs):.0f} %"]
 
 

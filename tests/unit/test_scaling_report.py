@@ -28,7 +28,7 @@ def test_each_build_has_a_row_with_the_spread_of_its_rounds(tmp_path: Path, caps
     assert main([*parts, "--plot", str(tmp_path / "plot.svg")]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[2] == "| c | 2 of 45 % | first | distcc | 3 | 1.20 (0.90 to 1.50) | 1.80 | 1.50 | 50 % | 1, 1, 1 |"
-    assert lines[3].startswith("| c | 2 of 45 % | repeated | distcc | 1 | 1.00 ")
+    assert lines[3].startswith("| c | 2 of 45 % | repeated | distcc | 1 | 1.00 |")
     assert lines[4].startswith("| c | 8 of 22 %* |")
     assert "in turns" in lines[-1]
     assert {"openMosix, c", "distcc, c"} <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
