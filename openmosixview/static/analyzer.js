@@ -134,15 +134,15 @@ function draw() {
   const nodes = Object.keys(answer.nodes).map(Number).sort((a, b) => a - b);
   const common = { start: answer.start, end: answer.end, step: answer.step, marks: answer.marks, band: true };
   const wanted = [];
-  const one = (key, name, points, moves) => {
+  const one = (key, name, points, moves, quantity = word) => {
     const made = part(key, name);
-    text(made.heading, `${name}, ${word}`);
+    text(made.heading, `${name}, ${quantity}`);
     made.chart.show({ ...common, moves, lines: [{ name, points, colour: lineColour(view.quantity === "load" ? 0 : 1) }] });
     const found = statistics(points);
     text(made.stats, found ? `min ${percent(found.min)} · max ${percent(found.max)} · average ${percent(found.average)}` : "nothing recorded");
     wanted.push(made.element);
   };
-  one("all", "All nodes", clusterLine(), answer.moves);
+  one("all", "All nodes", clusterLine(), answer.moves, view.quantity === "load" ? "CPUs busy" : word);
   const compared = nodes.filter((node) => view.compared.has(String(node))).slice(0, COMPARED_AT_MOST);
   if (compared.length) {
     const made = part("compared", "Compared nodes");
