@@ -22,8 +22,9 @@ _SPECIAL = "fifo", "master", "device", "socket", "anon"
 
 
 class JobTraits(msgspec.Struct):
-    """The texts are only compared.  `marked`: traits that often prevent a save, and that a move does not change.
+    """A summary of a job.  A change in it triggers a new check of whether the job can be saved.
 
+    `marked`: traits that often prevent a save, and that a move does not change.
     `minor`: traits that are not worth a return home.  `outputs`: the size of each file that is written, by its inode
     number.  `memory_bytes`: the private memory of the largest process, which is the least that a checkpoint takes.
     """
