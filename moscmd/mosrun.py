@@ -144,6 +144,7 @@ def _mosrun(arguments: Sequence[str]) -> int:
 
         return list_jobs(arguments) if arguments[0] == "--list" else use_checkpoint(arguments)
     options = parse_wishes(list(arguments))
+    _restore_locale()
     if options.checkpoint is not None:
         from moscmd.checkpoints.options import save_own_program
 
@@ -173,6 +174,15 @@ def _mosrun(arguments: Sequence[str]) -> int:
         elif options.is_wide:
             warn(f"--wide counts only this node. {error.message}")
     return _exec_program(options)
+
+
+def _restore_locale() -> None:
+    """In the C locale, Python sets LC_CTYPE at its start (PEP 538).  The program must get the caller's."""
+    if "LC_CTYPE" in os.environ:
+        with contextlib.suppress(OSError):  # a sandbox without /proc
+            given = Path("/proc/self/environ").read_bytes().split(b"\0")
+            del os.environ["LC_CTYPE"]
+            os.environb.update(entry.partition(b"=")[::2] for entry in given if entry.startswith(b"LC_CTYPE="))
 
 
 def _prepare(options: Wishes) -> None:

@@ -6,6 +6,7 @@ import argparse
 import os
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -14,8 +15,9 @@ from omprotocol.errors import EXIT_FAILED, EXIT_OK, EXIT_REFUSED
 
 _SCRIPT = """
 umask 022
-. "$1/say.sh"; . "$1/machine.sh"; . "$1/packages.sh"; . "$1/criu.sh"
+. "$1/say.sh"; . "$1/machine.sh"; . "$1/packages.sh"; . "$1/criu.sh"; . "$1/commands.sh"
 require_kernel
+isolate_commands "$3"
 set_up_packages
 set_up_criu "$2"
 say "this node has all it needs; a daemon that is already running must be restarted"
@@ -36,8 +38,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         )
         return EXIT_FAILED
     given = {"CRIU_VERSION": options.criu_version, "CRIU_SOURCE": options.criu_source}
+    directories = Path(__file__).parent, own_directory(), sysconfig.get_path("scripts")
     done = subprocess.run(
-        ["/bin/sh", "-euc", _SCRIPT, "omsetup", str(Path(__file__).parent), str(own_directory())],
+        ["/bin/sh", "-euc", _SCRIPT, "omsetup", *directories],
         env=os.environ | {name: value for name, value in given.items() if value is not None},
         check=False,
     )

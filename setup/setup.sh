@@ -12,6 +12,7 @@ cd "$root"
 . "$here/say.sh"
 . "$here/machine.sh"
 . "$here/packages.sh"
+. "$here/commands.sh"
 . "$here/venv.sh"
 . "$here/criu.sh"
 

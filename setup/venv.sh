@@ -22,7 +22,7 @@ set_up_venv() {
         python=$(find_python)
         [ "$(readlink -f "$python")" = "$(readlink -f .venv/bin/python)" ] || rm -rf .venv
     fi
-    wanted=$(cat requirements.lock pyproject.toml setup/venv.sh scripts/* | sha256sum | cut -d' ' -f1)" $root"
+    wanted=$(cat requirements.lock pyproject.toml setup/venv.sh setup/commands.sh scripts/* | sha256sum | cut -d' ' -f1)" $root"
     if [ -x .venv/bin/python ] && [ "$(cat .venv/.stamp 2>/dev/null)" = "$wanted" ]; then return; fi
     python=$(find_python)
     if ! [ -x .venv/bin/pip ] || [ "$(cat .venv/.home 2>/dev/null || echo "$root")" != "$root" ]; then
@@ -41,6 +41,7 @@ set_up_venv() {
     # Compatibility mode is one line in a .pth file: the commands start without an import hook.
     quietly "$log" .venv/bin/pip install --disable-pip-version-check --no-deps --no-build-isolation \
         --config-settings editable_mode=compat -e . || fail "could not install the commands into .venv/bin"
+    isolate_commands .venv/bin
     rm -f "$log"
     printf '%s' "$root" >.venv/.home
     printf '%s' "$wanted" >.venv/.stamp

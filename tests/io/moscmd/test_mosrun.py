@@ -277,3 +277,11 @@ async def test_wide_preloads_a_library_only_for_a_runtime(bench: CommandBench, t
         assert await sh(f"XDG_CACHE_HOME={tmp_path} {wide} {program} {show}") == (0, f"{preloaded}\n")
     status, said = await sh(f"XDG_CACHE_HOME=/dev/null {wide} julia {show}")
     assert (status, "warning: Node.js and Julia may stay at home" in said) == (0, True)
+
+
+@pytest.mark.parametrize("locale", ["", "LC_CTYPE=C"])
+async def test_the_variables_of_python_and_the_locale_are_the_programs_alone(tmp_path: Path, locale: str) -> None:
+    """This is the command as set-up has installed it.  It finds no daemon."""
+    (tmp_path / "sitecustomize.py").write_text("print('own')")
+    given = f"env -i OPENMOSIX_RUN_DIR={tmp_path} PYTHONPATH={tmp_path} {locale}"
+    assert await sh(f"{given} {Path(sys.executable).with_name('mosrun')} env") == await sh(f"{given} env")
