@@ -1,6 +1,6 @@
 """What the balancer's core costs: CPU time per second of a node, and per message.
 
-Usage: python bench/balancer_cost.py [--processes 300] [--nodes 64] [--seconds 200]
+Usage: python -m bench.balancer_cost [--processes 300] [--nodes 64] [--seconds 200]
 
 Prints CPU time of a tick (all filters, gossip and the decision), of a received vector with decoding, of an
 encoded one, of the daemon's own sweep over /proc with that many processes, and their sum as a share of one core
@@ -15,9 +15,6 @@ import os
 import subprocess
 import sys
 import time
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from balancer.events import MembersChanged, ProcessSample, Tick, VectorReceived
 from balancer.node import BalancerCore

@@ -1,6 +1,6 @@
 """Benchmark of idle daemons: CPU time, memory and traffic of each of N daemons on one machine.
 
-    python bench/daemon_idle.py [N] [SECONDS]
+    python -m bench.daemon_idle [N] [SECONDS]
 
 Each daemon has its own loopback address and discovers the others through seeds. That is the more expensive case:
 multicast discovery sends less.
@@ -13,8 +13,6 @@ import os
 import sys
 import time
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tests.support.daemons import OneDaemon
 

@@ -1,6 +1,6 @@
 """Benchmark of idle daemons, with all services enabled, in a cluster of N virtual nodes.
 
-    python bench/daemon_overhead.py [N] [SECONDS] [--write]
+    python -m bench.daemon_overhead [N] [SECONDS] [--write]
 
 Reports per node the CPU time of the daemon and its helpers, the bytes sent and the private memory. Needs root.
 """
@@ -13,8 +13,6 @@ import os
 import sys
 import time
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.daemon_idle import memory_kb, processor_s
 from bench.page import markdown_table, write_table
@@ -108,7 +106,7 @@ def main() -> int:
     found["within"] = all(found[name] <= bound for name, bound in BOUNDS.items())
     print(json.dumps(found))
     if options.write:
-        write_table("python bench/daemon_overhead.py --write", _table(found))
+        write_table("python -m bench.daemon_overhead --write", _table(found))
     return 0
 
 

@@ -1,6 +1,6 @@
 """Migration in all three directions, beside what an administrator does by hand between the same virtual nodes.
 
-    python bench/migration.py [--sizes 16,1024,4096] [--hot 8,all] [--rates 0,1000] [--rounds N] [--json] [--write]
+    python -m bench.migration [--sizes 16,1024,4096] [--hot 8,all] [--rates 0,1000] [--rounds N] [--json] [--write]
 
 "by hand" is `criu dump` to a page server on the other node, then `criu restore` there. It uses plain TCP, the page
 server is already listening, the small images are copied locally, and no deputy stays at home. "out", "on" and "back"
@@ -28,8 +28,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict, astuple, dataclass
 from functools import partial
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.page import markdown_table, publish
 from migrated.criu.locate import find_criu
@@ -266,7 +264,7 @@ def main() -> int:
             case = f"{size} MB, {min(hot, size)} hot, {f'{rate} Mbit/s' if rate else 'no limit'}"
             print(case, file=sys.stderr)
             found[case] = compare(cluster, meter, size, min(hot, size), options.rounds)
-    publish("python bench/migration.py", table(found), writes=options.write)
+    publish("python -m bench.migration", table(found), writes=options.write)
     if options.json:
         print(json.dumps(found, default=asdict))
     return 0

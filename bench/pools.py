@@ -1,6 +1,6 @@
 """What a second node does for Python's process pools, beside a running dask.
 
-    python bench/pools.py [CASE...] [--kinds KIND...] [--ways WAY...] [--rounds N] [--short] [--gigabit] [--write]
+    python -m bench.pools [CASE...] [--kinds KIND...] [--ways WAY...] [--rounds N] [--short] [--gigabit] [--write]
 
 A CASE is the beginning of the names in --list.  In the cases `balanced/` and `steady/`, the daemons have default
 settings and decide by themselves; the time includes the pool's start and its moves.  In the others, workers are moved
@@ -18,13 +18,10 @@ import contextlib
 import json
 import os
 import statistics
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench import pools_job, rig
 from bench.page import update_rows
@@ -240,7 +237,7 @@ def main() -> None:
     rows = [_report(name, kind, options) for name in names for kind in options.kinds]
     if options.write:
         head = ["case", "library", "rounds", *options.ways]
-        command = f"python bench/pools.py {'--gigabit ' * options.gigabit}--ways {' '.join(options.ways)} --write"
+        command = f"python -m bench.pools {'--gigabit ' * options.gigabit}--ways {' '.join(options.ways)} --write"
         update_rows(command, "\n".join(map(_row, [head, ["---"] * len(head), *rows])), key_cells=2)
 
 

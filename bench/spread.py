@@ -1,7 +1,7 @@
 """How well real jobs that all start on one node spread over a small cluster by themselves.
 
-    python bench/spread.py [--quota PERCENT] [--work CPU_SECONDS] [--only equal|speeds|stream|memory] [--write]
-    python bench/spread.py --only programs [--quota PERCENT] [--program NAME]... [--rounds N]
+    python -m bench.spread [--quota PERCENT] [--work CPU_SECONDS] [--only equal|speeds|stream|memory] [--write]
+    python -m bench.spread --only programs [--quota PERCENT] [--program NAME]... [--rounds N]
 
 Scenarios:
     equal   12 CPU-bound jobs on one of 4 equal nodes
@@ -20,10 +20,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from pathlib import Path
 from random import Random
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.page import write_table
 from bench.spread_jobs import PYTHON, Bench, Job, Outcome, one_core_each, round_s
@@ -154,7 +151,7 @@ def main() -> int:
         lines += found
         failed += wrong
     if options.write:
-        write_table("python bench/spread.py --write", "\n".join(lines))
+        write_table("python -m bench.spread --write", "\n".join(lines))
     return int(failed > 0)
 
 
