@@ -104,7 +104,8 @@ class OursPolicy:
         if trace is not None:
             trace.note(
                 "node",
-                f"would be loaded {there:.2f} with one more, {here:.2f} here",
+                f"would be {'faster' if better else 'no faster' if there >= here else 'hardly faster'};"
+                f" it would be loaded {there:.2f} with one more, {here:.2f} here",
                 node=peer.node,
                 value=here - there,
             )
