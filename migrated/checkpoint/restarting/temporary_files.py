@@ -87,7 +87,7 @@ class TemporaryPlan:
             if self.is_rebooted or self.is_own(path):
                 self.wanted[path] = entry
                 return True
-            # Whoever removes a part of a folder is at work in it.  A whole tree may have been cleaned away.
+            # A gap in a saved folder is another program's change.  A missing top-level entry may have been cleaned up.
             (self.changed if os.path.dirname(path) in self._saved else self.lost).append(path)
         elif (status := os.lstat(path)).st_uid != os.getuid():
             self.foreign.append(path)
