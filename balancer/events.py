@@ -85,6 +85,7 @@ class AwaySample(msgspec.Struct, frozen=True, gc=False):
     has_children: bool = False
     rss_bytes: float = 0.0
     locks: LockSample | None = None
+    descendants: frozenset[int] = frozenset()
 
 
 class Tick(msgspec.Struct, frozen=True, gc=False):

@@ -4,7 +4,7 @@ A process loses time away while it waits for calls that are served at home, and 
 Both are measured, so every kind of call counts, and the loss is remembered for the process's program. A process may
 also just have less to do than before, so the loss is forgotten again if it is no faster after its return.
 
-A subtree is judged as a whole, unless it was moved by hand or has forked away. Its start is not judged: it loads
+A subtree is judged as a whole, unless it was moved by hand or keeps forking. Its start is not judged: it loads
 its libraries from home then, which says nothing about the rest of its run. The workers of a pool are also judged by
 what they cost their siblings; see `balancer.pool_workers`.
 """
@@ -183,7 +183,8 @@ class Returns:
         if not sample.is_known:
             return None
         last_read_at, sent.last, sent.read_at = sent.read_at, sample, read_at
-        if sample.node != sent.node or sample.has_children:
+        has_new_child = sample.has_children and not (last is not None and sample.descendants <= last.descendants)
+        if sample.node != sent.node or has_new_child:
             sent.node, sent.first = sample.node, None
             return None
         window_s = read_at - sent.since

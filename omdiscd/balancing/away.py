@@ -99,6 +99,7 @@ class AwayWatch:
                 has_children=not usage.descendants.keys() <= set(entry.members),
                 rss_bytes=usage.rss_bytes + sum(size for _, size in usage.descendants.values()),
                 locks=_lock_sample(usage.locks) if serving_s is not None else None,
+                descendants=frozenset(usage.descendants),
             )
             if usage.locks is not None:
                 self._workers.add(entry.pid)

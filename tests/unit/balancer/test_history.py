@@ -300,12 +300,14 @@ def test_a_process_that_was_stopped_for_a_while_is_left_away() -> None:
         assert not any(isinstance(command, BringHome) for command in commands)
 
 
-def test_a_process_that_waits_for_its_workers_is_left_away() -> None:
-    made, move = with_one_away()
-    for age_s in (3.0, 6.0, 9.0, 12.0):
-        sample = AwaySample(move.pid, 2, 0.1 * age_s, serving_s=0.1, has_children=True)
-        commands = tick(made, (*jobs(1, 10 + age_s, first=30), SHIM), 10 + age_s, sample)
-        assert not any(isinstance(command, BringHome) for command in commands)
+@pytest.mark.parametrize(("children", "returns"), [((50, 51, 52, 53), False), ((50, 50, 50, 50), True)])
+def test_a_process_that_has_forked_away_is_judged_only_while_it_keeps_its_children(children, returns):
+    """The reports lack the CPU time of the children that have ended."""
+    (made, move), commands = with_one_away(), []
+    for age_s, child in zip((3.0, 6.0, 9.0, 12.0), children, strict=True):
+        sample = AwaySample(move.pid, 2, 0.1 * age_s, serving_s=0.1, has_children=True, descendants=frozenset([child]))
+        commands += tick(made, (*jobs(1, 10 + age_s, first=30), SHIM), 10 + age_s, sample)
+    assert any(isinstance(command, BringHome) for command in commands) == returns
 
 
 @pytest.mark.parametrize(
