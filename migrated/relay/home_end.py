@@ -157,6 +157,12 @@ class HomeRelay:
         return all(only_waits_for(pid, self.numbers) for pid in self._readers)
 
     @property
+    def would_take_others_input(self) -> bool:
+        """Whether this pipe cannot be read on demand, although another process may read it while the body runs."""
+        is_at_end = self.has_no_writer and not unread_bytes(self.fd)
+        return self.inward and not (self.is_shared or is_at_end or self._is_body_sole_reader())
+
+    @property
     def must_not_read_ahead(self) -> bool:
         """Whether other processes may want what a polling body would leave, and it could not be put back."""
         if not self.is_shared or self.fd < 0:

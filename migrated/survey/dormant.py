@@ -7,6 +7,7 @@ resources/dormant/ leaves them at home.
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Callable, Iterable
 
 from migrated.core.descriptor_uses import WATCHED_MAX
@@ -40,7 +41,7 @@ def dormant_numbers(root: ProcessStatus, tables: Tables, is_refused: Callable[[D
         if entry.kind in _SOCKETS:
             return entry.fd in of_parents_loop or bool(is_refused(entry))
         if entry.kind == "pipe":
-            return entry.key in unsplit_pipes
+            return entry.key in unsplit_pipes or _is_polled(entry)
         return entry.kind in ("anon", "device", "master") and entry.target != SIGNALS
 
     numbers = {entry.fd for entry in inherited if must_stay(entry)}
@@ -48,6 +49,11 @@ def dormant_numbers(root: ProcessStatus, tables: Tables, is_refused: Callable[[D
         numbers -= _watched(pid, {entry.fd for entry in table if entry.target == SET} - sets)
         numbers -= {lock.fd for lock in read_file_locks(pid)}
     return frozenset(numbers if len(numbers) <= WATCHED_MAX else ())
+
+
+def _is_polled(pipe: Descriptor) -> bool:
+    """Whether it is a read end that cannot be read on demand, so that a relay would take the parent's input."""
+    return pipe.access == os.O_RDONLY and bool(pipe.flags & os.O_NONBLOCK) and not pipe.has_tokens
 
 
 def _watched(pid: int, epoll_sets: Iterable[int]) -> set[int]:

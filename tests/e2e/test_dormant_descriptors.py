@@ -19,6 +19,7 @@ EVENT_LOOP = (
     "os.mkdir(folder := f'/tmp/dormant-{os.getpid()}'); "
     "libc.inotify_add_watch(watches := libc.inotify_init(), folder.encode(), 0x100)"
 )
+RESULTS_PIPE = "results, writer = os.pipe2(os.O_NONBLOCK); os.write(writer, b'onetwo'); os.close(writer)"
 DESCRIPTORS = (
     "[(os.readlink(f'/proc/self/fd/{fd}'), fcntl.fcntl(fd, fcntl.F_GETFL), os.get_inheritable(fd)) "
     "for fd in range(counter, watches + 1)]"
@@ -71,6 +72,43 @@ def test_a_use_takes_place_at_home(home: Node, use: str, result: str) -> None:
         assert not job.move("2")
         assert job.ask(use) == result
         assert not job.is_away
+
+
+def test_a_worker_takes_nothing_from_a_non_blocking_pipe_that_its_parent_reads(home: Node) -> None:
+    """As in `cppcheck -j`, where each worker inherits the pipes through which the earlier ones report."""
+    with family(home, "pipe", RESULTS_PIPE) as job:
+        assert not job.move("2")
+        assert job.is_away
+        job.leave()
+        assert job.ask("os.read(results, 9)") == "b'onetwo'"
+
+
+def test_a_worker_reads_such_a_pipe_at_home(home: Node) -> None:
+    with family(home, "pipe", RESULTS_PIPE) as job:
+        assert not job.move("2")
+        job.leave("os.read(results, 3)")
+        assert job.ask("os.read(results, 9)") == "b'two'"
+
+
+def test_such_a_pipe_keeps_a_worker_at_home_if_it_cannot_be_dormant(home: Node) -> None:
+    """The thread stands for a parent that does more than wait for this worker."""
+    reader = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()"
+    with family(home, "pipe", f"{RESULTS_PIPE}; {reader}") as job:
+        job.ask("os.dup2(results, 50); os.close(results)")
+        assert "descriptor 50 is a non-blocking or packet-mode pipe that others read too" in job.move("2")
+        assert job.ask("os.read(50, 9)") == "b'onetwo'"
+        assert not job.move("2")  # it is at its end
+
+
+def test_a_worker_writes_to_a_pipe_whose_read_end_is_dormant(home: Node) -> None:
+    pipe = "results, writer = os.pipe2(os.O_NONBLOCK); os.register_at_fork(after_in_parent=lambda: os.close(writer))"
+    with family(home, "pipe", pipe) as job:
+        for node in ("2", "home"):
+            assert not job.move(node)
+            assert job.ask(f"os.write(writer, b'{node}')") == str(len(node))
+            assert job.is_away == (node != "home")
+        job.leave()
+        assert job.ask("os.read(results, 9), os.read(results, 9)") == "(b'2home', b'')"
 
 
 def test_a_worker_closes_them_away_and_comes_home_with_other_files_at_their_numbers(home: Node) -> None:

@@ -192,6 +192,7 @@ class Why(Catalog):
     # Pipes and terminals.
     PIPE_BY_PATH = "descriptor {fd} only names a pipe or FIFO (O_PATH)", _CLOSE
     BOTH_PIPE_ENDS = "holds both ends of a pipe that others hold too", _PARENT
+    POLLED_PIPE = "descriptor {fd} is a non-blocking or packet-mode pipe that others read too", _PARENT
     SHARED_FIFO = (
         "holds both ends of a FIFO that others hold too: {path}",
         "If that is the jobserver of GNU make, run make with --jobserver-style=pipe. " + _PARENT,

@@ -8,12 +8,14 @@ import os
 from collections.abc import Iterator, Mapping
 from functools import partial
 
+from migrated.core.reasons.staying import Why
 from migrated.probe.tree import PIPES
 from migrated.ptrace.process_state import BodyState
 from migrated.relay.messages import Broken, PipeResized
 from migrated.relay.packet_ends import PacketSink
 from migrated.relay.packet_pipes import packet_pipes_at_home, without_packet_mode
 from migrated.relay.reopen import reopen_nonblocking
+from migrated.resources.interface.errors import CannotMove
 from migrated.resources.interface.home import Home, Session
 from migrated.resources.interface.home_side import HomeSide, Move
 from migrated.resources.interface.return_side import Return, ReturnSide
@@ -49,6 +51,8 @@ class HomePipes(HomeSide):
         relays = self.home.relays
         for relay in relays.of(*PIPES):
             relay.inspect_pipe(relays.other_ends.get(relay.descriptor.key, []))
+            if not relay.is_fifo and relay.would_take_others_input:
+                raise CannotMove(self.home.pid, [Why.POLLED_PIPE(fd=relay.descriptor.fd)])
         self._packet_pipes = PacketPipes(packet_pipes_at_home(self.home.tree))
         yield
         self._release()

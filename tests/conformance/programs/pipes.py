@@ -256,7 +256,7 @@ def non_blocking() -> None:
         os.write(gate_in, b"x")
 
     def peer() -> None:
-        os.close(full_writer), os.close(gate_in)
+        os.close(empty_reader), os.close(full_writer), os.close(gate_in)
         os.read(gate_out, 1)
         while os.read(full_reader, 65536):
             pass
